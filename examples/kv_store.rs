@@ -1,8 +1,10 @@
-//! The replicated state of `kv_server`: a key-value store for text, for example for sessions, caches and settings.
+//! The replicated state of `kv_server`: a key-value store for text, for example for sessions, caches and
+//! settings.
 //!
-//! The difficult part are keys that expire. If each server deleted them by its own clock, the states would diverge. For
-//! example, a key that is set again at that moment would be lost on some servers. So the time is part of the log
-//! ([`Replicated::advance_time`]), and a deadline only deletes the value for which it was set.
+//! The difficult part are keys that expire. If each server deleted them by its own clock, the states would
+//! diverge. For example, a key that is set again at that moment would be lost on some servers. So the time is
+//! part of the log ([`Replicated::advance_time`]), and a deadline only deletes the value for which it was
+//! set.
 #![expect(missing_docs, reason = "keys and values need no explanation")]
 
 use std::{
@@ -18,7 +20,8 @@ use serde::{Deserialize, Serialize};
 
 /// Keys and their values.
 ///
-/// The maps are persistent: a clone shares its data with the original, so a snapshot of a large store is cheap.
+/// The maps are persistent: a clone shares its data with the original, so a snapshot of a large store is
+/// cheap.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Store {
     entries: RedBlackTreeMapSync<String, Entry>,

@@ -1,4 +1,5 @@
-//! Clients that continuously use a key-value store, to show how they are affected when a server fails or data move.
+//! Clients that continuously use a key-value store, to show how they are affected when a server fails or data
+//! move.
 
 use std::{
     error::Error,
@@ -21,8 +22,8 @@ pub struct Load {
 }
 
 impl Load {
-    /// Runs `scenes` while clients use the store, each in its own thread. `connect` returns a function with which a
-    /// client sends a command for a key.
+    /// Runs `scenes` while clients use the store, each in its own thread. `connect` returns a function with
+    /// which a client sends a command for a key.
     ///
     /// # Errors
     /// If a scene or a command fails, or if a write is lost or takes effect twice.

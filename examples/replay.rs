@@ -4,8 +4,8 @@ use std::cell::{Cell, RefCell};
 
 use quorate::typed::CallError;
 
-/// Runs `code` from its beginning with the answers that are known so far. Returns its result, or the first question
-/// without an answer. When that answer is known, call this function again.
+/// Runs `code` from its beginning with the answers that are known so far. Returns its result, or the first
+/// question without an answer. When that answer is known, call this function again.
 ///
 /// `code` must be deterministic, and must return when a question fails.
 ///

@@ -1,8 +1,8 @@
 //! A single node without the runtime. It shows the loop that every program needs around a `RawNode`.
 //!
-//! The node is the only member of its cluster. It elects itself, writes to a log in memory, and applies committed
-//! entries. Comments in the loop show where a larger cluster would send and receive messages. The example
-//! `raw_cluster` is such a cluster.
+//! The node is the only member of its cluster. It elects itself, writes to a log in memory, and applies
+//! committed entries. Comments in the loop show where a larger cluster would send and receive messages. The
+//! example `raw_cluster` is such a cluster.
 //!
 //! Run it with `cargo run --example single_mem_node`. It exits by itself.
 #![expect(clippy::print_stdout, reason = "it is there to be watched")]
@@ -65,8 +65,8 @@ fn propose_and_wait(requests: &Sender<Request>, command: &str) -> Result<(), Box
 struct Node {
     raw: RawNode,
     storage: MemStorage,
-    /// The waiting clients by the ids of their entries. A queue is not enough, because after a change of the leader,
-    /// entries of the new leader may replace these.
+    /// The waiting clients by the ids of their entries. A queue is not enough, because after a change of the
+    /// leader, entries of the new leader may replace these.
     waiting: BTreeMap<EntryId, Callback>,
     /// The state machine: here, every command in order.
     applied: Vec<String>,
@@ -84,15 +84,16 @@ impl Node {
         Ok(Self { raw, storage, waiting: BTreeMap::new(), applied: Vec::new() })
     }
 
-    /// The loop waits for input or the next tick, passes it to the core, and then processes the Readys of the core.
+    /// The loop waits for input or the next tick, passes it to the core, and then processes the Readys of the
+    /// core.
     fn run(&mut self, inbox: &Receiver<Request>) -> Result<(), Box<dyn Error>> {
         let mut next_tick = Instant::now() + TICK;
         loop {
             match inbox.recv_timeout(next_tick.saturating_duration_since(Instant::now())) {
                 Ok(request) => {
                     self.propose(request);
-                    // Requests that have arrived meanwhile are written to the log in the same batch. Later ones wait for the
-                    // next turn, or steady input would keep the loop here for ever.
+                    // Requests that have arrived meanwhile are written to the log in the same batch. Later
+                    // ones wait for the next turn, or steady input would keep the loop here for ever.
                     for request in inbox.try_iter().take(inbox.len()) {
                         self.propose(request);
                     }
@@ -102,9 +103,9 @@ impl Node {
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return Ok(()),
             }
-            // The core has no clock. It counts ticks, and starts an election if it has not heard from a leader for some
-            // ticks. This compares the time in each turn of the loop. If it only ticked after a receive timeout, steady
-            // input would stop the clock.
+            // The core has no clock. It counts ticks, and starts an election if it has not heard from a
+            // leader for some ticks. This compares the time in each turn of the loop. If it only ticked after
+            // a receive timeout, steady input would stop the clock.
             if Instant::now() >= next_tick {
                 self.raw.tick();
                 next_tick = Instant::now() + TICK;
@@ -118,10 +119,11 @@ impl Node {
 
     fn propose(&mut self, Request { command, callback }: Request) {
         match self.raw.propose(command) {
-            // The entry is only in the log so far. It is committed when the core returns it in `Ready::committed_entries`.
+            // The entry is only in the log so far. It is committed when the core returns it in
+            // `Ready::committed_entries`.
             Ok(Proposed::Appended(id)) => drop(self.waiting.insert(id, callback)),
-            // The command was forwarded to the leader, and `Ready::forwards` would contain the result. This cannot
-            // happen in a cluster of one node.
+            // The command was forwarded to the leader, and `Ready::forwards` would contain the result. This
+            // cannot happen in a cluster of one node.
             Ok(Proposed::Forwarded(_)) => {}
             Err(error) => callback(Err(error)),
         }
@@ -134,7 +136,8 @@ impl Node {
         }
         // In a larger cluster, send `ready.messages` here.
         self.storage.write(&ready)?;
-        // This log is never compacted. Otherwise, take `ready.restore` here, and replace the state with that snapshot.
+        // This log is never compacted. Otherwise, take `ready.restore` here, and replace the state with that
+        // snapshot.
         for entry in ready.commands() {
             let command = String::from_utf8_lossy(entry.data()).into_owned();
             println!("node: apply entry {}: {command:?}", entry.id);

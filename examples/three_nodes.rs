@@ -1,7 +1,8 @@
-//! Three nodes with our main loop, each with a log on disk and connected over TCP. The leader fails, and comes back.
+//! Three nodes with our main loop, each with a log on disk and connected over TCP. The leader fails, and
+//! comes back.
 //!
-//! It needs the crates `quorate-node`, with its feature `tcp`, and `quorate-log`. `docs/guide/nodes.md` explains it. Run it with
-//! `cargo run --example three_nodes`. It exits by itself.
+//! It needs the crates `quorate-node`, with its feature `tcp`, and `quorate-log`. `docs/guide/nodes.md`
+//! explains it. Run it with `cargo run --example three_nodes`. It exits by itself.
 #![expect(clippy::print_stdout, reason = "it is there to be watched")]
 
 use std::{
@@ -35,8 +36,8 @@ impl StateMachine for Counter {
     type Query = ();
     type Answer = i64;
 
-    /// Every node calls this for every command, in the same order. It must be deterministic, so it must not use the
-    /// clock, random numbers, or other external input.
+    /// Every node calls this for every command, in the same order. It must be deterministic, so it must not
+    /// use the clock, random numbers, or other external input.
     fn apply(&mut self, _id: EntryId, command: &Bytes) -> Result<Option<i64>, BoxError> {
         // An error would stop the node, so an invalid command is reported in the response.
         let amount = String::from_utf8_lossy(command).parse().ok();
@@ -156,7 +157,8 @@ fn add(member: &Member, amount: i64) -> Result<i64> {
             Outcome::Applied(total) => return total.ok_or_else(|| "the total is out of range".into()),
             // The command certainly had no effect, so it is safe to retry it when there is a new leader.
             Outcome::Refused(refusal) => println!("  {refusal}"),
-            // The command may have taken effect, so a retry could add the amount twice. A `Server` retries safely.
+            // The command may have taken effect, so a retry could add the amount twice. A `Server` retries
+            // safely.
             Outcome::Unknown(reason) => return Err(reason.to_string().into()),
         }
         thread::sleep(Duration::from_millis(100));

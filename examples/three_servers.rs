@@ -1,4 +1,5 @@
-//! Three servers in one process, so that an example needs one terminal. Usually each would have a machine of its own.
+//! Three servers in one process, so that an example needs one terminal. Usually each would have a machine of
+//! its own.
 
 use std::{error::Error, panic::resume_unwind, thread, time::Duration};
 
@@ -14,8 +15,8 @@ pub struct ThreeServers<R: State> {
 }
 
 impl<R: State> ThreeServers<R> {
-    /// Starts the servers on three ports of this machine, beginning with `port`. `state` makes the state with which all
-    /// begin.
+    /// Starts the servers on three ports of this machine, beginning with `port`. `state` makes the state with
+    /// which all begin.
     ///
     /// # Errors
     /// For example if one of the ports is in use.

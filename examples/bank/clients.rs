@@ -46,8 +46,8 @@ impl<B: Replicated<Command = Command, Reply = Option<Cheque>> + Borrow<Bank>> Ty
             Ok(None) => {
                 self.cheques.remove(&done.client);
             }
-            // The client does not know whether the cheque was cashed. It tries again, which must have no effect if it
-            // was.
+            // The client does not know whether the cheque was cashed. It tries again, which must have no
+            // effect if it was.
             Err(_) => {}
         }
     }

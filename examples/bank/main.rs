@@ -1,8 +1,9 @@
 //! A replicated bank, and a simulation that checks that it never loses money.
 //!
-//! Run it with `cargo run --release --example bank --features simulation`: this simulates many clusters with crashes, network partitions and
-//! disk errors. The result is the same in every run. With `-- --bug`, the bank has a bug that only has an effect after
-//! a fault. The program then prints the shortest sequence of events that it has found, and a command that repeats it.
+//! Run it with `cargo run --release --example bank --features simulation`: this simulates many clusters with
+//! crashes, network partitions and disk errors. The result is the same in every run. With `-- --bug`, the
+//! bank has a bug that only has an effect after a fault. The program then prints the shortest sequence of
+//! events that it has found, and a command that repeats it.
 #![expect(clippy::print_stdout, reason = "it is there to be watched")]
 
 mod bank;

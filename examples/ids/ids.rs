@@ -1,13 +1,14 @@
 //! 64-bit ids that are unique in the whole cluster, roughly ordered by time, and need no request to a server.
 //!
-//! **The difficult part** are wrong clocks. Such an id usually consists of the time, the number of a worker, and a
-//! counter (Snowflake ids). If the clock of a worker jumps back, or if a worker restarts within the same millisecond,
-//! it generates the same ids again. Here, a worker leases a range of **timestamps** together with its number, and no
-//! other worker ever gets the same ones. So the ids are unique even if the clock is wrong. If the clock leaves the
-//! leased range, the worker only has to lease another one.
+//! **The difficult part** are wrong clocks. Such an id usually consists of the time, the number of a worker,
+//! and a counter (Snowflake ids). If the clock of a worker jumps back, or if a worker restarts within the
+//! same millisecond, it generates the same ids again. Here, a worker leases a range of **timestamps**
+//! together with its number, and no other worker ever gets the same ones. So the ids are unique even if the
+//! clock is wrong. If the clock leaves the leased range, the worker only has to lease another one.
 //!
-//! A cluster that is restored from a backup does not know the latest leases. So only timestamps in the past are leased, and
-//! each epoch begins with the time of the server's clock. Only for this, that clock must not be behind.
+//! A cluster that is restored from a backup does not know the latest leases. So only timestamps in the past
+//! are leased, and each epoch begins with the time of the server's clock. Only for this, that clock must not
+//! be behind.
 
 use std::{
     ops::Range,
@@ -18,8 +19,8 @@ use std::{
 use quorate::{Client, Replicated, typed::CallError};
 use serde::{Deserialize, Serialize};
 
-/// An id has 41 bits for the time in milliseconds, which is enough for 69 years, 10 bits for the worker's number, and
-/// 12 bits for a counter within the millisecond.
+/// An id has 41 bits for the time in milliseconds, which is enough for 69 years, 10 bits for the worker's
+/// number, and 12 bits for a counter within the millisecond.
 const WORKER_BITS: u32 = 10;
 const COUNTER_BITS: u32 = 12;
 
@@ -42,8 +43,8 @@ pub(crate) struct Ids {
 pub(crate) enum Command {
     /// Leases a worker's number with a range of timestamps.
     Lease,
-    /// Returns this many consecutive numbers, for example for invoices. If the caller does not use all of them, there
-    /// are gaps. After a restore, they continue from the backup.
+    /// Returns this many consecutive numbers, for example for invoices. If the caller does not use all of
+    /// them, there are gaps. After a restore, they continue from the backup.
     Numbers(u32),
 }
 
@@ -104,9 +105,9 @@ impl Replicated for Ids {
         self.epoch_began = self.now;
     }
 
-    /// The ids contain the time of the log. It never goes back, and does not depend on correct clocks. It stands
-    /// still while there is no leader, so the ids from before and after an election may be out of order, by at most the
-    /// length of a lease.
+    /// The ids contain the time of the log. It never goes back, and does not depend on correct clocks. It
+    /// stands still while there is no leader, so the ids from before and after an election may be out of
+    /// order, by at most the length of a lease.
     fn advance_time(&mut self, passed: Duration) {
         self.now += passed;
     }
@@ -124,13 +125,13 @@ impl Generator {
         Self { next: lease.stamps_ms.start << COUNTER_BITS, lease }
     }
 
-    /// Returns a new id, or `None` if another lease is needed. `elapsed` is the time since the lease was requested,
-    /// measured with any clock.
+    /// Returns a new id, or `None` if another lease is needed. `elapsed` is the time since the lease was
+    /// requested, measured with any clock.
     pub(crate) fn next(&mut self, elapsed: Duration) -> Option<u64> {
         let Range { start, end } = self.lease.stamps_ms;
         let now = start.saturating_add(milliseconds(elapsed)).min(end);
-        // If the clock has gone back, or if too many ids are generated in a millisecond, the ids run ahead of the
-        // clock.
+        // If the clock has gone back, or if too many ids are generated in a millisecond, the ids run ahead of
+        // the clock.
         let next = self.next.max(now << COUNTER_BITS);
         let stamp = next >> COUNTER_BITS;
         let counter = next % (1 << COUNTER_BITS);
@@ -162,7 +163,8 @@ impl Worker {
             {
                 return Ok(id);
             }
-            // This is taken before the request. If the answer arrives late, a later time would make the ids lag behind.
+            // This is taken before the request. If the answer arrives late, a later time would make the ids
+            // lag behind.
             let since = Instant::now();
             if let Reply::Lease(Some(lease)) = self.client.call(Command::Lease)? {
                 self.leased = Some((Generator::new(lease), since));

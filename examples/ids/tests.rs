@@ -1,4 +1,5 @@
-//! Tests that all ids are unique, even if the clocks of workers jump, and if workers crash and restart at once.
+//! Tests that all ids are unique, even if the clocks of workers jump, and if workers crash and restart at
+//! once.
 
 use std::{cell::Cell, collections::BTreeSet, ops::Range, rc::Rc, time::Duration};
 
@@ -197,7 +198,8 @@ fn ids_are_roughly_ordered_by_time_while_there_is_a_leader() {
     Simulation::check(1..=2, no_faults, || typed(Workers { checks_order: true, ..workers() }));
 }
 
-/// The usual algorithm: the time of the clock, the worker's number, and a counter that restarts in each millisecond.
+/// The usual algorithm: the time of the clock, the worker's number, and a counter that restarts in each
+/// millisecond.
 struct Usual {
     lease: Lease,
     last: Duration,
@@ -218,7 +220,8 @@ impl Making for Usual {
     }
 }
 
-/// A state with a bug: it leases a worker's number again at once, although ids with later timestamps may exist.
+/// A state with a bug: it leases a worker's number again at once, although ids with later timestamps may
+/// exist.
 #[derive(Clone, Serialize, Deserialize)]
 struct Hasty(Ids, Duration);
 

@@ -1,7 +1,8 @@
 //! The file of a database, which can be copied while the database goes on writing to it.
 //!
-//! redb cannot keep its file unchanged for a backup. So while a snapshot exists, each block of the file is saved in
-//! memory before it is overwritten for the first time. Blocks beyond the snapshot's end need not be saved.
+//! redb cannot keep its file unchanged for a backup. So while a snapshot exists, each block of the file is
+//! saved in memory before it is overwritten for the first time. Blocks beyond the snapshot's end need not be
+//! saved.
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},

@@ -45,8 +45,8 @@ pub(crate) struct Posting {
 
 /// The ledger.
 pub(crate) struct Ledger {
-    /// The changes since the last commit. This field is declared before the database so that it is dropped first,
-    /// because dropping a database waits for its transactions.
+    /// The changes since the last commit. This field is declared before the database so that it is dropped
+    /// first, because dropping a database waits for its transactions.
     transaction: Option<WriteTransaction>,
     database: Database,
     file: CopyOnWriteFile,

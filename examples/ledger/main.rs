@@ -1,5 +1,5 @@
-//! A server with its state in a database on disk. Each run adds an amount to an account, and sees the amounts of
-//! earlier runs.
+//! A server with its state in a database on disk. Each run adds an amount to an account, and sees the amounts
+//! of earlier runs.
 //!
 //! ```sh
 //! cargo run --example ledger

@@ -1,4 +1,5 @@
-//! Tests the ledger in simulated clusters, with power failures, restores of backups, and the greatest amounts.
+//! Tests the ledger in simulated clusters, with power failures, restores of backups, and the greatest
+//! amounts.
 
 use std::time::Duration;
 

@@ -1,18 +1,19 @@
 //! A lock that only one process can hold at a time, and that is released when its holder crashes.
 //!
-//! **The hard part:** a process can be suspended for longer than its lease, for example by a garbage collector, or
-//! while its virtual machine is migrated. When it continues, it still believes that it holds the lock, although another
-//! process has it now. No lock can prevent that, because the process may be suspended right after it has checked the
-//! lock. So every process in the queue gets a fencing token that is greater than all earlier ones, and the protected
-//! resource has a [`Fence`], which refuses earlier holders.
+//! **The hard part:** a process can be suspended for longer than its lease, for example by a garbage
+//! collector, or while its virtual machine is migrated. When it continues, it still believes that it holds
+//! the lock, although another process has it now. No lock can prevent that, because the process may be
+//! suspended right after it has checked the lock. So every process in the queue gets a fencing token that is
+//! greater than all earlier ones, and the protected resource has a [`Fence`], which refuses earlier holders.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use quorate::{Replicated, Server, typed::CallError};
 use serde::{Deserialize, Serialize};
 
-/// A place in the queue for a lock. The first process in the queue holds the lock, so each holder has a greater token
-/// than the one before. It is the epoch and a counter, because the counter alone goes back when a backup is restored.
+/// A place in the queue for a lock. The first process in the queue holds the lock, so each holder has a
+/// greater token than the one before. It is the epoch and a counter, because the counter alone goes back when
+/// a backup is restored.
 pub(crate) type Token = (u64, u64);
 
 /// All locks, by their names. A lock without holder takes no memory.
@@ -34,8 +35,8 @@ struct Place {
 pub(crate) enum Command {
     /// Enters the queue for a lock. The reply is the token.
     Queue { lock: String, lease: Duration },
-    /// Extends the lease of a place in the queue, or of the lock itself. The reply is `None` if the lease has already
-    /// expired.
+    /// Extends the lease of a place in the queue, or of the lock itself. The reply is `None` if the lease has
+    /// already expired.
     Renew { lock: String, token: Token },
     /// Releases the lock, or leaves the queue.
     Leave { lock: String, token: Token },
@@ -95,20 +96,23 @@ impl Replicated for Locks {
     }
 }
 
-/// Part of the resource that a lock protects, for example a column in its database. Without it, the lock is not safe.
+/// Part of the resource that a lock protects, for example a column in its database. Without it, the lock is
+/// not safe.
 #[derive(Default)]
 pub(crate) struct Fence(Token);
 
 impl Fence {
-    /// Returns whether this holder may use the resource. Check this before each access, **including reads**. Otherwise
-    /// an earlier holder could write between the read and the write of a new one, and its change would be lost.
+    /// Returns whether this holder may use the resource. Check this before each access, **including reads**.
+    /// Otherwise an earlier holder could write between the read and the write of a new one, and its change
+    /// would be lost.
     pub(crate) fn admits(&mut self, token: Token) -> bool {
         self.0 = self.0.max(token);
         self.0 == token
     }
 }
 
-/// Waits until this process has the lock. From then on, [renew](Command::Renew) the lease several times before it ends.
+/// Waits until this process has the lock. From then on, [renew](Command::Renew) the lease several times
+/// before it ends.
 ///
 /// # Errors
 /// If the cluster does not answer. The place in the queue is then released when its lease ends.

@@ -1,4 +1,5 @@
-//! Two workers write to the same report, and one of them is suspended for longer than its lease. Then a server fails.
+//! Two workers write to the same report, and one of them is suspended for longer than its lease. Then a
+//! server fails.
 //!
 //! Run it with `cargo run --example locks`. It exits by itself.
 #![expect(clippy::print_stdout, reason = "it is there to be watched")]

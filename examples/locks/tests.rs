@@ -1,5 +1,5 @@
-//! Tests that no change of the protected file is lost, even if holders of the lock are suspended, crash and restart,
-//! or outlive their cluster.
+//! Tests that no change of the protected file is lost, even if holders of the lock are suspended, crash and
+//! restart, or outlive their cluster.
 
 use std::{cell::Cell, rc::Rc, time::Duration};
 

@@ -1,8 +1,9 @@
-//! A cluster of `RawNode`s that needs only the core, `quorate-log` and `crossbeam-channel`. Each node has a thread, a channel and a log.
+//! A cluster of `RawNode`s that needs only the core, `quorate-log` and `crossbeam-channel`. Each node has a
+//! thread, a channel and a log.
 //!
-//! `node.rs` has the loop, and this file the log, the network and a client. The tests run the same loop with a storage of their own
-//! (`storage.rs`), and over TCP (`tcp.rs`). `docs/guide/raw_node.md` explains all of them. Run the program with
-//! `cargo run --example raw_cluster`. It exits by itself.
+//! `node.rs` has the loop, and this file the log, the network and a client. The tests run the same loop with
+//! a storage of their own (`storage.rs`), and over TCP (`tcp.rs`). `docs/guide/raw_node.md` explains all of
+//! them. Run the program with `cargo run --example raw_cluster`. It exits by itself.
 #![expect(clippy::print_stdout, reason = "it is there to be watched")]
 
 mod node;
@@ -121,8 +122,9 @@ fn run_scenario(mut start: impl FnMut(NodeId, &Membership) -> Result<Running>) -
 struct Cluster(BTreeMap<NodeId, Running>);
 
 impl Cluster {
-    /// Asks the nodes in turn until the request is done, and returns the node that was the leader. This also repeats a
-    /// request after `Reply::Unknown`, which is harmless only because this client is alone and its requests are idempotent.
+    /// Asks the nodes in turn until the request is done, and returns the node that was the leader. This also
+    /// repeats a request after `Reply::Unknown`, which is harmless only because this client is alone and its
+    /// requests are idempotent.
     fn execute(&mut self, request: Request) -> Result<NodeId> {
         loop {
             for id in self.0.keys().copied().collect::<Vec<_>>() {

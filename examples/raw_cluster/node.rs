@@ -1,4 +1,5 @@
-//! The loop around a `RawNode`, with a key-value store as its state machine. It works with any storage and any network.
+//! The loop around a `RawNode`, with a key-value store as its state machine. It works with any storage and
+//! any network.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -12,7 +13,8 @@ use quorate_consensus::{
 use crate::Result;
 
 const TICK: Duration = Duration::from_millis(50);
-/// These are tiny, so that a short run has snapshots. A real program compacts after many thousands of entries.
+/// These are tiny, so that a short run has snapshots. A real program compacts after many thousands of
+/// entries.
 pub(crate) const COMPACT_AFTER_ENTRIES: u64 = 10;
 const KEEP_ENTRIES: u64 = 2;
 

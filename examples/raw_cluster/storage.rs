@@ -1,10 +1,11 @@
 //! A node's storage in one plain file, with a `MemStorage` as the copy from which the core reads.
 //!
-//! The file is a sequence of records. Each has a length and a checksum, and contains the write of one `Ready`. So after
-//! a crash, a `Ready` is either there as a whole, or not at all.
+//! The file is a sequence of records. Each has a length and a checksum, and contains the write of one
+//! `Ready`. So after a crash, a `Ready` is either there as a whole, or not at all.
 //!
-//! This is safe against crashes and power failures, but not against a disk that damages synced data: the log is cut off
-//! at the first bad record, wherever that is. `quorate_log::DiskStorage` tells the two cases apart.
+//! This is safe against crashes and power failures, but not against a disk that damages synced data: the log
+//! is cut off at the first bad record, wherever that is. `quorate_log::DiskStorage` tells the two cases
+//! apart.
 
 use std::{
     fs::{self, File},
@@ -33,7 +34,8 @@ pub(crate) struct FileStorage {
 }
 
 impl FileStorage {
-    /// Opens the log in `directory`. If there is none, this creates one for a cluster with the `initial` members.
+    /// Opens the log in `directory`. If there is none, this creates one for a cluster with the `initial`
+    /// members.
     pub(crate) fn open(directory: &Path, initial: &Membership) -> Result<Self> {
         let path = directory.join("log");
         let empty_log = record(&frame(INITIAL_MEMBERS, &wire::encode_membership(initial)));
@@ -51,8 +53,8 @@ impl FileStorage {
         }
         fs::create_dir_all(directory)?;
         sync_directory(&directory.join(".."))?;
-        // This cuts off a torn tail. It also syncs records that a killed process has left in the page cache, which the
-        // node would otherwise acknowledge although they are not durable.
+        // This cuts off a torn tail. It also syncs records that a killed process has left in the page cache,
+        // which the node would otherwise acknowledge although they are not durable.
         let file = replace_log(directory, &contents[..contents.len() - rest.len()])?;
         Ok(Self { memory, file, directory: directory.to_owned() })
     }
@@ -72,7 +74,8 @@ impl FileStorage {
         if base == snapshot.last {
             return encode(&Ready { snapshot: Some(Box::new(snapshot.clone())), ..all });
         }
-        // The log has kept entries that the snapshot contains too. A snapshot without data marks where they begin.
+        // The log has kept entries that the snapshot contains too. A snapshot without data marks where they
+        // begin.
         let marker = Snapshot { last: base, data: SnapshotData::default(), ..snapshot.clone() };
         all.snapshot = (base != EntryId::ZERO).then(|| Box::new(marker));
         Ok([encode(&all)?, frame(SNAPSHOT_WITHIN_LOG, &wire::encode_snapshot(snapshot)?)].concat())
@@ -159,12 +162,14 @@ fn record(parts: &[u8]) -> Vec<u8> {
     frame(checksum(parts), parts)
 }
 
-/// Puts a header and the length before `body`. The header of a record is its checksum, and that of a part is its tag.
+/// Puts a header and the length before `body`. The header of a record is its checksum, and that of a part is
+/// its tag.
 fn frame(header: u64, body: &[u8]) -> Vec<u8> {
     [&header.to_le_bytes(), &(body.len() as u64).to_le_bytes(), body].concat()
 }
 
-/// Returns the header and the body of the first frame, and the bytes after it, unless the frame is incomplete.
+/// Returns the header and the body of the first frame, and the bytes after it, unless the frame is
+/// incomplete.
 fn split_frame(bytes: &[u8]) -> Option<(u64, &[u8], &[u8])> {
     let (header, bytes) = bytes.split_first_chunk()?;
     let (length, bytes) = bytes.split_first_chunk()?;

@@ -68,7 +68,8 @@ fn the_scenario_runs_with_disk_storage_and_tcp() {
         let (running, transport) = start(id, initial, &directory, secret.clone())?;
         transports.remove(&id);
         for (peer, other) in &transports {
-            // This drops the appends that are still queued for the node. With them, it might not need a snapshot.
+            // This drops the appends that are still queued for the node. With them, it might not need a
+            // snapshot.
             other.remove_peer(id);
             other.set_peer(id, transport.local_address().to_string());
             transport.set_peer(*peer, other.local_address().to_string());

@@ -135,7 +135,8 @@ impl Manual {
     }
 }
 
-/// Sends `requests` to a leader that is cut off. It comes back when its successor has applied so many `writes`.
+/// Sends `requests` to a leader that is cut off. It comes back when its successor has applied so many
+/// `writes`.
 fn replies_of_a_replaced_leader(requests: &[Request], writes: u64) -> Vec<Reply> {
     let mut cluster = Manual::new();
     cluster.is_first_cut_off = true;

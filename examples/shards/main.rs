@@ -1,5 +1,5 @@
-//! A store on three servers is split into four groups while clients use it, and a server is killed. Run it with
-//! `cargo run --example shards`.
+//! A store on three servers is split into four groups while clients use it, and a server is killed. Run it
+//! with `cargo run --example shards`.
 #![expect(clippy::print_stdout, reason = "it is there to be watched")]
 
 mod shards;

@@ -1,9 +1,10 @@
 //! A sharded state: the key-value store of `kv_server`, split into many groups on the same servers.
 //!
-//! The difficult part is to move keys to another group while clients use them. A common mistake is that a client can
-//! still write to the old group after the keys were copied, so the write is lost. Another one is that the program that
-//! moves the keys crashes halfway, and no group has them. Here, a group refuses requests for keys that have moved, and
-//! a client that needs such a key finishes the move. Clients of other keys are not affected.
+//! The difficult part is to move keys to another group while clients use them. A common mistake is that a
+//! client can still write to the old group after the keys were copied, so the write is lost. Another one is
+//! that the program that moves the keys crashes halfway, and no group has them. Here, a group refuses
+//! requests for keys that have moved, and a client that needs such a key finishes the move. Clients of other
+//! keys are not affected.
 //!
 //! A move must not continue in a restored cluster, which may lack its earlier steps. So connect with
 //! `follow_restores(false)`.
@@ -14,14 +15,15 @@ use quorate::{Replicated, typed::CallError};
 use quorate_examples::kv_store::{Command, Reply, Store};
 use serde::{Deserialize, Serialize};
 
-/// Keys belong to slots. A slot moves in one command, so it must be smaller than `max_entry_bytes`. Choose enough
-/// slots: their number cannot change.
+/// Keys belong to slots. A slot moves in one command, so it must be smaller than `max_entry_bytes`. Choose
+/// enough slots: their number cannot change.
 pub(crate) const SLOTS: usize = 60;
 
 /// What a group knows about a slot. At first, group 0 has all slots. Later, it learns where they have moved.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Slot {
-    /// The number of the slot's last move, and whether that move is complete. Of two steps, the greater one is newer.
+    /// The number of the slot's last move, and whether that move is complete. Of two steps, the greater one
+    /// is newer.
     pub(crate) step: (u64, bool),
     /// The group that has the slot, or to which it is moving.
     pub(crate) group: usize,
@@ -33,8 +35,8 @@ pub(crate) struct Slot {
 pub(crate) enum Request {
     /// Executes a command, if the group has the slot.
     Use(usize, Command),
-    /// Tells the group about a step of a move. The reply contains the latest step that the group knows. Old steps have
-    /// no effect, so every step can be repeated.
+    /// Tells the group about a step of a move. The reply contains the latest step that the group knows. Old
+    /// steps have no effect, so every step can be repeated.
     Update(usize, Slot),
 }
 

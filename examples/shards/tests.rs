@@ -1,5 +1,5 @@
-//! Tests the store in simulated clusters. Programs use keys and move slots, each with a possibly outdated map of the
-//! slots, and crash between any two steps.
+//! Tests the store in simulated clusters. Programs use keys and move slots, each with a possibly outdated map
+//! of the slots, and crash between any two steps.
 //!
 //! They run the code of the example itself, with [`replay`].
 
@@ -29,7 +29,8 @@ const SHARDS: usize = 2;
 const KEYS: [&str; 2] = ["a", "b"];
 /// The number of programs that run at the same time.
 const PROGRAMS: usize = 10;
-/// How many of a thousand calls are the last one before the program crashes. Half of these calls are still sent.
+/// How many of a thousand calls are the last one before the program crashes. Half of these calls are still
+/// sent.
 const CRASHES: u32 = 40;
 /// No program needs more calls than this, even if many others move its slot.
 const CALLS_MAX: usize = 200;
@@ -187,7 +188,8 @@ impl Programs {
     }
 }
 
-/// The clients of one group. Each sends a question of a program to the group, and returns the answer to the program.
+/// The clients of one group. Each sends a question of a program to the group, and returns the answer to the
+/// program.
 struct Couriers {
     group: usize,
     programs: Rc<RefCell<Programs>>,

@@ -1,8 +1,9 @@
 //! The log of a node in your own database, here [redb](https://docs.rs/redb).
 //!
-//! The difficult part: if a node loses a vote or an acknowledged entry in a crash, the cluster can lose acknowledged
-//! data. So changes that belong together are in one transaction, and [`sync`](StorageWriter::sync) only returns when
-//! they are on disk. `tests.rs` checks the storage with the conformance suite.
+//! The difficult part: if a node loses a vote or an acknowledged entry in a crash, the cluster can lose
+//! acknowledged data. So changes that belong together are in one transaction, and
+//! [`sync`](StorageWriter::sync) only returns when they are on disk. `tests.rs` checks the storage with the
+//! conformance suite.
 
 use std::{error::Error, io, path::Path, sync::Arc};
 
@@ -16,12 +17,14 @@ use redb::{
     WriteTransaction,
 };
 
-/// The entries by their indexes. The first row represents all entries that were compacted, and only its id is used.
+/// The entries by their indexes. The first row represents all entries that were compacted, and only its id is
+/// used.
 const LOG: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("log");
 /// All other data, by these names.
 const REST: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("rest");
 const HARD_STATE: &str = "hard state";
-/// The membership and the last index of the snapshot have their own rows, so that they can be read without its data.
+/// The membership and the last index of the snapshot have their own rows, so that they can be read without
+/// its data.
 const MEMBERSHIP: &str = "membership";
 const SNAPSHOT_INDEX: &str = "snapshot index";
 const SNAPSHOT: &str = "snapshot";
@@ -30,8 +33,8 @@ type Attempt<T = ()> = Result<T, Box<dyn Error + Send + Sync>>;
 
 /// Writes the log of one node.
 pub(crate) struct RedbLog {
-    /// The changes since the last sync. This field is declared before the database so that it is dropped first, because
-    /// dropping a database waits for its transactions.
+    /// The changes since the last sync. This field is declared before the database so that it is dropped
+    /// first, because dropping a database waits for its transactions.
     staged: Option<WriteTransaction>,
     database: Arc<Database>,
 }
@@ -101,8 +104,8 @@ impl StorageWriter for RedbLog {
     }
 
     fn compact(&mut self, snapshot: Snapshot, keep: u64) -> Result<(), StorageError> {
-        // Sync first, so that the reader sees a staged snapshot from the leader. Check outside of `change`, because the node
-        // goes on after `Compacted`.
+        // Sync first, so that the reader sees a staged snapshot from the leader. Check outside of `change`,
+        // because the node goes on after `Compacted`.
         self.sync()?;
         let reader = self.reader();
         let EntryId { term, index } = snapshot.last;

@@ -31,8 +31,8 @@ fn node_resumes_from_its_storage_after_a_restart() {
     for run in 1..=20 {
         let storage = RedbLog::open(&directory.path().join("log"), &Membership::of_voters([id])).unwrap();
         let (transport, logger) = (MemNetwork::new().transport(id), Logger::root(Discard, o!()));
-        // A node elects itself after an election timeout. Short ticks make this wait short, too. Since the node is
-        // alone, they cannot cause further elections.
+        // A node elects itself after an election timeout. Short ticks make this wait short, too. Since the
+        // node is alone, they cannot cause further elections.
         let tick = Duration::from_millis(1);
         // By default, a call would give up after a hundred such ticks, which a busy disk can take.
         let request_timeout = Some(Duration::from_secs(60));

@@ -1,5 +1,5 @@
-//! Money moves between two groups. A program crashes in the middle of a transfer, and another one finishes the
-//! transfer.
+//! Money moves between two groups. A program crashes in the middle of a transfer, and another one finishes
+//! the transfer.
 #![expect(clippy::print_stdout, reason = "it is there to be watched")]
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! Tests that no money is lost and that every transfer ends, even if programs crash at any point. One test tries all
-//! orders of the steps, and another one runs simulated clusters.
+//! Tests that no money is lost and that every transfer ends, even if programs crash at any point. One test
+//! tries all orders of the steps, and another one runs simulated clusters.
 
 use std::{
     cell::{Cell, RefCell},
@@ -99,8 +99,8 @@ fn end(banks: [Tested; 2]) -> Result<u64, String> {
     Ok(BALANCE - ada)
 }
 
-/// A program. Its only state are the replies that it has received. To continue, it runs again from its beginning with
-/// these replies.
+/// A program. Its only state are the replies that it has received. To continue, it runs again from its
+/// beginning with these replies.
 #[derive(Clone)]
 struct Program {
     task: Task,
@@ -136,8 +136,8 @@ impl Program {
     }
 }
 
-/// Tries every order in which the programs can continue, and lets all of them crash at every point. Returns the number
-/// of these points.
+/// Tries every order in which the programs can continue, and lets all of them crash at every point. Returns
+/// the number of these points.
 fn explore(banks: &[Tested; 2], programs: &[Program]) -> Result<u64, String> {
     let paid = end(banks.clone())?;
     if let Ok(is_paid) = programs[0].go_on()
@@ -173,8 +173,8 @@ fn transfer_survives_crashes_at_every_step_in_every_interleaving() {
     }
 }
 
-/// The data that the clients of both groups share. The two clients with the same number together run one program after
-/// another.
+/// The data that the clients of both groups share. The two clients with the same number together run one
+/// program after another.
 #[derive(Default)]
 struct Shared {
     /// The programs that run, and whether they wait for a reply.

@@ -18,7 +18,8 @@ use super::{
     *,
 };
 
-/// The number of stored changes. It is so small that watchers sometimes miss some, and have to read all values again.
+/// The number of stored changes. It is so small that watchers sometimes miss some, and have to read all
+/// values again.
 const KEPT: usize = 20;
 const CLIENTS: usize = 4;
 
@@ -43,8 +44,8 @@ impl Variant for Store {
     }
 }
 
-/// A store with a bug: it remembers which changes it has sent to each watcher. If an answer is lost, it never sends
-/// these changes again.
+/// A store with a bug: it remembers which changes it has sent to each watcher. If an answer is lost, it never
+/// sends these changes again.
 #[derive(Clone, Serialize, Deserialize)]
 struct Remembers {
     store: Store,

@@ -1,10 +1,10 @@
 //! Reports each change of the watched keys exactly once and in order, even if servers fail.
 //!
-//! **The hard part:** if a server pushes changes to its subscribers, some changes are lost or sent twice when a
-//! connection breaks or another server takes over. Here, the servers do not remember their subscribers. The replicated
-//! state numbers all changes, and stores the latest ones. A watcher requests the changes after the last one that it has
-//! seen, and every server can answer that. After a restore, the same numbers stand for other changes. So a position also
-//! contains the epoch.
+//! **The hard part:** if a server pushes changes to its subscribers, some changes are lost or sent twice when
+//! a connection breaks or another server takes over. Here, the servers do not remember their subscribers. The
+//! replicated state numbers all changes, and stores the latest ones. A watcher requests the changes after the
+//! last one that it has seen, and every server can answer that. After a restore, the same numbers stand for
+//! other changes. So a position also contains the epoch.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -43,13 +43,14 @@ pub(crate) enum Command {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum News {
     Changes(Vec<Change>),
-    /// All values. This is for a new watcher, for one that was disconnected for so long that the changes which it has
-    /// missed are no longer stored, and after a restore.
+    /// All values. This is for a new watcher, for one that was disconnected for so long that the changes
+    /// which it has missed are no longer stored, and after a restore.
     All(BTreeMap<String, String>),
 }
 
 impl Store {
-    /// Creates a store that keeps this number of changes. With more changes, a watcher can be disconnected for longer.
+    /// Creates a store that keeps this number of changes. With more changes, a watcher can be disconnected
+    /// for longer.
     pub(crate) fn keeping(kept: usize) -> Self {
         Self { values: BTreeMap::new(), changes: VecDeque::new(), last: 0, epoch: 0, kept }
     }
@@ -100,8 +101,8 @@ impl Replicated for Store {
     }
 }
 
-/// Waits for news about the keys with this prefix. `known` says how far the caller is. If a program stores it, it
-/// can continue from there after a restart.
+/// Waits for news about the keys with this prefix. `known` says how far the caller is. If a program stores
+/// it, it can continue from there after a restart.
 pub(crate) fn next_news(
     client: &Client<Store>,
     prefix: &str,

@@ -1,5 +1,5 @@
-//! Three workers print pages on the leader. When the leader is killed, they continue with the next page on another
-//! server.
+//! Three workers print pages on the leader. When the leader is killed, they continue with the next page on
+//! another server.
 //!
 //! Run it with `cargo run --example workers`. It exits by itself.
 #![expect(clippy::print_stdout, reason = "it is there to be watched")]

@@ -12,9 +12,11 @@ pub(crate) trait Worker {
     fn step(&mut self, now: Duration) -> Result<Duration, String>;
 }
 
-/// Restarts workers when they fail. After more than five failures within a minute, the supervisor itself fails.
+/// Restarts workers when they fail. After more than five failures within a minute, the supervisor itself
+/// fails.
 ///
-/// A supervisor is also a worker, so supervisors can form a tree. If one fails, its parent restarts the whole branch.
+/// A supervisor is also a worker, so supervisors can form a tree. If one fails, its parent restarts the whole
+/// branch.
 pub(crate) struct Supervisor {
     /// The workers, each with the time of its next step.
     workers: Vec<(Duration, Box<dyn Worker>)>,

@@ -1,5 +1,5 @@
-//! Tests simulated servers, each with a tree of workers. Workers fail, or are suspended in the middle of a step until
-//! another server is the leader.
+//! Tests simulated servers, each with a tree of workers. Workers fail, or are suspended in the middle of a
+//! step until another server is the leader.
 
 mod supervising;
 
@@ -30,7 +30,8 @@ const SUSPENDED: Duration = Duration::from_secs(1);
 /// A thread that is suspended when its server stops leading stays so for this time.
 const SUSPENDED_LONG: Duration = Duration::from_secs(2);
 
-/// The calls of one worker. They are kept after the worker has ended, because a suspended thread may still send them.
+/// The calls of one worker. They are kept after the worker has ended, because a suspended thread may still
+/// send them.
 #[derive(Default)]
 struct Line {
     /// The calls to send, and when to send them.

@@ -1,10 +1,10 @@
-//! Background work that runs on one server at a time. When that server fails, another one starts the workers, and they
-//! continue where they stopped.
+//! Background work that runs on one server at a time. When that server fails, another one starts the workers,
+//! and they continue where they stopped.
 //!
-//! The difficult part: a server does not notice at once that it was replaced, and a worker can be suspended in the
-//! middle of a step. When it continues, another worker may have taken over. A check before the step cannot prevent
-//! that. So each worker gets a greater number from the cluster when it starts, and writes with an earlier number are
-//! refused.
+//! The difficult part: a server does not notice at once that it was replaced, and a worker can be suspended
+//! in the middle of a step. When it continues, another worker may have taken over. A check before the step
+//! cannot prevent that. So each worker gets a greater number from the cluster when it starts, and writes with
+//! an earlier number are refused.
 
 use std::collections::BTreeMap;
 
@@ -19,14 +19,15 @@ pub(crate) struct Tasks {
     turns: BTreeMap<String, Turn>,
 }
 
-/// The number of a worker. It is the epoch and a counter, because the counter alone goes back when a backup is restored.
+/// The number of a worker. It is the epoch and a counter, because the counter alone goes back when a backup
+/// is restored.
 pub(crate) type Number = (u64, u64);
 
 /// The number of a task's latest worker, and the progress of the task.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Turn {
-    /// This number grows with each worker. Send it with every write to another resource, and let that resource refuse
-    /// smaller numbers than it has seen.
+    /// This number grows with each worker. Send it with every write to another resource, and let that
+    /// resource refuse smaller numbers than it has seen.
     pub(crate) number: Number,
     /// The number of completed steps.
     pub(crate) done: u64,

@@ -1,15 +1,16 @@
-//! Maelstrom's workload `broadcast`: a client gives a message to one node, and soon all nodes have it, even if the
-//! network was partitioned.
+//! Maelstrom's workload `broadcast`: a client gives a message to one node, and soon all nodes have it, even
+//! if the network was partitioned.
 //!
-//! **Fast.** The node that receives a message from a client sends it to all others at once. Each node gets it once,
-//! after a single hop. No method can use fewer messages, because every node must get one, and none can be faster. The
-//! topology that Maelstrom suggests is a grid. Along its links, a message would take up to eight hops, and most nodes
-//! would get it twice.
+//! **Fast.** The node that receives a message from a client sends it to all others at once. Each node gets it
+//! once, after a single hop. No method can use fewer messages, because every node must get one, and none can
+//! be faster. The topology that Maelstrom suggests is a grid. Along its links, a message would take up to
+//! eight hops, and most nodes would get it twice.
 //!
-//! **Reliable.** Messages can be lost, and an acknowledgement for each would double their number. Instead, twice a second
-//! each node asks another one for the messages that it lacks. For this, messages are numbered by the node that received
-//! them from a client. So a node only needs one number for each other node to describe what it has. It asks the nodes 1,
-//! 2, 4, 8, … places after itself, in turn. So after a partition, each round doubles the nodes that have a message.
+//! **Reliable.** Messages can be lost, and an acknowledgement for each would double their number. Instead,
+//! twice a second each node asks another one for the messages that it lacks. For this, messages are numbered
+//! by the node that received them from a client. So a node only needs one number for each other node to
+//! describe what it has. It asks the nodes 1, 2, 4, 8, … places after itself, in turn. So after a partition,
+//! each round doubles the nodes that have a message.
 //!
 //! `cargo workbench test -w broadcast --node-count 25 --rate 100 --latency 100 --time-limit 20`
 
@@ -32,7 +33,8 @@ enum Request {
     News {
         news: Vec<(String, usize, Value)>,
     },
-    /// Between nodes: for each node, how many of its messages the sender has without a gap. It lacks the later ones.
+    /// Between nodes: for each node, how many of its messages the sender has without a gap. It lacks the
+    /// later ones.
     Lack {
         complete: BTreeMap<String, usize>,
     },
@@ -44,7 +46,8 @@ enum Request {
 struct Known {
     messages: BTreeMap<(String, usize), Value>,
     complete: BTreeMap<String, usize>,
-    /// The name of this node in message numbers. It is new after each start, because the node counts from 0 again.
+    /// The name of this node in message numbers. It is new after each start, because the node counts from 0
+    /// again.
     source: String,
     rounds: u32,
 }

@@ -1,14 +1,15 @@
 //! Maelstrom's workload `g-counter`: a counter that only grows, stored in the service `seq-kv`.
 //!
-//! `seq-kv` is sequentially consistent: all nodes see the same changes in the same order, but **a read may return an
-//! old value**, of any age. A node that only reads the counter could return an old value forever. A successful
-//! compare-and-set is never based on an old value: each value of the key is replaced once, by one node. So the changes
-//! form a chain, and a new one can only be at its end. That is why this node also *writes* in order to read. The value
-//! contains a number that every change increases, so no value is ever repeated.
+//! `seq-kv` is sequentially consistent: all nodes see the same changes in the same order, but **a read may
+//! return an old value**, of any age. A node that only reads the counter could return an old value forever. A
+//! successful compare-and-set is never based on an old value: each value of the key is replaced once, by one
+//! node. So the changes form a chain, and a new one can only be at its end. That is why this node also
+//! *writes* in order to read. The value contains a number that every change increases, so no value is ever
+//! repeated.
 //!
-//! Two things save time. Each node adds up what it was told to add, and writes its total. And all requests that arrive
-//! during a change share the next one. If the answer to a change is lost, the node can write the same total again
-//! without any harm.
+//! Two things save time. Each node adds up what it was told to add, and writes its total. And all requests
+//! that arrive during a change share the next one. If the answer to a change is lost, the node can write the
+//! same total again without any harm.
 //!
 //! `cargo workbench test -w g-counter --node-count 3 --rate 100 --time-limit 20 --nemesis partition`
 

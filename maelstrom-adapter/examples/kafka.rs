@@ -1,12 +1,13 @@
 //! Maelstrom's workload `kafka`: logs to which clients append messages, as in Apache Kafka.
 //!
-//! Each message gets the next number in its log, which is called its offset. All clients must see the messages in the
-//! order of their offsets, so two nodes must never assign the same one. That is why the nodes agree on one order of all
-//! requests, with the consensus protocol Raft. Then each of them assigns the same offsets. An acknowledged message is
-//! stored on a majority of the nodes, so it survives the loss of the others.
+//! Each message gets the next number in its log, which is called its offset. All clients must see the
+//! messages in the order of their offsets, so two nodes must never assign the same one. That is why the nodes
+//! agree on one order of all requests, with the consensus protocol Raft. Then each of them assigns the same
+//! offsets. An acknowledged message is stored on a majority of the nodes, so it survives the loss of the
+//! others.
 //!
-//! A poll changes nothing, so it needs no place in that order and is answered by `query`. This saves most of the
-//! messages between nodes, because clients read more often than they write.
+//! A poll changes nothing, so it needs no place in that order and is answered by `query`. This saves most of
+//! the messages between nodes, because clients read more often than they write.
 //!
 //! `cargo workbench test -w kafka --rate 100 --time-limit 30 --nemesis partition`
 

@@ -1,13 +1,13 @@
 //! Maelstrom's workload `lin-kv`: a linearizable key-value store.
 //!
-//! Linearizable means that every client sees the latest value, no matter which node it asks. A single node cannot
-//! guarantee this alone, because another node may have accepted a newer write. So the nodes first agree on one order of
-//! all requests, with the consensus protocol Raft, and then each of them executes the same requests in the same order.
-//! A majority of the nodes is enough for that. Nodes without a majority wait, and give no answer rather than an old
-//! one.
+//! Linearizable means that every client sees the latest value, no matter which node it asks. A single node
+//! cannot guarantee this alone, because another node may have accepted a newer write. So the nodes first
+//! agree on one order of all requests, with the consensus protocol Raft, and then each of them executes the
+//! same requests in the same order. A majority of the nodes is enough for that. Nodes without a majority
+//! wait, and give no answer rather than an old one.
 //!
-//! Reads change nothing, so they need no place in that order and are answered by `query`. The node only asks a majority
-//! whether its state is current.
+//! Reads change nothing, so they need no place in that order and are answered by `query`. The node only asks
+//! a majority whether its state is current.
 //!
 //! `cargo workbench test -w lin-kv --concurrency 2n --rate 100 --time-limit 30 --nemesis partition`
 

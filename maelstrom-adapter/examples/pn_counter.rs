@@ -1,14 +1,15 @@
-//! Maelstrom's workload `pn-counter`: a counter that can be increased and decreased. In the end, all nodes have the
-//! same value.
+//! Maelstrom's workload `pn-counter`: a counter that can be increased and decreased. In the end, all nodes
+//! have the same value.
 //!
-//! As in the example `g_set`, nodes merge what they know, so that lost, duplicated and late messages do no harm. But
-//! two sums cannot be merged: if one node has 5 and another has 7, nobody knows which additions are in both. So each
-//! node keeps two totals of its own, one for everything that it has added and one for everything that it has
-//! subtracted, and a copy of the totals of the others. Totals only grow, and only their own node changes them. So if
-//! there are two copies, the larger one is newer. The value of the counter is the sum over all nodes.
+//! As in the example `g_set`, nodes merge what they know, so that lost, duplicated and late messages do no
+//! harm. But two sums cannot be merged: if one node has 5 and another has 7, nobody knows which additions are
+//! in both. So each node keeps two totals of its own, one for everything that it has added and one for
+//! everything that it has subtracted, and a copy of the totals of the others. Totals only grow, and only
+//! their own node changes them. So if there are two copies, the larger one is newer. The value of the counter
+//! is the sum over all nodes.
 //!
-//! With only one total for each node, the total could also decrease. Then the larger copy would not always be the newer
-//! one.
+//! With only one total for each node, the total could also decrease. Then the larger copy would not always be
+//! the newer one.
 //!
 //! `cargo workbench test -w pn-counter --rate 100 --time-limit 30 --availability total --nemesis partition`
 

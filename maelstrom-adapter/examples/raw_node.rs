@@ -1,11 +1,12 @@
-//! The whole project in one file: a `RawNode`, a main loop over one channel, and Maelstrom's workload `lin-kv`.
+//! The whole project in one file: a `RawNode`, a main loop over one channel, and Maelstrom's workload
+//! `lin-kv`.
 //!
-//! One thread reads the standard input, and one is a timer. Both feed the channel. The loop calls `step`, `propose` and
-//! `tick`, and then does what each `Ready` says. Writes become proposals, and applied entries become replies. Reads need
-//! no entry: the node only asks whether its state is current.
+//! One thread reads the standard input, and one is a timer. Both feed the channel. The loop calls `step`,
+//! `propose` and `tick`, and then does what each `Ready` says. Writes become proposals, and applied entries
+//! become replies. Reads need no entry: the node only asks whether its state is current.
 //!
-//! It uses nothing of Quorate but the core. The log is in memory, so it survives partitions and pauses, but a node that
-//! was killed must not be started again. The example `lin_kv` has a log on disk.
+//! It uses nothing of Quorate but the core. The log is in memory, so it survives partitions and pauses, but a
+//! node that was killed must not be started again. The example `lin_kv` has a log on disk.
 //!
 //! ```sh
 //! cargo build -p maelstrom-adapter --example raw_node
@@ -49,7 +50,8 @@ enum Input {
     End,
 }
 
-/// One line of Maelstrom's protocol. A client's request is also what the log stores, so an entry says whom to answer.
+/// One line of Maelstrom's protocol. A client's request is also what the log stores, so an entry says whom to
+/// answer.
 #[derive(Serialize, Deserialize)]
 struct Message {
     src: String,
@@ -85,7 +87,8 @@ fn main() -> Result {
         }
         sender.send(Input::End)
     });
-    // The first message of Maelstrom names the nodes. Messages of faster nodes may come before it, and are dropped.
+    // The first message of Maelstrom names the nodes. Messages of faster nodes may come before it, and are
+    // dropped.
     for input in &inputs {
         match input {
             Input::Message(message) => {
@@ -159,7 +162,8 @@ impl Node {
             }
             Ok(Body::Write { .. } | Body::Cas { .. }) => {
                 match self.raw.propose(serde_json::to_vec(&message)?) {
-                    // The reply is sent when the entry is applied. If that never happens, the client times out.
+                    // The reply is sent when the entry is applied. If that never happens, the client times
+                    // out.
                     Ok(Proposed::Appended(_)) => {}
                     Ok(Proposed::Forwarded(id)) => drop(self.forwards.insert(id, message)),
                     Err(refusal) => reply(&message, error(TEMPORARILY_UNAVAILABLE, refusal))?,

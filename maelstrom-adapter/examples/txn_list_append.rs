@@ -1,13 +1,14 @@
 //! Maelstrom's workload `txn-list-append`: transactions that read lists and append to them, with strict
 //! serializability.
 //!
-//! Strictly serializable means that the transactions seem to run one after another, and that a transaction comes after
-//! all others that ended before it began. Databases that run transactions concurrently need locks or conflict checks
-//! for that. Here, the transactions really run one after another: the nodes agree on one order of all transactions,
-//! with the consensus protocol Raft, and each node executes them in this order. No transaction ever has to be aborted.
+//! Strictly serializable means that the transactions seem to run one after another, and that a transaction
+//! comes after all others that ended before it began. Databases that run transactions concurrently need locks
+//! or conflict checks for that. Here, the transactions really run one after another: the nodes agree on one
+//! order of all transactions, with the consensus protocol Raft, and each node executes them in this order. No
+//! transaction ever has to be aborted.
 //!
-//! Transactions that only read need no place in that order. They are answered by `query`, after a majority has confirmed
-//! that this node's state is current.
+//! Transactions that only read need no place in that order. They are answered by `query`, after a majority
+//! has confirmed that this node's state is current.
 //!
 //! `cargo workbench test -w txn-list-append --rate 100 --time-limit 30 --nemesis partition`
 
@@ -23,7 +24,8 @@ enum Request {
     Txn { txn: Vec<Step> },
 }
 
-/// The action, the list, and the element. For a read, the element is `null`, and the answer has the whole list instead.
+/// The action, the list, and the element. For a read, the element is `null`, and the answer has the whole
+/// list instead.
 #[derive(Serialize, Deserialize)]
 struct Step(Action, Value, Value);
 

@@ -1,11 +1,13 @@
-//! Maelstrom's workload `txn-rw-register`: transactions that read and write registers, with strict serializability.
+//! Maelstrom's workload `txn-rw-register`: transactions that read and write registers, with strict
+//! serializability.
 //!
-//! As in the example `txn_list_append`, all nodes execute the same transactions one after another, in an order on which
-//! they have agreed. So each transaction sees the writes of all earlier ones, including those that were sent to other
-//! nodes.
+//! As in the example `txn_list_append`, all nodes execute the same transactions one after another, in an
+//! order on which they have agreed. So each transaction sees the writes of all earlier ones, including those
+//! that were sent to other nodes.
 //!
-//! The price is that a node without a majority cannot answer. The example `txn_rw_register_available` always answers,
-//! and guarantees less: a transaction may see old values. The right choice depends on what a wrong answer costs.
+//! The price is that a node without a majority cannot answer. The example `txn_rw_register_available` always
+//! answers, and guarantees less: a transaction may see old values. The right choice depends on what a wrong
+//! answer costs.
 //!
 //! `cargo workbench test -w txn-rw-register --rate 100 --time-limit 30 --nemesis partition`
 
@@ -21,8 +23,8 @@ enum Request {
     Txn { txn: Vec<Step> },
 }
 
-/// The action, the register, and the value. For a read, the value is `null`, and the answer has the value of the
-/// register instead.
+/// The action, the register, and the value. For a read, the value is `null`, and the answer has the value of
+/// the register instead.
 #[derive(Serialize, Deserialize)]
 struct Step(Action, Value, Value);
 

@@ -1,24 +1,24 @@
-//! Maelstrom's workload `txn-rw-register` with the isolation level read committed: every node executes transactions
-//! alone, even if it is cut off.
+//! Maelstrom's workload `txn-rw-register` with the isolation level read committed: every node executes
+//! transactions alone, even if it is cut off.
 //!
-//! *Read committed* means that a transaction does not see unfinished or aborted writes of others, and that the writes
-//! of two transactions are never mixed. It does not limit how old the values may be that a transaction reads. So a node
-//! does not have to ask the others:
+//! *Read committed* means that a transaction does not see unfinished or aborted writes of others, and that
+//! the writes of two transactions are never mixed. It does not limit how old the values may be that a
+//! transaction reads. So a node does not have to ask the others:
 //!
 //! - A node executes one transaction at a time, on its own registers. Nobody sees half of a transaction.
-//! - Each transaction has a timestamp: a counter, and the node's name to distinguish transactions with the same count.
-//!   If there are two writes to a register, all nodes keep the one with the later timestamp, no matter in which order
-//!   they receive them.
-//! - A node's counter is always higher than all timestamps that it has seen (a Lamport clock). So a transaction has a
-//!   later timestamp than those whose writes it has read, and there can be no cycle in which each of two transactions
-//!   comes before the other.
+//! - Each transaction has a timestamp: a counter, and the node's name to distinguish transactions with the
+//!   same count. If there are two writes to a register, all nodes keep the one with the later timestamp, no
+//!   matter in which order they receive them.
+//! - A node's counter is always higher than all timestamps that it has seen (a Lamport clock). So a
+//!   transaction has a later timestamp than those whose writes it has read, and there can be no cycle in
+//!   which each of two transactions comes before the other.
 //!
-//! Writes are sent to the others in small batches. Each batch is sent again until it is acknowledged. The example
-//! `txn_rw_register` guarantees strict serializability, and needs a majority for it.
+//! Writes are sent to the others in small batches. Each batch is sent again until it is acknowledged. The
+//! example `txn_rw_register` guarantees strict serializability, and needs a majority for it.
 //!
-//! `cargo workbench test -w txn-rw-register --bin target/release/examples/txn_rw_register_available --node-count 2
-//! --concurrency 2n --rate 1000 --time-limit 20 --consistency-models read-committed --availability total --nemesis
-//! partition`
+//! `cargo workbench test -w txn-rw-register --bin target/release/examples/txn_rw_register_available
+//! --node-count 2 --concurrency 2n --rate 1000 --time-limit 20 --consistency-models read-committed
+//! --availability total --nemesis partition`
 
 use std::collections::HashMap;
 use std::time::Duration;

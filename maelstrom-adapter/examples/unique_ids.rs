@@ -1,7 +1,8 @@
 //! Maelstrom's workload `unique-ids`: every node generates ids, and no two of them are ever equal.
 //!
-//! A shared counter would work, but a node that is cut off from the others could not use it. In this example, a node
-//! does not ask any other node, so it can always answer. An id is a number with three parts, as in Twitter's Snowflake:
+//! A shared counter would work, but a node that is cut off from the others could not use it. In this example,
+//! a node does not ask any other node, so it can always answer. An id is a number with three parts, as in
+//! Twitter's Snowflake:
 //!
 //! | bits | part | reason |
 //! |---|---|---|
@@ -9,11 +10,12 @@
 //! | 12 | a sequence number | the node generates many ids in a millisecond |
 //! | 10 | the node's position among all nodes | other nodes generate ids at the same time |
 //!
-//! If there are more ids in a millisecond than sequence numbers, or if the clock goes back, the node continues to count
-//! from its last id. An id could only be repeated if the clock goes back while the node is down.
+//! If there are more ids in a millisecond than sequence numbers, or if the clock goes back, the node
+//! continues to count from its last id. An id could only be repeated if the clock goes back while the node is
+//! down.
 //!
-//! `cargo workbench test -w unique-ids --node-count 3 --rate 1000 --time-limit 30 --availability total --nemesis
-//! partition`
+//! `cargo workbench test -w unique-ids --node-count 3 --rate 1000 --time-limit 30 --availability total
+//! --nemesis partition`
 
 use std::time::UNIX_EPOCH;
 

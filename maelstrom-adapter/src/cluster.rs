@@ -4,7 +4,8 @@ use quorate_node::consensus::NodeId;
 
 /// The names of all nodes, and the position of this one.
 ///
-/// Raft identifies nodes by numbers. Node *i* of the sorted names is `NodeId(i + 1)`, which is the same on every node.
+/// Raft identifies nodes by numbers. Node *i* of the sorted names is `NodeId(i + 1)`, which is the same on
+/// every node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Cluster {
     names: Vec<String>,

@@ -1,13 +1,13 @@
-//! The files of a node below `--data-dir`. With them, the node can continue under its name after its process was
-//! killed.
+//! The files of a node below `--data-dir`. With them, the node can continue under its name after its process
+//! was killed.
 //!
 //! ```text
 //! DIR/n1/cluster.json    who it is, of which cluster, and how often it was started
 //! DIR/n1/log/            its log, votes and snapshots
 //! ```
 //!
-//! Raft's numbers for nodes depend on the names in `init`. With other names, the same number would mean another node,
-//! which could then vote twice. So the names are stored, and other names are refused.
+//! Raft's numbers for nodes depend on the names in `init`. With other names, the same number would mean
+//! another node, which could then vote twice. So the names are stored, and other names are refused.
 
 use std::{
     fmt::Write as _,
@@ -49,8 +49,8 @@ pub(crate) fn open(
     Ok(DataDir { storage, boot_count })
 }
 
-/// Converts the name of a node to that of a directory. Different names stay different, and no name leads out of the
-/// parent directory.
+/// Converts the name of a node to that of a directory. Different names stay different, and no name leads out
+/// of the parent directory.
 fn directory_name(name: &str) -> String {
     let mut directory = String::new();
     for byte in name.bytes() {
@@ -106,8 +106,8 @@ fn save(directory: &Path, path: &Path, identity: &Identity) -> io::Result<()> {
     File::open(directory)?.sync_all()
 }
 
-/// Why a node cannot continue from its directory. It must not take part in the cluster without this data, because it
-/// may have voted.
+/// Why a node cannot continue from its directory. It must not take part in the cluster without this data,
+/// because it may have voted.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DataError {
     #[error("{}: {source}; give --data-dir a directory that this process can read and write", path.display())]

@@ -1,9 +1,9 @@
-//! Replicated [Maelstrom](https://github.com/jepsen-io/maelstrom) nodes: they offer any [`Replicated`] state as a
-//! linearizable service.
+//! Replicated [Maelstrom](https://github.com/jepsen-io/maelstrom) nodes: they offer any [`Replicated`] state
+//! as a linearizable service.
 //!
-//! A node of the library [`maelstrom`] answers each request from its own state. With this crate, the same request enum
-//! is applied to a state that is replicated on all nodes, with the consensus protocol Raft. So the nodes behave like a
-//! single one, and each request is a transaction.
+//! A node of the library [`maelstrom`] answers each request from its own state. With this crate, the same
+//! request enum is applied to a state that is replicated on all nodes, with the consensus protocol Raft. So
+//! the nodes behave like a single one, and each request is a transaction.
 //!
 //! ```no_run
 //! use maelstrom_adapter::serde::{Deserialize, Serialize};
@@ -42,9 +42,10 @@
 //! If your package depends on `serde` itself, leave out `crate = …`.
 //!
 //! # Read-only requests
-//! By default, every request is written to the log of all nodes. If a request changes nothing, this is not necessary:
-//! let [`Replicated::query`] answer it. Then it is not passed to `apply`, and a majority only confirms that the state of
-//! this node is current. Whether `query` returns an answer must depend on the request, and not on the state.
+//! By default, every request is written to the log of all nodes. If a request changes nothing, this is not
+//! necessary: let [`Replicated::query`] answer it. Then it is not passed to `apply`, and a majority only
+//! confirms that the state of this node is current. Whether `query` returns an answer must depend on the
+//! request, and not on the state.
 //!
 //! ```
 //! # use maelstrom_adapter::Replicated;
@@ -85,11 +86,12 @@
 //! one second, or ten times the latency if that is longer, and all others for five seconds.
 //!
 //! # Supported types
-//! Requests and states are [encoded](quorate_node::typed#which-types) with the names of their fields and variants. So you
-//! can use all of serde's attributes, `serde_json::Value`, and maps with any keys. If a node's directory has requests
-//! from an earlier version of your program, the node can read them if new fields have `#[serde(default)]` and no field
-//! or variant was removed. If the leader has a newer version and accepts a request that this version does not know, the
-//! node stops. It continues when the newer version is started.
+//! Requests and states are [encoded](quorate_node::typed#which-types) with the names of their fields and
+//! variants. So you can use all of serde's attributes, `serde_json::Value`, and maps with any keys. If a
+//! node's directory has requests from an earlier version of your program, the node can read them if new
+//! fields have `#[serde(default)]` and no field or variant was removed. If the leader has a newer version and
+//! accepts a request that this version does not know, the node stops. It continues when the newer version is
+//! started.
 //!
 //! `apply` must do the same on all nodes. So do not use clocks, random numbers, or the order of a `HashMap`.
 
@@ -130,7 +132,8 @@ struct CommandLine {
 
 /// Runs a node with a replicated state until stdin ends. Call this in `main`.
 ///
-/// The program accepts the options in [`NodeOptions`]; `--help` lists them. `state` must be the same on all nodes.
+/// The program accepts the options in [`NodeOptions`]; `--help` lists them. `state` must be the same on all
+/// nodes.
 ///
 /// # Errors
 /// Fails if the options contradict each other, if stdin or stdout fails, or if the node cannot continue.
@@ -142,8 +145,8 @@ where
     run_on(state, CommandLine::parse().options, io::stdin(), io::stdout())
 }
 
-/// Does the same as [`run`] with any options and any two streams. Use it for programs with their own options, and for
-/// tests.
+/// Does the same as [`run`] with any options and any two streams. Use it for programs with their own options,
+/// and for tests.
 ///
 /// # Errors
 /// Fails if the options contradict each other, if a stream fails, or if the node cannot continue.

@@ -1,7 +1,7 @@
 //! Log messages with Maelstrom's names for nodes.
 //!
-//! Raft identifies nodes by numbers. For example, it logs `n1 leads term 3` about the node that Maelstrom calls `n0`.
-//! The readers of the log only know the name.
+//! Raft identifies nodes by numbers. For example, it logs `n1 leads term 3` about the node that Maelstrom
+//! calls `n0`. The readers of the log only know the name.
 
 use std::sync::Arc;
 
@@ -11,8 +11,8 @@ use slog::{Drain, KV, Key, Never, OwnedKVList, Record, RecordStatic, Serializer,
 /// If one of these is next to a word, the word is part of a path.
 const IN_PATHS: [char; 3] = ['/', '-', '_'];
 
-/// Returns a logger that replaces the number of each node by its name, and passes the messages on to `logger`. The
-/// first of `names` belongs to number 1.
+/// Returns a logger that replaces the number of each node by its name, and passes the messages on to
+/// `logger`. The first of `names` belongs to number 1.
 pub(crate) fn with_names(logger: Logger, names: &[String]) -> Logger {
     Logger::root(Renaming { names: names.into(), logger }, o!())
 }

@@ -1,14 +1,16 @@
-//! A file system on real files, in which a killed process loses its unsynced data. It is used for `--lose-unsynced`.
+//! A file system on real files, in which a killed process loses its unsynced data. It is used for
+//! `--lose-unsynced`.
 //!
-//! The operating system keeps everything that a killed process has written, so a test with `kill -9` alone cannot find
-//! a missing sync. With this file system, writes stay in the memory of the process until they are synced. One page in
-//! four is written to the file at once, as a kernel may do at any time, so that a kill leaves a mixture of old and new
-//! pages. Changes of names take effect at once: if a file is renamed before it is synced, it has its new name and its
-//! old contents after a kill. Syncs can be slowed down, so that there is more time to lose data that was acknowledged
-//! too early.
+//! The operating system keeps everything that a killed process has written, so a test with `kill -9` alone
+//! cannot find a missing sync. With this file system, writes stay in the memory of the process until they are
+//! synced. One page in four is written to the file at once, as a kernel may do at any time, so that a kill
+//! leaves a mixture of old and new pages. Changes of names take effect at once: if a file is renamed before
+//! it is synced, it has its new name and its old contents after a kill. Syncs can be slowed down, so that
+//! there is more time to lose data that was acknowledged too early.
 //!
-//! The simulator also has a file system that loses data, `quorate_simulator::disk::SimulatedFileSystem`. It exists in
-//! the memory of one process and simulates crashes inside of it, so it would not survive a real `kill -9`.
+//! The simulator also has a file system that loses data, `quorate_simulator::disk::SimulatedFileSystem`. It
+//! exists in the memory of one process and simulates crashes inside of it, so it would not survive a real
+//! `kill -9`.
 
 use std::{
     collections::HashMap,
@@ -31,8 +33,8 @@ const PAGE_BYTES: usize = 4096;
 /// One page in this many is written to the file at once.
 const WRITTEN_THROUGH: u64 = 4;
 
-/// A file system in which a killed process loses its unsynced data. It keeps whole files in memory, so it is only
-/// suitable for small logs.
+/// A file system in which a killed process loses its unsynced data. It keeps whole files in memory, so it is
+/// only suitable for small logs.
 pub struct LossyFileSystem {
     files: Mutex<HashMap<PathBuf, Arc<Held>>>,
     device: Arc<Device>,
@@ -42,7 +44,8 @@ pub struct LossyFileSystem {
 struct Device {
     /// The minimum duration of a sync.
     sync_time: Duration,
-    /// For how long after a sync later syncs do nothing. It is zero, except in the test that this error is found.
+    /// For how long after a sync later syncs do nothing. It is zero, except in the test that this error is
+    /// found.
     lie: Duration,
     /// How many pages were written so far.
     pages: AtomicU64,

@@ -19,31 +19,34 @@ use crate::lossy_file_system::LossyFileSystem;
 /// The options that every node has. Flatten them into the command line of your own program.
 #[derive(Clone, PartialEq, Eq, Debug, Args)]
 pub struct NodeOptions {
-    /// The directory for the log. Each node has its own subdirectory. With it, a killed process can be started again
-    /// under its name [default: in memory, which does not allow this].
+    /// The directory for the log. Each node has its own subdirectory. With it, a killed process can be
+    /// started again under its name [default: in memory, which does not allow this].
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
     /// What to log on stderr.
     #[arg(long, value_enum, default_value_t = LogLevel::Info)]
     pub log_level: LogLevel,
-    /// The length of a tick in milliseconds, the unit of the next two options. It must be the same on all nodes.
+    /// The length of a tick in milliseconds, the unit of the next two options. It must be the same on all
+    /// nodes.
     #[arg(long, value_name = "MS", default_value_t = 50, value_parser = clap::value_parser!(u64).range(1..))]
     pub tick_ms: u64,
     /// The number of ticks between a leader's heartbeats. A heartbeat costs two messages for each follower.
     #[arg(long, value_name = "TICKS", default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..))]
     pub heartbeat_ticks: u32,
-    /// The minimum number of ticks without a leader before a node campaigns. The maximum is twice as high. The
-    /// minimum must be longer than a round trip between two nodes.
+    /// The minimum number of ticks without a leader before a node campaigns. The maximum is twice as high.
+    /// The minimum must be longer than a round trip between two nodes.
     #[arg(long, value_name = "TICKS", default_value_t = 14, value_parser = clap::value_parser!(u32).range(2..))]
     pub election_ticks: u32,
     /// Take a snapshot and compact the log after this number of bytes of commands.
     #[arg(long, value_name = "BYTES", default_value_t = 16 << 20)]
     pub compact_after_bytes: usize,
-    /// The size of a file of the log in `--data-dir`. The default is small, because many nodes of a test share a disk.
+    /// The size of a file of the log in `--data-dir`. The default is small, because many nodes of a test
+    /// share a disk.
     #[arg(long, value_name = "BYTES", default_value_t = 1 << 20,
         value_parser = clap::value_parser!(u64).range(DiskOptions::SEGMENT_BYTES_MIN..))]
     pub segment_bytes: u64,
-    /// Keep unsynced data in memory, so that a killed process loses the same as in a power failure. For tests.
+    /// Keep unsynced data in memory, so that a killed process loses the same as in a power failure. For
+    /// tests.
     #[arg(long, requires = "data_dir")]
     pub lose_unsynced: bool,
     /// The minimum duration of a sync in milliseconds, to simulate a slow disk. For tests.
@@ -53,7 +56,8 @@ pub struct NodeOptions {
     /// treats a message to a client that has gone as an error.
     #[arg(long, value_name = "MS", default_value_t = 5000)]
     pub client_timeout_ms: u64,
-    /// The seed of the election timeouts [default: a random one, which is logged]. It may be the same on all nodes.
+    /// The seed of the election timeouts [default: a random one, which is logged]. It may be the same on all
+    /// nodes.
     #[arg(long)]
     pub seed: Option<u64>,
 }
@@ -108,8 +112,8 @@ impl NodeOptions {
 
     /// Returns the configuration of node `id` for this boot, with the seed of the cluster.
     pub(crate) fn config(&self, id: NodeId, seed: u64, boot_count: u64) -> Config {
-        // The nodes of a cluster must have different election timeouts, and no boot may use the same request numbers as
-        // an earlier one. The odd factors make all these seeds different.
+        // The nodes of a cluster must have different election timeouts, and no boot may use the same request
+        // numbers as an earlier one. The odd factors make all these seeds different.
         let of_node = seed.wrapping_add(id.0.wrapping_mul(0x9E37_79B9_7F4A_7C15));
         let mut config =
             Config::new(id, of_node.wrapping_add(boot_count.wrapping_mul(0xD1B5_4A32_D192_ED03)));
@@ -138,8 +142,9 @@ impl NodeOptions {
         Duration::from_millis(self.tick_ms).saturating_mul(self.election_ticks)
     }
 
-    /// Returns how long the answer of another node may take, unless the network is slow. This should be longer than the
-    /// time between two heartbeats. It should also leave time for a relay path before the receiver campaigns.
+    /// Returns how long the answer of another node may take, unless the network is slow. This should be
+    /// longer than the time between two heartbeats. It should also leave time for a relay path before the
+    /// receiver campaigns.
     pub(crate) fn answer_timeout(&self) -> Duration {
         Duration::from_millis(self.tick_ms) * (2 * self.heartbeat_ticks + 1)
     }

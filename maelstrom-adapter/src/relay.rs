@@ -1,30 +1,35 @@
 //! Finds out which links of this node are cut, and sends messages around them through other nodes.
 //!
-//! In a partition, a node may reach a majority but not the leader. For example, in Maelstrom's `majorities-ring` every
-//! node can reach a different majority. But there is always a node that can reach both, and it can forward their
-//! messages. So a node can serve its clients if it reaches the leader directly or through one other node.
+//! In a partition, a node may reach a majority but not the leader. For example, in Maelstrom's
+//! `majorities-ring` every node can reach a different majority. But there is always a node that can reach
+//! both, and it can forward their messages. So a node can serve its clients if it reaches the leader directly
+//! or through one other node.
 //!
-//! Nodes are not told which links are cut, and a link may be cut in one direction only. A node notices it when its
-//! questions are not answered. From then on, it also sends its messages to other nodes, which forward them. To each
-//! message it adds that it does not hear the receiver ([`Route::heard_through`]). So the receiver also answers through
-//! other nodes, and adds through which node it has received the question. From then on, messages are only sent through
-//! that node. When the link works again, messages arrive directly. Both nodes notice it, and the relay paths end.
+//! Nodes are not told which links are cut, and a link may be cut in one direction only. A node notices it
+//! when its questions are not answered. From then on, it also sends its messages to other nodes, which
+//! forward them. To each message it adds that it does not hear the receiver ([`Route::heard_through`]). So
+//! the receiver also answers through other nodes, and adds through which node it has received the question.
+//! From then on, messages are only sent through that node. When the link works again, messages arrive
+//! directly. Both nodes notice it, and the relay paths end.
 //!
 //! - While answers keep arriving, no message is sent on a relay path, and nothing is added to any message.
 //!   A slow link looks like a cut one until its first answer arrives.
-//! - A message is forwarded only once, so it cannot go in circles. It may arrive more than once, which Raft allows.
-//! - If a node is down, the others try to reach it on relay paths for about two seconds, and after that only with every
-//!   tenth question.
+//! - A message is forwarded only once, so it cannot go in circles. It may arrive more than once, which Raft
+//!   allows.
+//! - If a node is down, the others try to reach it on relay paths for about two seconds, and after that only
+//!   with every tenth question.
 
 use std::time::Duration;
 
-/// The number of nodes that are asked to forward a message while it is unknown which of them can reach the receiver.
+/// The number of nodes that are asked to forward a message while it is unknown which of them can reach the
+/// receiver.
 const THROUGH_MAX: usize = 3;
 
 /// After this number of questions without an answer, a node is probably down.
 const QUESTIONS_MAX: u32 = 20;
 
-/// If a node is probably down, relay paths to it are only tried with every question whose number is a multiple of this.
+/// If a node is probably down, relay paths to it are only tried with every question whose number is a
+/// multiple of this.
 const QUESTIONS_APART: u32 = 10;
 
 /// What a node knows about its links. Nodes are identified by their positions in the cluster.
@@ -57,19 +62,20 @@ struct Peer {
 pub(crate) struct Route {
     /// The nodes that should forward it.
     pub(crate) through: Vec<usize>,
-    /// What the message says about the way back. `None` means that messages of the receiver arrive directly. Otherwise,
-    /// it lists the nodes that forward them, if there are any.
+    /// What the message says about the way back. `None` means that messages of the receiver arrive directly.
+    /// Otherwise, it lists the nodes that forward them, if there are any.
     pub(crate) heard_through: Option<Vec<usize>>,
 }
 
 impl Relay {
-    /// Creates the state of the node `own` in a cluster of `count` nodes. On a fast network, an answer takes less
-    /// than `timeout`, if it arrives at all.
+    /// Creates the state of the node `own` in a cluster of `count` nodes. On a fast network, an answer takes
+    /// less than `timeout`, if it arrives at all.
     pub(crate) fn new(own: usize, count: usize, timeout: Duration) -> Self {
         Self { own, peers: vec![Peer::default(); count], timeout }
     }
 
-    /// Is called before a message is sent to the node `to`. If `is_question` is true, that node answers at once.
+    /// Is called before a message is sent to the node `to`. If `is_question` is true, that node answers at
+    /// once.
     pub(crate) fn on_send(&mut self, to: usize, is_question: bool, now: Duration) -> Route {
         let count = self.peers.len();
         let timeout = self.timeout;
@@ -92,8 +98,8 @@ impl Relay {
         Route { through, heard_through }
     }
 
-    /// Is called when a message of the node `from` has arrived, directly or on a relay path. `heard_through` is what it
-    /// says about the way to `from`, as in [`Route`].
+    /// Is called when a message of the node `from` has arrived, directly or on a relay path. `heard_through`
+    /// is what it says about the way to `from`, as in [`Route`].
     pub(crate) fn on_receive(
         &mut self,
         from: usize,
@@ -113,8 +119,8 @@ impl Relay {
 }
 
 impl Peer {
-    /// Returns some nodes that may be able to reach it. Each call returns other ones, because in a large cluster only
-    /// some of them can.
+    /// Returns some nodes that may be able to reach it. Each call returns other ones, because in a large
+    /// cluster only some of them can.
     fn next_candidates(&mut self, count: usize, is_other: impl Fn(&usize) -> bool) -> Vec<usize> {
         let begin = self.next_candidate;
         let nodes = (begin..begin + count).map(|position| position % count);

@@ -95,8 +95,8 @@ impl<S: Replicated> Service<S> {
         self.logger = self.logger.new(o!("node" => links.cluster().own_name().to_owned()));
         let handle = node.handle();
         if boot_count == 1 && is_first {
-            // This gives a new cluster a leader at once. If the other nodes are not running yet, there is an election a
-            // little later.
+            // This gives a new cluster a leader at once. If the other nodes are not running yet, there is an
+            // election a little later.
             handle.campaign();
         }
         let (open_guard, all_answered) = mpsc::channel();
@@ -118,8 +118,8 @@ impl<S: Replicated> Service<S> {
             Err(error) => return client.answer::<()>(&Err(crash(&error))),
         };
         let open = OpenRequest { client, command, handle: handle.clone(), _guard: open_guard.clone() };
-        // The initial state is good enough for this, because it only matters whether there is an answer, and not which
-        // one.
+        // The initial state is good enough for this, because it only matters whether there is an answer, and
+        // not which one.
         let is_read = unless_it_panics(|| self.state.query(request).is_some()).unwrap_or(false);
         if !is_read {
             open.propose();

@@ -19,8 +19,9 @@ use quorate_node::{
 
 /// A replicated state that survives panics of its commands.
 ///
-/// If a command panics, it may leave the state partly changed. In this case, the state is restored from the copy that was
-/// made for the latest snapshot, and the commands since then. So the command has no effect, which is the same on all nodes.
+/// If a command panics, it may leave the state partly changed. In this case, the state is restored from the
+/// copy that was made for the latest snapshot, and the commands since then. So the command has no effect,
+/// which is the same on all nodes.
 pub(crate) struct PanicSafe<S> {
     state: Typed<S>,
     backup: RefCell<Backup<Typed<S>>>,

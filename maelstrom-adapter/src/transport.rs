@@ -4,13 +4,13 @@
 //! {"src":"n1","dest":"n2","body":{"type":"append_request","term":3,"previous":{"index":7,"term":2},"entries":2,"committed":6,"raft":"CAMQAhgB…"}}
 //! ```
 //!
-//! The field `raft` contains the whole message, in the library's wire format and base64. The fields before it are for
-//! the readers of Maelstrom's diagrams, and no node reads them. There is no `msg_id` and no reply, because Raft repeats
-//! its messages if necessary.
+//! The field `raft` contains the whole message, in the library's wire format and base64. The fields before it
+//! are for the readers of Maelstrom's diagrams, and no node reads them. There is no `msg_id` and no reply,
+//! because Raft repeats its messages if necessary.
 //!
-//! If a message is sent around a cut link, it has further fields, which are explained in [`relay`](crate::relay).
-//! `for` is the node to which the receiver has to forward it, `from` is the original sender, and `heard_through` lists
-//! the nodes that forward messages of the receiver.
+//! If a message is sent around a cut link, it has further fields, which are explained in
+//! [`relay`](crate::relay). `for` is the node to which the receiver has to forward it, `from` is the original
+//! sender, and `heard_through` lists the nodes that forward messages of the receiver.
 
 use std::{
     borrow::Cow,
@@ -44,8 +44,8 @@ const RAFT: &str = "raft";
 /// If a buffer is larger than this after it was sent, its memory is freed.
 const KEPT_BYTES_MAX: usize = 4 << 20;
 
-/// After this time, a snapshot is reported as lost, because Maelstrom does not say that it has dropped a message. A
-/// leader whose snapshot was acknowledged ignores the report.
+/// After this time, a snapshot is reported as lost, because Maelstrom does not say that it has dropped a
+/// message. A leader whose snapshot was acknowledged ignores the report.
 const SNAPSHOT_RETRY: Duration = Duration::from_secs(3);
 
 /// The links to the other nodes. The sending thread and the receiving thread share them.
@@ -70,7 +70,8 @@ impl Links {
         &self.cluster
     }
 
-    /// Returns whether the latest snapshot for `node` has to be reported as lost. This is true once for each snapshot.
+    /// Returns whether the latest snapshot for `node` has to be reported as lost. This is true once for each
+    /// snapshot.
     pub(crate) fn take_overdue_snapshot(&self, node: NodeId, now: Instant) -> bool {
         let mut deadlines = self.snapshot_deadlines.lock();
         deadlines.get(&node).is_some_and(|deadline| *deadline <= now) && deadlines.remove(&node).is_some()

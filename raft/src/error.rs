@@ -9,18 +9,19 @@ use crate::{
     transport::tcp::{SecretError, TcpError},
 };
 
-/// The advice for a directory that a server cannot use any more. It must never say to delete the directory, because that
-/// may have the only copy of an entry.
+/// The advice for a directory that a server cannot use any more. It must never say to delete the directory,
+/// because that may have the only copy of an entry.
 const TAKE_OVER: &str = "If every group has a leader without this server, move its directory aside, and start it at \
     the same address with `join` and `take_over`. Keep the old directory until all groups are healthy, because a recovery \
     may need it. If a group cannot elect a leader, see docs/guide/recovery.md";
 
-/// Why a server or a group does not start, or why a server does not keep running. Each message says what to do.
+/// Why a server or a group does not start, or why a server does not keep running. Each message says what to
+/// do.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum ServerError {
-    /// The program has asked for something impossible, such as a cluster whose list lacks this server, or a group without a
-    /// name. Or another process uses the directory.
+    /// The program has asked for something impossible, such as a cluster whose list lacks this server, or a
+    /// group without a name. Or another process uses the directory.
     #[error("{0}")]
     Config(String),
     /// The other servers do not let this one create or join a cluster, or the cluster cannot have the group.
@@ -48,8 +49,8 @@ pub enum ServerError {
     /// A file in the directory is damaged or missing, or belongs to another server.
     #[error("{0}. {TAKE_OVER}")]
     Damaged(String),
-    /// Entries or the snapshot of the metadata or of the main group are damaged, and no other server has helped within the
-    /// [timeout](crate::ServerBuilder::timeout), or there is none.
+    /// Entries or the snapshot of the metadata or of the main group are damaged, and no other server has
+    /// helped within the [timeout](crate::ServerBuilder::timeout), or there is none.
     #[error("{0}")]
     NotRepaired(String),
     /// The server cannot listen at its address.
@@ -102,7 +103,8 @@ impl VersionSupport {
     }
 }
 
-/// Describes an error of the log. For damage, it gives the advice for a server instead of that for a single node.
+/// Describes an error of the log. For damage, it gives the advice for a server instead of that for a single
+/// node.
 fn describe(error: &OpenError) -> String {
     if let OpenError::Damaged(damage) = error {
         format!("{damage}; check the disk. {TAKE_OVER}")

@@ -1,5 +1,5 @@
-//! Internal parts of the library that the simulator, tests and benchmarks use. This is not part of the public API, and
-//! may change in every version.
+//! Internal parts of the library that the simulator, tests and benchmarks use. This is not part of the public
+//! API, and may change in every version.
 
 mod raw_client;
 

@@ -1,5 +1,5 @@
-//! Replicates the state of your program to several machines with the Raft consensus algorithm. It uses threads, and
-//! needs no async runtime.
+//! Replicates the state of your program to several machines with the Raft consensus algorithm. It uses
+//! threads, and needs no async runtime.
 //!
 //! You write a type for the state, and the commands that change it. The library does the rest:
 //!
@@ -51,30 +51,32 @@
 //! }
 //! ```
 //!
-//! Each machine adds a job. So the first one prints `["paint the fence"]`, and the last one prints it three times. If
-//! one machine fails, the other two continue. In `Cargo.toml`:
+//! Each machine adds a job. So the first one prints `["paint the fence"]`, and the last one prints it three
+//! times. If one machine fails, the other two continue. In `Cargo.toml`:
 //!
 //! ```toml
 //! quorate = { path = "../quorate/raft" } # in your clone; there is no release yet
 //! serde = { version = "1", features = ["derive"] }
 //! ```
 //!
-//! **New here?** The guide is in the folder `docs/guide` of the repository. `docs/guide/getting_started.md` leads from an empty
-//! folder to three machines, and `docs/guide/guarantees.md` lists every guarantee.
+//! **New here?** The guide is in the folder `docs/guide` of the repository. `docs/guide/getting_started.md`
+//! leads from an empty folder to three machines, and `docs/guide/guarantees.md` lists every guarantee.
 //!
 //! # The three types of most programs
 //!
-//! - [`Replicated`] is your state, with its commands and replies. A state in a database implements [`typed::OnDiskStateMachine`] instead.
+//! - [`Replicated`] is your state, with its commands and replies. A state in a database implements
+//!   [`typed::OnDiskStateMachine`] instead.
 //! - A [`Server`] stores a replica of that state, and forms a cluster with the others by itself.
 //! - A [`Client`] uses the cluster from another program. It has the same methods for commands and reads.
 //!
-//! An [`Admin`] shows the status of a cluster and changes its members, and [`recovery`] has backups. [`metrics`] are for Prometheus, and
-//! [`logging`] says where log messages go. The crate `quorate-simulator` tests your state in whole clusters with simulated time,
-//! networks and disks.
+//! An [`Admin`] shows the status of a cluster and changes its members, and [`recovery`] has backups.
+//! [`metrics`] are for Prometheus, and [`logging`] says where log messages go. The crate `quorate-simulator`
+//! tests your state in whole clusters with simulated time, networks and disks.
 //!
 //! # Without a server
 //!
-//! The lower levels are crates of their own. If you need only one of them, depend on it, and you compile nothing above it.
+//! The lower levels are crates of their own. If you need only one of them, depend on it, and you compile
+//! nothing above it.
 //!
 //! | module | crate | contents |
 //! |---|---|---|

@@ -1,5 +1,5 @@
-//! A replicated queue of jobs with an HTTP interface. Arguments: where HTTP is served, the address of this server, and
-//! the addresses of all servers.
+//! A replicated queue of jobs with an HTTP interface. Arguments: where HTTP is served, the address of this
+//! server, and the addresses of all servers.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -24,8 +24,8 @@ use tokio::{net::TcpListener, task::spawn_blocking, time::timeout};
 /// How long the key of a request is remembered. A request that is repeated later counts as a new one.
 const KEY_LIFETIME: Duration = Duration::from_secs(24 * 3_600);
 
-/// The header `Idempotency-Key` of a request. An HTTP client chooses a new one for each request, and sends the same one
-/// when it repeats the request.
+/// The header `Idempotency-Key` of a request. An HTTP client chooses a new one for each request, and sends
+/// the same one when it repeats the request.
 type Key = Vec<u8>;
 
 #[derive(Clone, Default, Serialize, Deserialize)]

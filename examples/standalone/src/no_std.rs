@@ -1,6 +1,7 @@
 //! Does not compile if the core, or one of its dependencies, brings in the standard library.
 //!
-//! The standard library has a panic handler, and a program can only have one. So this needs no special target.
+//! The standard library has a panic handler, and a program can only have one. So this needs no special
+//! target.
 
 #![no_std]
 

@@ -48,7 +48,8 @@ fn the_worker_that_fails_is_started_again_alone_or_with_the_others() {
             Box::new(Noting("b", vec![3], Rc::clone(&notes))),
         ]
     };
-    // The second failure is 200 ms after the first, and the third 400 ms later. Then the third second is over.
+    // The second failure is 200 ms after the first, and the third 400 ms later. Then the third second is
+    // over.
     assert_eq!(run(Supervisor::one_by_one(workers()), &notes, 10).0, ["b starts"; 3]);
     let all = run(Supervisor::together(workers()), &notes, 10).0;
     assert_eq!(all, ["a starts", "b starts", "a starts", "b starts", "a starts", "b starts"]);
@@ -60,8 +61,8 @@ fn a_branch_that_gives_up_is_started_again_by_the_supervisor_above() {
     let failing = Noting("a", (0..1_000).collect(), Rc::clone(&notes));
     let branch = Supervisor::one_by_one(vec![Box::new(failing)]);
     let (happened, _) = run(Supervisor::one_by_one(vec![Box::new(branch)]), &notes, 1_000);
-    // The worker's own supervisor restarts it five times, and then fails. The supervisor above restarts the branch five
-    // times.
+    // The worker's own supervisor restarts it five times, and then fails. The supervisor above restarts the
+    // branch five times.
     assert_eq!(happened.len(), 5 * 6 + 5 + 1, "{happened:?}");
     assert_eq!(happened.last().unwrap(), "a fails");
 }

@@ -8,8 +8,8 @@ use serde_json::Value;
 /// The result of handlers. `main` can return it too.
 pub type Result<T = (), E = Error> = std::result::Result<T, E>;
 
-/// Why a request has failed. A handler returns this to refuse a request, and calls to other nodes return it when they
-/// fail.
+/// Why a request has failed. A handler returns this to refuse a request, and calls to other nodes return it
+/// when they fail.
 ///
 /// An error of a handler is sent as Maelstrom's `error` message. Use `?` to pass on the errors of calls.
 ///
@@ -75,16 +75,16 @@ impl fmt::Debug for Error {
 
 impl std::error::Error for Error {}
 
-/// Converts an error of the node's own files or sockets. It becomes [`ErrorCode::Crash`], because part of the work may
-/// have been done.
+/// Converts an error of the node's own files or sockets. It becomes [`ErrorCode::Crash`], because part of the
+/// work may have been done.
 impl From<std::io::Error> for Error {
     fn from(error: std::io::Error) -> Self {
         Self::new(ErrorCode::Crash, error.to_string())
     }
 }
 
-/// Converts an error about unexpected JSON. It becomes [`ErrorCode::Crash`], because part of the work may have been
-/// done.
+/// Converts an error about unexpected JSON. It becomes [`ErrorCode::Crash`], because part of the work may
+/// have been done.
 impl From<serde_json::Error> for Error {
     fn from(error: serde_json::Error) -> Self {
         Self::new(ErrorCode::Crash, error.to_string())
@@ -93,9 +93,9 @@ impl From<serde_json::Error> for Error {
 
 /// The errors of Maelstrom's protocol, with their numbers.
 ///
-/// A *definite* error guarantees that the operation has not happened and never will. After an *indefinite* error, it
-/// may have happened, and may still happen. Maelstrom's checkers rely on this difference: if a node answers a write
-/// with a definite error, and the write becomes visible later, the test fails.
+/// A *definite* error guarantees that the operation has not happened and never will. After an *indefinite*
+/// error, it may have happened, and may still happen. Maelstrom's checkers rely on this difference: if a node
+/// answers a write with a definite error, and the write becomes visible later, the test fails.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 #[serde(from = "u32", into = "u32")]
 #[non_exhaustive]

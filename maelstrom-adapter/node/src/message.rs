@@ -40,18 +40,18 @@ impl<'a> Message<'a> {
         self.envelope.body
     }
 
-    /// Converts the body to a `T`: a struct, or an enum with `#[serde(tag = "type")]`. It can borrow strings from the
-    /// message.
+    /// Converts the body to a `T`: a struct, or an enum with `#[serde(tag = "type")]`. It can borrow strings
+    /// from the message.
     ///
     /// # Errors
-    /// Returns the error to answer with: [`ErrorCode::NotSupported`] if the enum has no variant for the `type`, or else
-    /// [`ErrorCode::MalformedRequest`].
+    /// Returns the error to answer with: [`ErrorCode::NotSupported`] if the enum has no variant for the
+    /// `type`, or else [`ErrorCode::MalformedRequest`].
     pub fn parse<T: Deserialize<'a>>(&self) -> Result<T> {
         parse(self.kind(), self.body())
     }
 
-    /// Returns an address for the answer, which can be used now or later, or `None` if the sender does not wait for an
-    /// answer.
+    /// Returns an address for the answer, which can be used now or later, or `None` if the sender does not
+    /// wait for an answer.
     #[must_use]
     pub fn return_address(&self) -> Option<ReturnAddress> {
         let address = self.envelope.return_address(self.node.outbox())?;
@@ -82,8 +82,8 @@ pub(crate) fn kind_of(body: &str) -> String {
 
 /// Returns whether `T` is an enum without a variant for messages of type `kind`.
 fn is_unknown<'a, T: Deserialize<'a>>(kind: &str) -> bool {
-    // This tries a message that only has a type. An enum looks for the variant first, before it reports any other
-    // error.
+    // This tries a message that only has a type. An enum looks for the variant first, before it reports any
+    // other error.
     let message = [("type", kind.to_owned())].into_iter();
     matches!(T::deserialize(MapDeserializer::new(message)), Err(Mismatch::UnknownVariant))
 }

@@ -18,8 +18,8 @@ use crate::{
     scheduler::Scheduler,
 };
 
-/// How long [`Node::deliver`] waits before it sends a message again. It is enough for an answer over a slow link. Each
-/// wait is longer than the last, up to [`LAST_WAIT`].
+/// How long [`Node::deliver`] waits before it sends a message again. It is enough for an answer over a slow
+/// link. Each wait is longer than the last, up to [`LAST_WAIT`].
 const FIRST_WAIT: Duration = Duration::from_millis(500);
 const LAST_WAIT: Duration = Duration::from_secs(2);
 
@@ -98,8 +98,8 @@ impl Node {
         &self.shared.others
     }
 
-    /// Returns the neighbours of this node in the topology of the workload `broadcast`. In other workloads, and before
-    /// the topology has arrived, these are all other nodes.
+    /// Returns the neighbours of this node in the topology of the workload `broadcast`. In other workloads,
+    /// and before the topology has arrived, these are all other nodes.
     #[must_use]
     pub fn neighbours(&self) -> &[String] {
         self.shared.neighbours.get().unwrap_or(&self.shared.others)
@@ -130,20 +130,20 @@ impl Node {
         }
     }
 
-    /// Sends a message to all [neighbours](Self::neighbours), except for the [sender](Self::sender) of the message that
-    /// is being handled.
+    /// Sends a message to all [neighbours](Self::neighbours), except for the [sender](Self::sender) of the
+    /// message that is being handled.
     pub fn broadcast(&self, body: impl Serialize) {
         for neighbour in self.neighbours().iter().filter(|neighbour| **neighbour != *self.sender) {
             self.send(neighbour, &body);
         }
     }
 
-    /// Sends a message to another node, and repeats it until there is an answer. So it also arrives if the network was
-    /// partitioned for a while. Returns at once.
+    /// Sends a message to another node, and repeats it until there is an answer. So it also arrives if the
+    /// network was partitioned for a while. Returns at once.
     ///
-    /// The other node may receive the message more than once. It acknowledges the message by returning `Ok` from its
-    /// handler. If it returns a definite error other than [`ErrorCode::TemporarilyUnavailable`], the message is not
-    /// sent again, because it would fail again. After any other error, it is.
+    /// The other node may receive the message more than once. It acknowledges the message by returning `Ok`
+    /// from its handler. If it returns a definite error other than [`ErrorCode::TemporarilyUnavailable`], the
+    /// message is not sent again, because it would fail again. After any other error, it is.
     pub fn deliver(&self, to: &str, body: impl Serialize) {
         let msg_id = self.shared.calls.begin_delivery();
         match self.line(to, &body, Some(msg_id)) {
@@ -155,12 +155,12 @@ impl Node {
         }
     }
 
-    /// Sends a request to another node or to one of Maelstrom's services, and waits for the answer. Other threads
-    /// handle requests in the meantime.
+    /// Sends a request to another node or to one of Maelstrom's services, and waits for the answer. Other
+    /// threads handle requests in the meantime.
     ///
     /// # Errors
-    /// Returns the error of the other node. After a timeout, it returns [`ErrorCode::Timeout`]. In this case, the other
-    /// node may have done what it was asked for, or not.
+    /// Returns the error of the other node. After a timeout, it returns [`ErrorCode::Timeout`]. In this case,
+    /// the other node may have done what it was asked for, or not.
     pub fn call<T: DeserializeOwned>(&self, to: &str, body: impl Serialize, timeout: Duration) -> Result<T> {
         self.ask(to, body, timeout).wait()
     }
@@ -233,8 +233,8 @@ fn send_until_answered(node: Node, msg_id: i64, line: Vec<u8>, wait: Duration) {
     if node.shared.calls.is_waiting(msg_id) {
         // If the queue is full, the message is sent the next time.
         node.outbox().push_unless_full(&line);
-        // Each wait is longer by a different amount, up to half. So if many messages were lost together, they are not
-        // all repeated at the same time.
+        // Each wait is longer by a different amount, up to half. So if many messages were lost together, they
+        // are not all repeated at the same time.
         let spread = wait * u32::try_from(msg_id % 256).unwrap_or_default() / 512;
         let due = Instant::now() + wait + spread;
         let schedule = node.schedule().clone();

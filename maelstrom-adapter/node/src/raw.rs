@@ -1,7 +1,9 @@
-//! The interface below [`run`](crate::run), for nodes with their own threads. It passes on every message as it arrives.
+//! The interface below [`run`](crate::run), for nodes with their own threads. It passes on every message as
+//! it arrives.
 //!
-//! [`run`](crate::run) uses this interface. The adapter of the Raft library Quorate uses it too: its nodes exchange
-//! thousands of messages per second that need no answer, and it answers a request when a majority of the nodes has it.
+//! [`run`](crate::run) uses this interface. The adapter of the Raft library Quorate uses it too: its nodes
+//! exchange thousands of messages per second that need no answer, and it answers a request when a majority of
+//! the nodes has it.
 //!
 //! ```
 //! use maelstrom::raw::{self, Handler, Message};
@@ -58,26 +60,29 @@ pub const LINE_BYTES_MAX: usize = 64 << 20;
 /// The maximum size of the messages that are kept until `init` arrives.
 const EARLY_BYTES_MAX: usize = 64 << 20;
 
-/// Handles the messages of a node. All methods are called by the thread that reads stdin. If one of them waits, all
-/// other messages wait too, including the answers to the node's own requests.
+/// Handles the messages of a node. All methods are called by the thread that reads stdin. If one of them
+/// waits, all other messages wait too, including the answers to the node's own requests.
 pub trait Handler {
-    /// Whether the handler answers `init` itself if it returns `Ok`. Use this if the node has to wait for something
-    /// first.
+    /// Whether the handler answers `init` itself if it returns `Ok`. Use this if the node has to wait for
+    /// something first.
     const ANSWERS_INIT: bool = false;
 
-    /// Tells the node its name and the others. This is called once, before anything else. The library answers `init`
-    /// with the result.
+    /// Tells the node its name and the others. This is called once, before anything else. The library answers
+    /// `init` with the result.
     ///
     /// # Errors
-    /// Return an error if the node cannot be what `init` says. Then it still has no name, and waits for another `init`.
+    /// Return an error if the node cannot be what `init` says. Then it still has no name, and waits for
+    /// another `init`.
     fn init(&mut self, node: &Node, init: &Message<'_>) -> Result;
 
-    /// Handles a message that is not an answer: a request, or a message from another node that needs no answer.
+    /// Handles a message that is not an answer: a request, or a message from another node that needs no
+    /// answer.
     ///
     /// Messages from other nodes may arrive before `init`. They are kept, and passed on after it.
     fn receive(&mut self, message: &Message<'_>);
 
-    /// Is called after all messages that arrived together were passed on. Use it for work that is cheaper in batches.
+    /// Is called after all messages that arrived together were passed on. Use it for work that is cheaper in
+    /// batches.
     ///
     /// # Errors
     /// Return an error if the node cannot continue. [`serve`] ends with this error.
@@ -97,8 +102,8 @@ pub trait Handler {
 /// Runs a node on two streams, such as stdin and stdout, until `input` ends.
 ///
 /// # Errors
-/// Fails if reading or writing fails, or if the handler cannot continue. In this case, a thread may still be waiting
-/// for input.
+/// Fails if reading or writing fails, or if the handler cannot continue. In this case, a thread may still be
+/// waiting for input.
 pub fn serve(
     handler: impl Handler + Send + 'static,
     input: impl Read + Send + 'static,

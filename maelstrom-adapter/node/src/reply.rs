@@ -13,8 +13,9 @@ use crate::{
     },
 };
 
-/// How long Maelstrom's clients wait for an answer. After that they are gone, and Maelstrom reports a message to them
-/// as an error. Clients of the workload `lin-kv` only wait for one second, or for ten times the latency of the network.
+/// How long Maelstrom's clients wait for an answer. After that they are gone, and Maelstrom reports a message
+/// to them as an error. Clients of the workload `lin-kv` only wait for one second, or for ten times the
+/// latency of the network.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The address for the answer to a request. It can be stored, and used from any thread.
@@ -42,13 +43,14 @@ impl ReturnAddress {
         self.with_timeout(CLIENT_TIMEOUT)
     }
 
-    /// Returns the same address for a sender that waits for this time from now. A later answer is not sent. By default, clients
-    /// wait for five seconds, and other nodes without a limit.
+    /// Returns the same address for a sender that waits for this time from now. A later answer is not sent.
+    /// By default, clients wait for five seconds, and other nodes without a limit.
     pub fn with_timeout(self, timeout: Duration) -> Self {
         Self { end: Instant::now().checked_add(timeout), ..self }
     }
 
-    /// Sends the answer: an object with the fields that the request asks for, `()` if there are none, or an error.
+    /// Sends the answer: an object with the fields that the request asks for, `()` if there are none, or an
+    /// error.
     ///
     /// `type` and `in_reply_to` are added, unless the object has them.
     pub fn answer<T: Serialize>(&self, answer: &Result<T>) {
@@ -59,8 +61,8 @@ impl ReturnAddress {
             ));
             return;
         }
-        // The line is not written directly to the queue, because the conversion runs code of the node, which could take
-        // a long time.
+        // The line is not written directly to the queue, because the conversion runs code of the node, which
+        // could take a long time.
         let mut line = self.route.to_vec();
         if let Err(error) = self.append(&mut line, answer) {
             let error = Error::from(error);

@@ -144,8 +144,8 @@ impl<T: DeserializeOwned> Ticket<T> {
     /// Waits for the answer, up to the timeout that was given to [`ask`](crate::Node::ask).
     ///
     /// # Errors
-    /// Returns the error of the other node. After a timeout, it returns [`ErrorCode::Timeout`]. In this case, the other
-    /// node may have done what it was asked for, or not.
+    /// Returns the error of the other node. After a timeout, it returns [`ErrorCode::Timeout`]. In this case,
+    /// the other node may have done what it was asked for, or not.
     pub fn wait(self) -> Result<T> {
         let left = self.end.saturating_duration_since(Instant::now());
         match self.answers.recv_timeout(left) {

@@ -20,15 +20,15 @@ const LAST_ANSWERS: Duration = Duration::from_secs(10);
 
 /// Runs a node until stdin ends. `handler` returns the answer to each request. Call this in `main`.
 ///
-/// `Q` is usually an enum with a variant for each `type` of message. The answer is an object with its fields, or `()`
-/// if there are none. `type` and `in_reply_to` are added.
+/// `Q` is usually an enum with a variant for each `type` of message. The answer is an object with its fields,
+/// or `()` if there are none. `type` and `in_reply_to` are added.
 ///
-/// - **Several messages are handled at the same time**, each in its own thread, and in no particular order. So a
-///   handler may wait without delaying others.
-/// - If a message does not match `Q`, the answer is [`ErrorCode::NotSupported`] or [`ErrorCode::MalformedRequest`]. If
-///   the handler panics, it is [`ErrorCode::Crash`].
-/// - The library answers `init` and `topology` itself. If `Q` has a variant for one of them, the handler receives it
-///   too. A variant `Init` is the place to start timers. It is handled before all other messages.
+/// - **Several messages are handled at the same time**, each in its own thread, and in no particular order.
+///   So a handler may wait without delaying others.
+/// - If a message does not match `Q`, the answer is [`ErrorCode::NotSupported`] or
+///   [`ErrorCode::MalformedRequest`]. If the handler panics, it is [`ErrorCode::Crash`].
+/// - The library answers `init` and `topology` itself. If `Q` has a variant for one of them, the handler
+///   receives it too. A variant `Init` is the place to start timers. It is handled before all other messages.
 /// - Messages without an answer ([`Node::send`]) are passed to the same handler. Its result is ignored.
 ///
 /// # Errors
@@ -109,8 +109,8 @@ impl Task {
 
     fn execute<Q: DeserializeOwned, A: Serialize>(self, handler: impl Fn(&Node, Q) -> Result<A>) {
         let answer = parse(&self.kind, &self.body).and_then(|request| {
-            // The panic message is on stderr. The client gets an error at once, so that it does not have to wait for
-            // its timeout.
+            // The panic message is on stderr. The client gets an error at once, so that it does not have to
+            // wait for its timeout.
             let answer = panic::catch_unwind(AssertUnwindSafe(|| handler(&self.node, request)));
             answer.unwrap_or_else(|_| {
                 Err(Error::new(ErrorCode::Crash, "the handler panicked: see the node's log"))

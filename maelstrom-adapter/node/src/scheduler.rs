@@ -19,8 +19,8 @@ pub(crate) fn later(from: Instant, wait: Duration) -> Instant {
     from + wait.min(Duration::from_secs(100 * 365 * 24 * 3600))
 }
 
-/// Jobs with the times at which they are due. They must be short, because they run one after another. Clones share the
-/// same jobs.
+/// Jobs with the times at which they are due. They must be short, because they run one after another. Clones
+/// share the same jobs.
 #[derive(Clone, Default)]
 pub(crate) struct Scheduler {
     shared: Arc<Shared>,

@@ -12,15 +12,15 @@ use crate::{
     scheduler::later,
 };
 
-/// The default timeout for a service. A client of the workload `lin-kv` waits for one second, so the handler still has
-/// time to answer.
+/// The default timeout for a service. A client of the workload `lin-kv` waits for one second, so the handler
+/// still has time to answer.
 const TIMEOUT: Duration = Duration::from_millis(800);
 
 /// One of Maelstrom's key-value stores. Keys and values can be anything that can be written as JSON.
 ///
 /// # Errors
-/// All methods return the error of the service. After 800 ms, they return [`ErrorCode::Timeout`]. In this case, a write
-/// may take effect or not.
+/// All methods return the error of the service. After 800 ms, they return [`ErrorCode::Timeout`]. In this
+/// case, a write may take effect or not.
 #[derive(Clone, Debug)]
 pub struct KeyValueStore {
     node: Node,
@@ -35,16 +35,17 @@ impl Node {
         self.store("lin-kv")
     }
 
-    /// Returns the store `seq-kv`, which is sequentially consistent: all nodes see the same changes in the same order,
-    /// but **some see them later**. A read may return an old value long after another node has written a new one.
+    /// Returns the store `seq-kv`, which is sequentially consistent: all nodes see the same changes in the
+    /// same order, but **some see them later**. A read may return an old value long after another node has
+    /// written a new one.
     #[must_use]
     pub fn seq_kv(&self) -> KeyValueStore {
         self.store("seq-kv")
     }
 
-    /// Returns the store `lww-kv`, in which the last writer wins. It has several copies that exchange their changes
-    /// from time to time. If there are two concurrent writes, one of them is lost. A read may return an old value after
-    /// a newer one.
+    /// Returns the store `lww-kv`, in which the last writer wins. It has several copies that exchange their
+    /// changes from time to time. If there are two concurrent writes, one of them is lost. A read may return
+    /// an old value after a newer one.
     #[must_use]
     pub fn lww_kv(&self) -> KeyValueStore {
         self.store("lww-kv")
@@ -54,8 +55,8 @@ impl Node {
         KeyValueStore { node: self.clone(), service, timeout: TIMEOUT }
     }
 
-    /// Returns a number from the timestamp oracle `lin-tso`. It is larger than all numbers that were returned before to
-    /// any node.
+    /// Returns a number from the timestamp oracle `lin-tso`. It is larger than all numbers that were returned
+    /// before to any node.
     ///
     /// # Errors
     /// Returns [`ErrorCode::Timeout`] after 800 ms.
@@ -114,23 +115,24 @@ impl KeyValueStore {
         self.call(Request::<_, (), _>::Write { key, value })
     }
 
-    /// Sets the value of a key to `to` if it is `from`. Otherwise, it returns [`ErrorCode::PreconditionFailed`] or
-    /// [`ErrorCode::KeyDoesNotExist`].
+    /// Sets the value of a key to `to` if it is `from`. Otherwise, it returns
+    /// [`ErrorCode::PreconditionFailed`] or [`ErrorCode::KeyDoesNotExist`].
     pub fn cas(&self, key: impl Serialize, from: impl Serialize, to: impl Serialize) -> Result {
         self.call(Request::Cas { key, from, to, create_if_not_exists: false })
     }
 
-    /// Does the same as [`cas`](Self::cas), but also creates the key if it does not exist. `lww-kv` does not support
-    /// this.
+    /// Does the same as [`cas`](Self::cas), but also creates the key if it does not exist. `lww-kv` does not
+    /// support this.
     pub fn cas_or_create(&self, key: impl Serialize, from: impl Serialize, to: impl Serialize) -> Result {
         self.call(Request::Cas { key, from, to, create_if_not_exists: true })
     }
 
-    /// Replaces the value of a key by the result of `change`, and returns the new value. No concurrent write is lost:
-    /// if there is one, `change` is called again with the new value. If the key does not exist, it is created, except
-    /// in `lww-kv`.
+    /// Replaces the value of a key by the result of `change`, and returns the new value. No concurrent write
+    /// is lost: if there is one, `change` is called again with the new value. If the key does not exist, it
+    /// is created, except in `lww-kv`.
     ///
-    /// If other nodes change the value again and again, this returns [`ErrorCode::TxnConflict`] and changes nothing.
+    /// If other nodes change the value again and again, this returns [`ErrorCode::TxnConflict`] and changes
+    /// nothing.
     ///
     /// ```
     /// # fn example(node: &maelstrom::Node) -> maelstrom::Result {

@@ -10,8 +10,8 @@ use crate::{node::Node, scheduler::later};
 impl Node {
     /// Passes a message from this node to its own handler, again and again.
     ///
-    /// The first one comes after `interval`. The next one is not sent before the handler has finished the last one.
-    /// Start timers when `init` arrives:
+    /// The first one comes after `interval`. The next one is not sent before the handler has finished the
+    /// last one. Start timers when `init` arrives:
     ///
     /// ```
     /// use std::time::Duration;

@@ -1,4 +1,5 @@
-//! The threads that handle messages. There are enough of them that a message does not have to wait for another one.
+//! The threads that handle messages. There are enough of them that a message does not have to wait for
+//! another one.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, mpsc};

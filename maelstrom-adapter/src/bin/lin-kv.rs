@@ -1,4 +1,5 @@
-//! A node of Maelstrom's workload `lin-kv`. This is the example with the same name, as a program that can be installed.
+//! A node of Maelstrom's workload `lin-kv`. This is the example with the same name, as a program that can be
+//! installed.
 
 #[path = "../../examples/lin_kv.rs"]
 mod lin_kv;

@@ -144,8 +144,8 @@ fn relay_attempts_to_a_dead_node_back_off() {
     for _ in 0..10 {
         all += messages(cluster.lead(1, 1));
     }
-    // There are ten questions to the node that is down, one of them on relay paths. The other nodes get ten questions
-    // each, and answer them.
+    // There are ten questions to the node that is down, one of them on relay paths. The other nodes get ten
+    // questions each, and answer them.
     assert_eq!(all, 10 + 3 * 2 + 10 * 3 * 2);
 }
 

@@ -1,7 +1,7 @@
 //! Tests nodes that run as separate processes.
 //!
-//! Most of these tests wait for time to pass or for another process. They are in one program, so that they wait at the
-//! same time.
+//! Most of these tests wait for time to pass or for another process. They are in one program, so that they
+//! wait at the same time.
 
 #![expect(clippy::unwrap_used, clippy::panic, reason = "a test that cannot start a process fails")]
 

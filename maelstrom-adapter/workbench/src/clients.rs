@@ -1,5 +1,5 @@
-//! The clients. Each has at most one open request. If the outcome of a request stays unknown, a new client replaces the
-//! old one.
+//! The clients. Each has at most one open request. If the outcome of a request stays unknown, a new client
+//! replaces the old one.
 
 use std::{
     collections::VecDeque,
@@ -21,8 +21,8 @@ pub(crate) struct Outstanding<T> {
     pub(crate) what: T,
 }
 
-/// All clients. The client in row `i` sends its requests to node `i mod n`, and gets a new name after each unknown
-/// outcome.
+/// All clients. The client in row `i` sends its requests to node `i mod n`, and gets a new name after each
+/// unknown outcome.
 pub(crate) struct Clients<T> {
     random: Pcg64Mcg,
     timeout: Duration,
@@ -96,8 +96,8 @@ impl<T> Clients<T> {
         self.rows.iter().any(|row| row.outstanding.is_some())
     }
 
-    /// Stops the clients of a node that was killed, until the node is [back](Self::wake). Returns their open requests,
-    /// which will never be answered.
+    /// Stops the clients of a node that was killed, until the node is [back](Self::wake). Returns their open
+    /// requests, which will never be answered.
     pub(crate) fn rest(&mut self, node: usize) -> Vec<Outstanding<T>> {
         let node_count = self.node_count;
         self.idle.retain(|row| row % node_count != node);
@@ -120,7 +120,8 @@ impl<T> Clients<T> {
         Some(self.idle.swap_remove(place))
     }
 
-    /// Records that the chosen client of `row` sends a request now. Returns its number and the id of the message.
+    /// Records that the chosen client of `row` sends a request now. Returns its number and the id of the
+    /// message.
     pub(crate) fn send(&mut self, row: usize, now: Instant, what: T) -> (u32, u64) {
         let client = self.rows[row].client;
         let name = &mut self.names[client as usize];

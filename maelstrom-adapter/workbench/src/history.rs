@@ -1,11 +1,11 @@
 //! The history of a run, as its clients saw it. The checkers use nothing else.
 
-/// An operation, as its client saw it. `Q` is the type of the request, and `A` that of the answer. Every workload has
-/// its own types.
+/// An operation, as its client saw it. `Q` is the type of the request, and `A` that of the answer. Every
+/// workload has its own types.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Operation<Q, A> {
-    /// The client. It has one request at a time. After an [unknown](Outcome::Unknown) outcome it sends no more
-    /// requests, and a new client replaces it.
+    /// The client. It has one request at a time. After an [unknown](Outcome::Unknown) outcome it sends no
+    /// more requests, and a new client replaces it.
     pub client: u32,
     /// The row of the client in the timeline. A new client gets the row of the one that it replaces.
     pub row: u32,
@@ -66,7 +66,8 @@ impl<A> Outcome<A> {
         }
     }
 
-    /// Returns whether the node did what it was asked for: the operation succeeded, or its own condition was not met.
+    /// Returns whether the node did what it was asked for: the operation succeeded, or its own condition was
+    /// not met.
     pub(crate) fn is_served(&self) -> bool {
         matches!(self, Self::Ok(_) | Self::Failed(KEY_DOES_NOT_EXIST | PRECONDITION_FAILED))
     }

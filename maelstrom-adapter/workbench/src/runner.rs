@@ -49,8 +49,8 @@ struct Verdict {
     line: String,
 }
 
-/// Returns an error if the arguments of the nodes contain a directory with data from an earlier run. The workbench
-/// itself uses a new directory for each test.
+/// Returns an error if the arguments of the nodes contain a directory with data from an earlier run. The
+/// workbench itself uses a new directory for each test.
 fn refuse_used_directory(options: &TestOptions) -> Result<(), Error> {
     let flag = options.data_dir_flag.as_deref().unwrap_or(DATA_DIRECTORY_FLAG);
     let mut arguments = options.node_arguments.iter();

@@ -1,7 +1,7 @@
 //! A cluster in which the first node does everything, and the others forward their requests to it.
 //!
-//! So it is correct without any algorithm, even on a slow machine. It does not survive faults, and is not tested with
-//! any.
+//! So it is correct without any algorithm, even on a slow machine. It does not survive faults, and is not
+//! tested with any.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -13,8 +13,8 @@ use serde_json::{Value, json};
 /// How long a node waits for the first one. Clients wait for one second.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// Runs a node. The first one changes its state with `serve`, one request at a time. If `are_apart` is true, each node
-/// does so alone, and does not know what the others do.
+/// Runs a node. The first one changes its state with `serve`, one request at a time. If `are_apart` is true,
+/// each node does so alone, and does not know what the others do.
 pub(crate) fn run<S, Q>(
     are_apart: bool,
     serve: impl Fn(&mut S, Q) -> maelstrom::Result<Value> + Send + Sync + 'static,

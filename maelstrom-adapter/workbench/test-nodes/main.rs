@@ -1,7 +1,8 @@
-//! Nodes for the tests of the workbench. There is one for each workload. It is correct by default, and can have one of
-//! several known bugs.
+//! Nodes for the tests of the workbench. There is one for each workload. It is correct by default, and can
+//! have one of several known bugs.
 //!
-//! For example, `test-node kafka --bug loses-messages` runs such a node, and `test-node kafka --help` lists its bugs.
+//! For example, `test-node kafka --bug loses-messages` runs such a node, and `test-node kafka --help` lists
+//! its bugs.
 
 mod central;
 mod counter;

@@ -19,7 +19,8 @@ pub(crate) enum Bug {
     ForgetsToRollBack,
     /// Executes half of a transaction, then another transaction, and then the rest.
     Interleaves,
-    /// Commits transactions even if others have changed what they have read, as long as they write other keys.
+    /// Commits transactions even if others have changed what they have read, as long as they write other
+    /// keys.
     IgnoresReads,
     /// Overwrites new values of other transactions with results that are based on old ones.
     LosesUpdates,
@@ -126,7 +127,8 @@ impl Database {
         }
     }
 
-    /// Waits until another transaction has ended, so that both run at the same time. Only one transaction waits.
+    /// Waits until another transaction has ended, so that both run at the same time. Only one transaction
+    /// waits.
     fn let_another_pass<'a>(&self, mut state: MutexGuard<'a, State>) -> MutexGuard<'a, State> {
         if std::mem::replace(&mut state.is_one_waiting, true) {
             return state;

@@ -20,7 +20,8 @@ pub(crate) enum Failure {
     /// The command line is wrong.
     #[error("{0}")]
     Usage(String),
-    /// The command has shown what it was asked for, and there is a problem with it. No further message is printed.
+    /// The command has shown what it was asked for, and there is a problem with it. No further message is
+    /// printed.
     #[error("a problem was found")]
     Unhealthy,
 }

@@ -53,8 +53,8 @@ pub(crate) fn run(directory: &Path, json: bool) -> Result<(), Failure> {
     if is_damaged { Err(Failure::Unhealthy) } else { Ok(()) }
 }
 
-/// Returns the directories of states that are durable by themselves. The log only has checkpoint markers instead of their
-/// snapshots.
+/// Returns the directories of states that are durable by themselves. The log only has checkpoint markers
+/// instead of their snapshots.
 fn states(directory: &Path) -> Vec<String> {
     let entries = fs::read_dir(directory.join("states")).into_iter().flatten().flatten();
     let folders = entries.filter(|entry| entry.path().is_dir());

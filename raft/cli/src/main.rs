@@ -1,8 +1,8 @@
-//! The command `quorate` for operators: it shows the state of a cluster, changes its members, makes backups, and helps
-//! after failures.
+//! The command `quorate` for operators: it shows the state of a cluster, changes its members, makes backups,
+//! and helps after failures.
 //!
-//! `quorate --help` lists everything that it can do. Programs can do the same with `quorate::Admin` for running
-//! clusters, and with `quorate::log::inspect` for the directories of servers.
+//! `quorate --help` lists everything that it can do. Programs can do the same with `quorate::Admin` for
+//! running clusters, and with `quorate::log::inspect` for the directories of servers.
 
 mod backup;
 

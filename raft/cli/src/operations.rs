@@ -1,5 +1,5 @@
-//! The commands that change a cluster. Each asks for confirmation if it cannot be undone, waits for its operation, and says what
-//! has happened.
+//! The commands that change a cluster. Each asks for confirmation if it cannot be undone, waits for its
+//! operation, and says what has happened.
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "most commands need neither a question nor a comment")]
 

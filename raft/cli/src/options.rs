@@ -58,14 +58,15 @@ pub(crate) struct Options {
     /// Do not ask for confirmation. For scripts
     #[arg(long, short, global = true)]
     pub(crate) yes: bool,
-    /// How long to wait for the end of an operation. After that, the cluster continues it without this command [default:
-    /// until it is done]
+    /// How long to wait for the end of an operation. After that, the cluster continues it without this
+    /// command [default: until it is done]
     #[arg(long, global = true, value_name = "TIME", value_parser = duration)]
     pub(crate) timeout: Option<Duration>,
 }
 
 impl Options {
-    /// Only this checks the options for the connection, so that wrong variables in the environment disturb no other command.
+    /// Only this checks the options for the connection, so that wrong variables in the environment disturb no
+    /// other command.
     pub(crate) fn admin(&self) -> Result<Admin, Failure> {
         let usage = |text: &str| Err(Failure::Usage(text.to_owned()));
         if self.servers.is_empty() {
@@ -120,14 +121,15 @@ pub(crate) enum Command {
     Groups,
     #[command(flatten)]
     Operation(OperationCommand),
-    /// Compare the states of the replicas of all groups now. Exits with 5 unless all of them are shown to be equal
+    /// Compare the states of the replicas of all groups now. Exits with 5 unless all of them are shown to be
+    /// equal
     Verify {
         /// Compare only the replicas of this group
         #[arg(long, value_name = "NAME")]
         group: Option<String>,
     },
-    /// Show the contents of a server's log, or of a backup, and whether it is damaged. Changes nothing, so the server
-    /// may be running
+    /// Show the contents of a server's log, or of a backup, and whether it is damaged. Changes nothing, so
+    /// the server may be running
     Inspect {
         /// The directory of a server, or a backup
         #[arg(value_name = "PATH")]
@@ -148,14 +150,15 @@ pub(crate) enum Command {
         #[arg(long)]
         accept_loss: bool,
     },
-    /// Continue after a majority of the servers has lost its data, or after damage that they cannot repair: shows what
-    /// the remaining servers have, and creates a new cluster from it
+    /// Continue after a majority of the servers has lost its data, or after damage that they cannot repair:
+    /// shows what the remaining servers have, and creates a new cluster from it
     Recover {
-        /// The directories of all remaining servers, even damaged ones. Copy those of other machines to this one first
+        /// The directories of all remaining servers, even damaged ones. Copy those of other machines to this
+        /// one first
         #[arg(required = true, value_name = "DIRECTORY")]
         survivors: Vec<PathBuf>,
-        /// Create the first server of the new cluster in this directory. It must be empty, or not exist yet. Without
-        /// this option, nothing is changed
+        /// Create the first server of the new cluster in this directory. It must be empty, or not exist yet.
+        /// Without this option, nothing is changed
         #[arg(long, value_name = "DIRECTORY")]
         into: Option<PathBuf>,
         /// Create the cluster even if entries or groups are known to be lost. `--yes` does not imply this

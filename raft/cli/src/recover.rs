@@ -1,5 +1,5 @@
-//! `quorate recover`: continues a cluster after a majority of its servers has lost its data, or after damage that
-//! they cannot repair.
+//! `quorate recover`: continues a cluster after a majority of its servers has lost its data, or after damage
+//! that they cannot repair.
 
 use std::path::{Path, PathBuf};
 

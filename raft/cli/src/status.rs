@@ -89,7 +89,8 @@ fn role(ServerStatus { main, priority, .. }: &ServerStatus) -> String {
     if *priority == 0 { main.role.to_string() } else { format!("{} (priority {priority})", main.role) }
 }
 
-/// Shows the active version of the state, and the latest one that the server's program supports if that is another.
+/// Shows the active version of the state, and the latest one that the server's program supports if that is
+/// another.
 fn version(
     ReplicaStatus { state_version: active, known_state_version: known, .. }: &ReplicaStatus,
 ) -> String {

@@ -1,4 +1,5 @@
-//! What the command prints, and what it asks its user. `println` would panic if the reader has closed the standard output.
+//! What the command prints, and what it asks its user. `println` would panic if the reader has closed the
+//! standard output.
 
 use std::{
     fmt::Display,
@@ -33,7 +34,8 @@ pub(crate) fn progress_bar(template: &str) -> ProgressBar {
     ProgressBar::no_length().with_style(style)
 }
 
-/// Asks the user for confirmation, and fails if it is refused. `consequences` describes in sentences what will change.
+/// Asks the user for confirmation, and fails if it is refused. `consequences` describes in sentences what
+/// will change.
 pub(crate) fn confirm(options: &Options, consequences: &str, question: &str) -> Result<(), Failure> {
     if options.yes {
         eprintln!("{}", consequences.trim_start());

@@ -2,8 +2,8 @@
 
 use super::types::{LogIndex, NodeId};
 
-/// The configuration of a node. [`Config::new`] sets defaults that work for most clusters. Only `id` and `seed` have to
-/// be chosen.
+/// The configuration of a node. [`Config::new`] sets defaults that work for most clusters. Only `id` and
+/// `seed` have to be chosen.
 ///
 /// Times are counted in ticks. The program that drives the node decides how long a tick is, and calls
 /// [`RawNode::tick`](super::RawNode::tick) once for each. Between machines, 100 ms is usual.
@@ -12,65 +12,70 @@ pub struct Config {
     /// The id of this node. It must be unique in the cluster, and not 0.
     pub id: NodeId,
 
-    /// The seed of the node's random numbers, from which it draws its election timeouts and the ids of its requests.
+    /// The seed of the node's random numbers, from which it draws its election timeouts and the ids of its
+    /// requests.
     ///
-    /// With the same seed and the same calls, a node behaves the same. In production, use a different seed for every
-    /// node, and each time a node starts. Nodes with equal election timeouts would split their votes again and again. A
-    /// node that uses the same request ids as before its restart could take a late answer for a current one,
-    /// and so answer a read from an old state. `Config::with_random_seed` draws one. A `Node` or a `Server`
-    /// draws its own at each start, and ignores this one.
+    /// With the same seed and the same calls, a node behaves the same. In production, use a different seed
+    /// for every node, and each time a node starts. Nodes with equal election timeouts would split their
+    /// votes again and again. A node that uses the same request ids as before its restart could take a late
+    /// answer for a current one, and so answer a read from an old state. `Config::with_random_seed` draws
+    /// one. A `Node` or a `Server` draws its own at each start, and ignores this one.
     pub seed: u64,
 
-    /// The minimum time, in ticks, for which a follower waits for its leader before it starts an election. The actual
-    /// time is drawn at random each time, from `election_ticks..2 * election_ticks` (§5.2). Default: 10.
+    /// The minimum time, in ticks, for which a follower waits for its leader before it starts an election.
+    /// The actual time is drawn at random each time, from `election_ticks..2 * election_ticks` (§5.2).
+    /// Default: 10.
     ///
-    /// This must be much larger than `heartbeat_ticks`. If it is too small, a short delay on the network triggers an
-    /// election. If it is too large, the cluster is without a leader for longer when one has failed.
+    /// This must be much larger than `heartbeat_ticks`. If it is too small, a short delay on the network
+    /// triggers an election. If it is too large, the cluster is without a leader for longer when one has
+    /// failed.
     ///
-    /// Other timeouts are derived from it. A leader steps down if a write is not durable after five election timeouts.
-    /// It considers a snapshot lost after ten election timeouts without a [report](super::RawNode::report_snapshot).
+    /// Other timeouts are derived from it. A leader steps down if a write is not durable after five election
+    /// timeouts. It considers a snapshot lost after ten election timeouts without a
+    /// [report](super::RawNode::report_snapshot).
     #[doc(alias = "election_tick")]
     pub election_ticks: u32,
 
     /// The time between two heartbeats of a leader, in ticks. Default: 1.
     ///
-    /// Leaders also use heartbeats to notice lost messages, so a large value makes the cluster slower when messages are
-    /// lost.
+    /// Leaders also use heartbeats to notice lost messages, so a large value makes the cluster slower when
+    /// messages are lost.
     #[doc(alias = "heartbeat_tick")]
     pub heartbeat_ticks: u32,
 
-    /// Whether a node asks for pre-votes before it starts an election. Then a node that was cut off cannot replace a
-    /// working leader when it comes back (thesis §9.6). Default: true.
+    /// Whether a node asks for pre-votes before it starts an election. Then a node that was cut off cannot
+    /// replace a working leader when it comes back (thesis §9.6). Default: true.
     pub pre_vote: bool,
 
-    /// Whether a leader steps down if no quorum has answered for an election timeout, and whether nodes refuse to vote
-    /// while they hear from a leader (thesis §6.2, §4.2.3). Default: true.
+    /// Whether a leader steps down if no quorum has answered for an election timeout, and whether nodes
+    /// refuse to vote while they hear from a leader (thesis §6.2, §4.2.3). Default: true.
     pub check_quorum: bool,
 
-    /// Whether a leader may answer [lease reads](super::RawNode::read_lease) without a round of heartbeats, because of
-    /// the time on its own clock (thesis §6.4.1). Requires `check_quorum`. Default: false.
+    /// Whether a leader may answer [lease reads](super::RawNode::read_lease) without a round of heartbeats,
+    /// because of the time on its own clock (thesis §6.4.1). Requires `check_quorum`. Default: false.
     ///
-    /// A leader that has tried to [transfer leadership](super::RawNode::transfer_leader) has no lease any more, even if
-    /// it goes on leading.
+    /// A leader that has tried to [transfer leadership](super::RawNode::transfer_leader) has no lease any
+    /// more, even if it goes on leading.
     ///
     /// **This relies on clocks that run at almost the same rate**: while this node counts three quarters of
-    /// `election_ticks`, no voter may count all of them. If the driver leaves out ticks, for example because the
-    /// process was suspended, it must call [`expire_lease`](super::RawNode::expire_lease). All nodes must have the same
-    /// setting. It also makes a node refuse to vote for the first `election_ticks` after a restart, because a leader's
-    /// lease may still rely on it.
+    /// `election_ticks`, no voter may count all of them. If the driver leaves out ticks, for example because
+    /// the process was suspended, it must call [`expire_lease`](super::RawNode::expire_lease). All nodes must
+    /// have the same setting. It also makes a node refuse to vote for the first `election_ticks` after a
+    /// restart, because a leader's lease may still rely on it.
     pub lease_reads: bool,
 
-    /// The priority of this node as a leader. A voter refuses a candidate with a lower priority than its own, unless
-    /// the candidate has more of the log. Default: 0 for all nodes, so that none is preferred.
+    /// The priority of this node as a leader. A voter refuses a candidate with a lower priority than its own,
+    /// unless the candidate has more of the log. Default: 0 for all nodes, so that none is preferred.
     ///
-    /// If the preferred nodes are down, the others elect one of themselves. But a node with a high priority that not
-    /// all others can reach makes elections take longer.
+    /// If the preferred nodes are down, the others elect one of themselves. But a node with a high priority
+    /// that not all others can reach makes elections take longer.
     pub priority: i64,
 
     /// Whether a follower forwards proposals to the leader instead of refusing them. Default: true.
     pub forward_proposals: bool,
 
-    /// The maximum size of the entries in one append message, in bytes. A single entry may be larger. Default: 1 MiB.
+    /// The maximum size of the entries in one append message, in bytes. A single entry may be larger.
+    /// Default: 1 MiB.
     ///
     /// If this is too small, a follower needs more messages to catch up. If it is too large, heartbeats may
     /// wait behind large messages.
@@ -79,51 +84,54 @@ pub struct Config {
 
     /// The maximum number of appends to one follower that are not acknowledged yet. Default: 256.
     ///
-    /// If this is too small, the follower has nothing to do while its answers are on their way. If it is too large,
-    /// more has to be sent again after a loss. This limit and the next also apply to the messages in which a
-    /// follower forwards proposals.
+    /// If this is too small, the follower has nothing to do while its answers are on their way. If it is too
+    /// large, more has to be sent again after a loss. This limit and the next also apply to the messages in
+    /// which a follower forwards proposals.
     #[doc(alias = "max_inflight_msgs")]
     pub max_inflight_messages: usize,
 
-    /// The maximum size of the entries that were sent to one follower and are not acknowledged yet, in bytes. Default:
-    /// 16 MiB.
+    /// The maximum size of the entries that were sent to one follower and are not acknowledged yet, in bytes.
+    /// Default: 16 MiB.
     ///
-    /// In the worst case, the transport's queues need this much memory for each follower. One message is always
-    /// allowed, however large it is.
+    /// In the worst case, the transport's queues need this much memory for each follower. One message is
+    /// always allowed, however large it is.
     pub max_inflight_bytes: usize,
 
-    /// The maximum size of a leader's entries that are not committed yet, or not durable on its own disk, in bytes.
-    /// Beyond that, the leader refuses proposals. Default: 64 MiB.
+    /// The maximum size of a leader's entries that are not committed yet, or not durable on its own disk, in
+    /// bytes. Beyond that, the leader refuses proposals. Default: 64 MiB.
     ///
-    /// If this is too small, proposals are refused when many come at once. If it is too large, a leader without a
-    /// quorum uses much memory. One entry is always accepted, however large it is.
+    /// If this is too small, proposals are refused when many come at once. If it is too large, a leader
+    /// without a quorum uses much memory. One entry is always accepted, however large it is.
     #[doc(alias = "max_uncommitted_size")]
     pub max_uncommitted_bytes: usize,
 
     /// The maximum size of a proposal, in bytes. Larger ones are refused. Default: 8 MiB.
     pub max_entry_bytes: usize,
 
-    /// The maximum size of committed entries that were handed out and are not applied yet, in bytes. Beyond that, no
-    /// more are handed out until the state machine has caught up. The entries of one `Ready` are always allowed:
-    /// up to 16 MiB, or a single larger entry. As much again waits in memory, and the rest of a backlog is read
-    /// back from storage. Default: 64 MiB.
+    /// The maximum size of committed entries that were handed out and are not applied yet, in bytes. Beyond
+    /// that, no more are handed out until the state machine has caught up. The entries of one `Ready` are
+    /// always allowed: up to 16 MiB, or a single larger entry. As much again waits in memory, and the rest of
+    /// a backlog is read back from storage. Default: 64 MiB.
     ///
-    /// This matters to a driver that applies entries on another thread. If it is too small, the state machine has
-    /// nothing to do between two batches. If it is too large, a slow state machine causes much memory to be used.
+    /// This matters to a driver that applies entries on another thread. If it is too small, the state machine
+    /// has nothing to do between two batches. If it is too large, a slow state machine causes much memory to
+    /// be used.
     pub max_applying_bytes: usize,
 
-    /// The size of applied entries that stay in memory, for followers that are a little behind. Default: 1 MiB.
+    /// The size of applied entries that stay in memory, for followers that are a little behind. Default: 1
+    /// MiB.
     ///
-    /// If this is too small, the entries for such followers have to be read from storage, which is slower. If it is too
-    /// large, freed memory is no longer in the processor's caches when it is used again, and every entry costs more
-    /// time.
+    /// If this is too small, the entries for such followers have to be read from storage, which is slower. If
+    /// it is too large, freed memory is no longer in the processor's caches when it is used again, and every
+    /// entry costs more time.
     pub max_log_bytes_in_memory: usize,
 
-    /// The last entry that the state machine contains when the node starts. The node hands out what comes after it, beginning
-    /// with the snapshot in storage if that is later. Default: 0, for a state machine that starts empty.
+    /// The last entry that the state machine contains when the node starts. The node hands out what comes
+    /// after it, beginning with the snapshot in storage if that is later. Default: 0, for a state machine
+    /// that starts empty.
     ///
-    /// A state machine that keeps its state across restarts must store this index in the same transaction as the state, and
-    /// pass it here. Otherwise, it is handed the same commands again.
+    /// A state machine that keeps its state across restarts must store this index in the same transaction as
+    /// the state, and pass it here. Otherwise, it is handed the same commands again.
     pub applied: LogIndex,
 
     #[doc(hidden)]
@@ -134,11 +142,12 @@ pub struct Config {
 #[doc(hidden)]
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ConfigOverrides {
-    /// The maximum number of reads that wait on this node for a quorum, or for the entries that they need. Each takes
-    /// about 100 bytes. Beyond that, the node refuses reads, and a leader ignores those of its followers.
+    /// The maximum number of reads that wait on this node for a quorum, or for the entries that they need.
+    /// Each takes about 100 bytes. Beyond that, the node refuses reads, and a leader ignores those of its
+    /// followers.
     pub max_pending_reads: usize,
-    /// The maximum size of the committed entries in one `Ready`, unless it has only one. Heartbeats have to wait while
-    /// a `Ready` is applied.
+    /// The maximum size of the committed entries in one `Ready`, unless it has only one. Heartbeats have to
+    /// wait while a `Ready` is applied.
     pub max_committed_bytes_per_ready: usize,
     /// Replaces the result of `Config::snapshot_ticks`.
     pub snapshot_ticks: Option<u32>,
@@ -174,7 +183,8 @@ pub enum ConfigError {
 crate::debug_as_display!(ConfigError);
 
 impl Config {
-    /// Creates a configuration with the defaults. Only tests may give a node the same [`seed`](Self::seed) twice.
+    /// Creates a configuration with the defaults. Only tests may give a node the same [`seed`](Self::seed)
+    /// twice.
     #[must_use]
     pub fn new(id: NodeId, seed: u64) -> Self {
         Self {
@@ -204,7 +214,8 @@ impl Config {
         }
     }
 
-    /// Creates a configuration with the defaults, and a [seed](Self::seed) that differs each time. Use this in production.
+    /// Creates a configuration with the defaults, and a [seed](Self::seed) that differs each time. Use this
+    /// in production.
     #[cfg(feature = "std")]
     #[must_use]
     #[allow(clippy::disallowed_types, reason = "the user asks for a random seed")]
@@ -213,8 +224,8 @@ impl Config {
         Self::new(id, RandomState::new().hash_one(id))
     }
 
-    /// Returns how long a leader waits for a snapshot to arrive while the transport reports no progress. A snapshot may
-    /// take hours, as long as more of it arrives.
+    /// Returns how long a leader waits for a snapshot to arrive while the transport reports no progress. A
+    /// snapshot may take hours, as long as more of it arrives.
     pub(crate) fn snapshot_ticks(&self) -> u32 {
         self.overrides.snapshot_ticks.unwrap_or(self.election_ticks.saturating_mul(10))
     }

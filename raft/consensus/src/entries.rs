@@ -10,8 +10,8 @@ use super::{
 
 /// A run of entries without gaps: indexes increase by one, and terms never decrease.
 ///
-/// Clones and slices share the entries. The log, the writer, all followers and the state machine use the same run. It
-/// can be used as a slice: `for entry in &*entries`.
+/// Clones and slices share the entries. The log, the writer, all followers and the state machine use the same
+/// run. It can be used as a slice: `for entry in &*entries`.
 #[derive(Clone, Default)]
 #[cfg_attr(feature = "serde", derive(serde::Deserialize), serde(try_from = "Vec<Entry>"))]
 pub struct Entries {
@@ -154,8 +154,8 @@ impl Entries {
         self.iter().map(Entry::size).sum()
     }
 
-    /// Whether there may be a change of membership among these entries. It may also be in another part of the run from
-    /// which they were sliced.
+    /// Whether there may be a change of membership among these entries. It may also be in another part of the
+    /// run from which they were sliced.
     pub(super) fn may_hold_change(&self) -> bool {
         self.run.as_deref().is_some_and(|run| match run {
             Run::One(entry) => entry.is_change(),
@@ -273,8 +273,8 @@ mod tests {
         Entries::try_from(entries)
     }
 
-    /// B5: A batch of entries exceeded the size limit of a message. The leader left out an entry in the middle instead
-    /// of the end, and the follower received entries with a gap.
+    /// B5: A batch of entries exceeded the size limit of a message. The leader left out an entry in the
+    /// middle instead of the end, and the follower received entries with a gap.
     /// <https://github.com/logcabin/logcabin/issues/160>
     #[test]
     fn b5_entries_with_a_gap_are_refused() {

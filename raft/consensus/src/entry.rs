@@ -38,12 +38,12 @@ enum Content {
 }
 
 impl Entry {
-    /// The size that each entry counts in addition to its payload, for the limits in [`Config`](super::Config). So
-    /// these limits also work for many empty entries.
+    /// The size that each entry counts in addition to its payload, for the limits in
+    /// [`Config`](super::Config). So these limits also work for many empty entries.
     pub const OVERHEAD: usize = 16;
 
-    /// Creates the entry with which a leader opens its term. It makes it possible to commit the entries of earlier
-    /// leaders (§8).
+    /// Creates the entry with which a leader opens its term. It makes it possible to commit the entries of
+    /// earlier leaders (§8).
     #[must_use]
     pub fn noop(id: EntryId) -> Self {
         Proposal::NOOP.into_entry(id)
@@ -162,8 +162,8 @@ impl Proposal {
     }
 }
 
-/// Bytes that are replicated with an entry, but not passed to the state machine. Almost all entries have none, so that
-/// case only takes one word of memory.
+/// Bytes that are replicated with an entry, but not passed to the state machine. Almost all entries have
+/// none, so that case only takes one word of memory.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Context(Option<Arc<Bytes>>);
 
@@ -204,14 +204,15 @@ impl Context {
 
 /// The id of a proposal that a follower has forwarded to its leader.
 ///
-/// It is in the context of the entry. The leader accepts each id once in its term, however often the network delivers
-/// the proposal. The follower recognizes its proposal by the id when the entry comes back in the leader's log.
+/// It is in the context of the entry. The leader accepts each id once in its term, however often the network
+/// delivers the proposal. The follower recognizes its proposal by the id when the entry comes back in the
+/// leader's log.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct ForwardId {
     /// The follower that has forwarded the proposal.
     pub origin: NodeId,
-    /// A number that counts up. Its upper half is drawn from the seed, so that a node does not use the numbers of an
-    /// earlier run again.
+    /// A number that counts up. Its upper half is drawn from the seed, so that a node does not use the
+    /// numbers of an earlier run again.
     pub sequence: u64,
 }
 

@@ -106,8 +106,8 @@ crate::debug_as_display!(ReadyError);
 
 /// A mistake of the program that drives a node, which would have led to a wrong result.
 ///
-/// The node ignores the call in which it has noticed the mistake. From then on, [`RawNode::ready`](super::RawNode::ready)
-/// returns this error, so the node sends and applies nothing more.
+/// The node ignores the call in which it has noticed the mistake. From then on,
+/// [`RawNode::ready`](super::RawNode::ready) returns this error, so the node sends and applies nothing more.
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum UsageError {
@@ -326,7 +326,8 @@ pub enum CampaignError {
     /// There are no more terms.
     #[error("this node is in the last term there is: its hard state, or that of a peer, is damaged")]
     LastTerm,
-    /// The leader's lease may rely on this node not to vote ([`Config::lease_reads`](super::Config::lease_reads)).
+    /// The leader's lease may rely on this node not to vote
+    /// ([`Config::lease_reads`](super::Config::lease_reads)).
     #[error("the leader was heard of lately, and may have a lease: wait for an election timeout")]
     BoundByLease,
     /// The storage of this node has lost entries that it had acknowledged, and perhaps also votes.
@@ -348,10 +349,11 @@ pub enum CampaignError {
 
 crate::debug_as_display!(CampaignError);
 
-/// Why a message was refused. The node can go on, though it may have adopted the term of the message and followed its sender.
+/// Why a message was refused. The node can go on, though it may have adopted the term of the message and
+/// followed its sender.
 ///
-/// Only messages that no correct node could have sent are errors. Late messages, such as the answers of a node that was
-/// removed, are ignored, and counted in [`Status::ignored`](super::Status::ignored).
+/// Only messages that no correct node could have sent are errors. Late messages, such as the answers of a
+/// node that was removed, are ignored, and counted in [`Status::ignored`](super::Status::ignored).
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum StepError {
@@ -373,7 +375,8 @@ pub enum StepError {
         /// The value in the message.
         term: Term,
     },
-    /// The last entry of the snapshot has a later term than the leader, no term, or an index that no log can reach.
+    /// The last entry of the snapshot has a later term than the leader, no term, or an index that no log can
+    /// reach.
     #[error("{from} sent a snapshot up to entry {last}, which cannot be in a log of term {term}")]
     MalformedSnapshot {
         /// The sender.
@@ -383,7 +386,8 @@ pub enum StepError {
         /// The sender's term.
         term: Term,
     },
-    /// The membership in the snapshot has no voters. With such a membership, nothing could ever be committed again.
+    /// The membership in the snapshot has no voters. With such a membership, nothing could ever be committed
+    /// again.
     #[error("{from} sent a snapshot up to entry {last} without a voter in its membership")]
     SnapshotWithoutVoters {
         /// The sender.
@@ -412,7 +416,8 @@ pub enum StepError {
         /// The other leader.
         from: NodeId,
     },
-    /// The entries cannot follow the previous entry that the message names, or have a later term than the leader.
+    /// The entries cannot follow the previous entry that the message names, or have a later term than the
+    /// leader.
     #[error("{from} sent entries that cannot follow {previous} in term {term}")]
     MalformedAppend {
         /// The sender.
@@ -432,8 +437,9 @@ pub enum StepError {
         /// The last entry here.
         last: LogIndex,
     },
-    /// An entry of the leader contradicts one that is committed on this node. So the leader lacks an acknowledged entry.
-    /// The node keeps its log, and refuses snapshots until a leader shows that it has the committed entries.
+    /// An entry of the leader contradicts one that is committed on this node. So the leader lacks an
+    /// acknowledged entry. The node keeps its log, and refuses snapshots until a leader shows that it has the
+    /// committed entries.
     #[error(
         "this node has committed entries which the leader lacks ({ours} here, {theirs} on {leader}), because a node has \
          voted after losing data: stop this node and keep its data, which may be the only copy"

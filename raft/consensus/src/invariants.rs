@@ -1,7 +1,7 @@
 //! Invariants of a single node. Debug builds check them after each call.
 //!
-//! This file has those that concern several parts of a node. What is true of one part alone is checked by its own
-//! `check`: see `Log::check` and `Progress::check`.
+//! This file has those that concern several parts of a node. What is true of one part alone is checked by its
+//! own `check`: see `Log::check` and `Progress::check`.
 
 use super::{
     entries::Entries,
@@ -44,8 +44,8 @@ impl StateBeforeCall {
     pub(super) fn check(&self, raft: &Raft) {
         self.check_election(raft);
         self.check_positions(raft);
-        // Every change of the term, the vote, the role or the leader sets `state_changed`. Otherwise, the next
-        // `Ready` would not contain it.
+        // Every change of the term, the vote, the role or the leader sets `state_changed`. Otherwise, the
+        // next `Ready` would not contain it.
         let is_same = (self.leadership, self.vote) == (raft.leadership(), raft.vote);
         assert!(is_same || raft.state_changed, "nobody noted the change from {:?}", self.leadership);
         check_state(raft);
@@ -115,7 +115,8 @@ impl StateBeforeCall {
         let before = self.next_write;
         let next = log.next_write();
         assert!(next >= before, "the next write was {before}, and is {next} now");
-        // A leader never overwrites or deletes entries in its log; it only appends (§5.3, Leader Append-Only).
+        // A leader never overwrites or deletes entries in its log; it only appends (§5.3, Leader
+        // Append-Only).
         let led_before = self.leadership.role == StateRole::Leader;
         let leads_on = led_before && raft.is_leader() && raft.term == self.leadership.term;
         let before = self.last;
@@ -155,8 +156,8 @@ pub(super) fn check_state(raft: &Raft) {
     let next = log.next_write();
     assert!(write <= next, "the vote is in write {write}, and the next one is {next}");
 
-    // A node without all entries that it has acknowledged must not be elected, and neither must one whose log is only
-    // partly on disk.
+    // A node without all entries that it has acknowledged must not be elected, and neither must one whose log
+    // is only partly on disk.
     let role = raft.role.kind();
     let is_follower = role == StateRole::Follower;
     assert!(is_follower || !raft.has_lost_entries(), "a {role} lacks entries that it had acknowledged");
@@ -184,7 +185,8 @@ fn check_leader(raft: &Raft, leader: &Leader) {
     let last = log.last_id();
     let committed = log.committed();
     assert!(raft.vote == Some(raft.id), "the leader has voted for {:?}", raft.vote);
-    // The no-op entry that has opened the term is there, and only the leader itself has appended anything since.
+    // The no-op entry that has opened the term is there, and only the leader itself has appended anything
+    // since.
     assert!(last.term == raft.term, "the leader of term {} has the last entry {last}", raft.term);
     assert!(first_of_term <= last.index, "the term begins at {first_of_term}, and the log ends at {last}");
     if let Some(by) = leader.settling {
@@ -307,7 +309,8 @@ fn check_runs(runs: &[Entries]) -> Option<LogIndex> {
     runs.first()?.first_index()
 }
 
-/// Whether the sender must keep what this message says even if it crashes, so that it has to be durable first.
+/// Whether the sender must keep what this message says even if it crashes, so that it has to be durable
+/// first.
 fn is_promise(message: &Message) -> bool {
     matches!(
         message,

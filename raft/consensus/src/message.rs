@@ -22,29 +22,30 @@ pub struct Envelope {
     /// Whom it is for.
     #[cfg_attr(feature = "serde", serde(deserialize_with = "crate::codec::serde::node"))]
     pub to: NodeId,
-    /// The sender's term. A [`Message::PreVoteRequest`], and a response that grants it, carry the next term instead:
-    /// the one in which the candidate would start its election.
+    /// The sender's term. A [`Message::PreVoteRequest`], and a response that grants it, carry the next term
+    /// instead: the one in which the candidate would start its election.
     pub term: Term,
     /// The message itself.
     pub message: Message,
 }
 
 /// What one node says to another.
-// `repr(u8)` gives the enum a separate tag. Otherwise the compiler stores the tag in unused values of a field, from
-// which it has to be decoded each time, and the kind of a message is checked several times on its way.
+// `repr(u8)` gives the enum a separate tag. Otherwise the compiler stores the tag in unused values of a
+// field, from which it has to be decoded each time, and the kind of a message is checked several times on its
+// way.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[repr(u8)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum Message {
-    /// *Pre-candidate → voters.* Asks whether the voter would grant its vote (thesis §9.6). Changes no state of the
-    /// receiver.
+    /// *Pre-candidate → voters.* Asks whether the voter would grant its vote (thesis §9.6). Changes no state
+    /// of the receiver.
     PreVoteRequest {
         /// The last entry of the sender's log.
         last: EntryId,
         /// The sender's [`Config::priority`](super::Config::priority).
         priority: i64,
-        /// The last entry that the sender knows to be committed. A voter that refuses learns its commit index from
-        /// this, if it has the same entry.
+        /// The last entry that the sender knows to be committed. A voter that refuses learns its commit index
+        /// from this, if it has the same entry.
         #[cfg_attr(feature = "serde", serde(deserialize_with = "crate::codec::serde::committed"))]
         committed: Option<EntryId>,
     },
@@ -52,23 +53,23 @@ pub enum Message {
     PreVoteResponse {
         /// Whether the voter would vote for the receiver.
         granted: bool,
-        /// With a refusal, the last entry that the voter knows to be committed. The candidate learns its commit index
-        /// from this, if it has the same entry, and perhaps of a change of membership.
+        /// With a refusal, the last entry that the voter knows to be committed. The candidate learns its
+        /// commit index from this, if it has the same entry, and perhaps of a change of membership.
         #[cfg_attr(feature = "serde", serde(deserialize_with = "crate::codec::serde::committed"))]
         committed: Option<EntryId>,
     },
     /// *Candidate → voters.* Asks for the vote in this term (Figure 2, RequestVote).
     VoteRequest {
-        /// Whether the current leader has asked the candidate to start this election (thesis §3.10). Then the leader's
-        /// lease is no reason to refuse.
+        /// Whether the current leader has asked the candidate to start this election (thesis §3.10). Then the
+        /// leader's lease is no reason to refuse.
         transfer: bool,
         /// The last entry of the candidate's log.
         last: EntryId,
-        /// The candidate's [`Config::priority`](super::Config::priority), or the highest priority if the leader has
-        /// asked it to start the election.
+        /// The candidate's [`Config::priority`](super::Config::priority), or the highest priority if the
+        /// leader has asked it to start the election.
         priority: i64,
-        /// The last entry that the sender knows to be committed. A voter that refuses learns its commit index from
-        /// this, if it has the same entry.
+        /// The last entry that the sender knows to be committed. A voter that refuses learns its commit index
+        /// from this, if it has the same entry.
         #[cfg_attr(feature = "serde", serde(deserialize_with = "crate::codec::serde::committed"))]
         committed: Option<EntryId>,
     },
@@ -76,22 +77,24 @@ pub enum Message {
     VoteResponse {
         /// Whether the voter votes for the receiver in this term.
         granted: bool,
-        /// With a refusal, the last entry that the voter knows to be committed. The candidate learns its commit index
-        /// from this, if it has the same entry, and perhaps of a change of membership.
+        /// With a refusal, the last entry that the voter knows to be committed. The candidate learns its
+        /// commit index from this, if it has the same entry, and perhaps of a change of membership.
         #[cfg_attr(feature = "serde", serde(deserialize_with = "crate::codec::serde::committed"))]
         committed: Option<EntryId>,
     },
-    /// *Leader → follower.* Replicates entries: `entries` follow directly after `previous` (Figure 2, AppendEntries).
+    /// *Leader → follower.* Replicates entries: `entries` follow directly after `previous` (Figure 2,
+    /// AppendEntries).
     AppendRequest {
         /// The entry that directly precedes `entries`.
         previous: EntryId,
-        /// The entries after `previous`. There may be none, if the leader only wants to know whether the follower has
-        /// `previous`.
+        /// The entries after `previous`. There may be none, if the leader only wants to know whether the
+        /// follower has `previous`.
         entries: Entries,
         /// The leader's commit index.
         commit: LogIndex,
     },
-    /// *Follower → leader.* The follower's log is equal to the leader's up to `matched`, and is durable up to there.
+    /// *Follower → leader.* The follower's log is equal to the leader's up to `matched`, and is durable up to
+    /// there.
     AppendAccepted {
         /// The last index up to which the logs are equal.
         matched: LogIndex,
@@ -103,25 +106,26 @@ pub enum Message {
         /// The last entry of the follower that could also be in the leader's log (the optimization in §5.3).
         hint: EntryId,
     },
-    /// *Leader → follower.* Asks whether the follower still has an entry that it has acknowledged, because it has also
-    /// rejected an append after that entry. If it has the entry, the rejection was late, and it does not answer.
+    /// *Leader → follower.* Asks whether the follower still has an entry that it has acknowledged, because it
+    /// has also rejected an append after that entry. If it has the entry, the rejection was late, and it does
+    /// not answer.
     VerifyMatch {
         /// The last entry that the follower has acknowledged.
         matched: EntryId,
-        /// How many losses of this follower the leader has handled. The answer contains the same number, so that the
-        /// leader can ignore a late answer about a loss that it has repaired already.
+        /// How many losses of this follower the leader has handled. The answer contains the same number, so
+        /// that the leader can ignore a late answer about a loss that it has repaired already.
         losses: u32,
     },
-    /// *Follower → leader.* Answers a [`VerifyMatch`](Self::VerifyMatch): the follower's disk has lost the entry. It is
-    /// sent only when the follower has stored on disk that it must not vote.
+    /// *Follower → leader.* Answers a [`VerifyMatch`](Self::VerifyMatch): the follower's disk has lost the
+    /// entry. It is sent only when the follower has stored on disk that it must not vote.
     EntriesLost {
         /// The last entry of the follower that could also be in the leader's log.
         hint: EntryId,
         /// That of the request.
         losses: u32,
     },
-    /// *Leader → follower.* The leader has compacted entries that the follower still needs, so it sends its snapshot
-    /// instead (§7).
+    /// *Leader → follower.* The leader has compacted entries that the follower still needs, so it sends its
+    /// snapshot instead (§7).
     SnapshotRequest {
         /// The state that replaces the follower's log up to its last entry.
         snapshot: Box<Snapshot>,
@@ -133,14 +137,14 @@ pub enum Message {
         /// The leader's own commit index, or 0 if it does not say. A new leader counts all entries of earlier
         /// terms, which may be committed (§8). This only shows how far behind the follower is.
         leader_commit: LogIndex,
-        /// The follower copies this into its response. It tells to which round of heartbeats the response belongs, so that a
-        /// late response does not confirm a newer read (thesis §6.4).
+        /// The follower copies this into its response. It tells to which round of heartbeats the response
+        /// belongs, so that a late response does not confirm a newer read (thesis §6.4).
         echo: Bytes,
     },
     /// *Follower → leader.* Answers a heartbeat.
     ///
-    /// This is also the answer to a leader of an older term. That leader sees the newer term in the envelope, and steps
-    /// down.
+    /// This is also the answer to a leader of an older term. That leader sees the newer term in the envelope,
+    /// and steps down.
     HeartbeatResponse {
         /// That of the heartbeat.
         echo: Bytes,
@@ -150,12 +154,14 @@ pub enum Message {
     },
     /// *Leader → follower.* Says how far the follower's log is committed, without asking for an answer.
     ///
-    /// The next append or heartbeat would say the same, only later. So it does not matter much if this message is lost.
+    /// The next append or heartbeat would say the same, only later. So it does not matter much if this
+    /// message is lost.
     CommitNotice {
         /// At most what the follower is known to hold.
         commit: LogIndex,
     },
-    /// *Follower → leader.* Forwards proposals of the follower's clients. The receiver never forwards them again.
+    /// *Follower → leader.* Forwards proposals of the follower's clients. The receiver never forwards them
+    /// again.
     Propose {
         /// The proposals, in the order in which they are to be appended.
         proposals: Vec<Proposal>,
@@ -177,7 +183,8 @@ pub enum Message {
     },
     /// *Follower → leader.* Asks the leader to transfer leadership to the follower (thesis §3.10).
     TransferRequest,
-    /// *Leader → follower.* Tells the target of a transfer to start an election now. Its log is equal to the leader's.
+    /// *Leader → follower.* Tells the target of a transfer to start an election now. Its log is equal to the
+    /// leader's.
     TimeoutNow,
     /// *Follower → leader.* Asks which index the follower must have applied to answer a read that begins now.
     ReadIndex {
@@ -200,7 +207,8 @@ pub enum Message {
 }
 
 impl Message {
-    /// Whether only a leader sends this message to its followers, so that it shows who leads the sender's term.
+    /// Whether only a leader sends this message to its followers, so that it shows who leads the sender's
+    /// term.
     #[must_use]
     pub const fn shows_leader(&self) -> bool {
         match self {

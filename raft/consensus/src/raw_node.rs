@@ -26,9 +26,9 @@ use super::{
 
 /// One Raft node, as a state machine without I/O, threads, or clocks.
 ///
-/// The program passes in [messages](Self::step), [ticks](Self::tick) and [proposals](Self::propose). In return it gets
-/// a [`Ready`], which says what to send, to write and to apply. This loop is complete, also for snapshots, restarts and
-/// changes of membership:
+/// The program passes in [messages](Self::step), [ticks](Self::tick) and [proposals](Self::propose). In
+/// return it gets a [`Ready`], which says what to send, to write and to apply. This loop is complete, also
+/// for snapshots, restarts and changes of membership:
 ///
 /// ```
 /// use std::{
@@ -109,20 +109,22 @@ use super::{
 ///
 /// # Writing and applying on other threads
 ///
-/// [`advance`](Self::advance) reports that everything in a `Ready` is done. A program that does not wait for its disk
-/// calls [`advance_append_async`](Self::advance_append_async) instead, and passes the work on. It executes the writes in
-/// the order of the `Ready`s, and so the restores and committed entries. It reports its progress with
-/// [`on_persist_ready`](Self::on_persist_ready) and [`advance_apply_to`](Self::advance_apply_to).
-/// Only work needs a report: a write with [`must_sync`](Ready::must_sync), a restore, and a command.
+/// [`advance`](Self::advance) reports that everything in a `Ready` is done. A program that does not wait for
+/// its disk calls [`advance_append_async`](Self::advance_append_async) instead, and passes the work on. It
+/// executes the writes in the order of the `Ready`s, and so the restores and committed entries. It reports
+/// its progress with [`on_persist_ready`](Self::on_persist_ready) and
+/// [`advance_apply_to`](Self::advance_apply_to). Only work needs a report: a write with
+/// [`must_sync`](Ready::must_sync), a restore, and a command.
 ///
 /// # Determinism
 ///
 /// The same calls in the same order, with the same storage and seed, give the same results, byte for byte.
-// `repr(C)` keeps the fields in this order in memory. Those that every commit touches come first, as in `Raft`.
+// `repr(C)` keeps the fields in this order in memory. Those that every commit touches come first, as in
+// `Raft`.
 #[repr(C)]
 pub struct RawNode {
-    /// Set by every call that may have produced work for the next `Ready`. This makes [`has_ready`](Self::has_ready)
-    /// cheap when nothing has happened.
+    /// Set by every call that may have produced work for the next `Ready`. This makes
+    /// [`has_ready`](Self::has_ready) cheap when nothing has happened.
     may_have_ready: bool,
     /// Once this is set, the node hands out nothing more.
     usage_error: Option<Box<UsageError>>,
@@ -144,21 +146,25 @@ pub struct RawNode {
 }
 
 impl RawNode {
-    /// Creates a node from what `storage` holds. It starts as a follower, in the term in which it has stopped.
+    /// Creates a node from what `storage` holds. It starts as a follower, in the term in which it has
+    /// stopped.
     ///
-    /// Begin with an empty state machine. The first `Ready`s bring it up to date, with the snapshot and the committed entries
-    /// in `storage`. Only a state machine that has kept its state needs [`Config::applied`].
+    /// Begin with an empty state machine. The first `Ready`s bring it up to date, with the snapshot and the
+    /// committed entries in `storage`. Only a state machine that has kept its state needs
+    /// [`Config::applied`].
     ///
-    /// For a new cluster, put the same voters into the storage of every node, for example with `MemStorage::with_voters`.
-    /// A node that joins later begins without members, and learns them from the log. It may also be given those first
-    /// voters, and it needs them if a leader of raft-rs adds it. Never give it other voters: they could elect a leader of
-    /// their own ([`UsageError::OtherCluster`]).
+    /// For a new cluster, put the same voters into the storage of every node, for example with
+    /// `MemStorage::with_voters`. A node that joins later begins without members, and learns them from the
+    /// log. It may also be given those first voters, and it needs them if a leader of raft-rs adds it. Never
+    /// give it other voters: they could elect a leader of their own ([`UsageError::OtherCluster`]).
     ///
     /// # Errors
-    /// [`NewError`] if the configuration is not valid, or if the storage is inconsistent in a way that no crash explains.
+    /// [`NewError`] if the configuration is not valid, or if the storage is inconsistent in a way that no
+    /// crash explains.
     pub fn new(config: Config, storage: impl Storage + 'static, logger: Logger) -> Result<Self, NewError> {
         let initial = storage.initial_state()?;
-        // The first `Ready` writes commits that only the state machine knows, because the next start may be without it.
+        // The first `Ready` writes commits that only the state machine knows, because the next start may be
+        // without it.
         let commit = initial.hard_state.commit.max(initial.snapshot_index);
         let raft = Raft::new(config, Box::new(storage), initial, logger)?;
         if cfg!(debug_assertions) {
@@ -197,8 +203,8 @@ impl RawNode {
     /// Handles a message from another node.
     ///
     /// # Errors
-    /// [`StepError`] if no correct node could have sent the message, or if storage cannot be read. It is safe to log the
-    /// error and to go on.
+    /// [`StepError`] if no correct node could have sent the message, or if storage cannot be read. It is safe
+    /// to log the error and to go on.
     pub fn step(&mut self, envelope: Envelope) -> Result<(), StepError> {
         self.may_have_ready = true;
         let copy = self.is_traced().then(|| envelope.clone());
@@ -240,12 +246,12 @@ impl RawNode {
         self.call(|raft| raft.propose_on_leader(proposal))
     }
 
-    /// Proposes several commands at once, in this order. Returns the result for the first one, or `None` if there are
-    /// no commands. The ids of the others follow that of the first: see [`Proposed::nth`].
+    /// Proposes several commands at once, in this order. Returns the result for the first one, or `None` if
+    /// there are no commands. The ids of the others follow that of the first: see [`Proposed::nth`].
     ///
     /// A leader appends all of them, one after the other, or none. They count together against
-    /// [`Config::max_uncommitted_bytes`](super::Config::max_uncommitted_bytes). A follower forwards them in one
-    /// message, which must fit into [`Config::max_entry_bytes`] or [`Config::max_message_bytes`].
+    /// [`Config::max_uncommitted_bytes`](super::Config::max_uncommitted_bytes). A follower forwards them in
+    /// one message, which must fit into [`Config::max_entry_bytes`] or [`Config::max_message_bytes`].
     ///
     /// # Errors
     /// As for [`propose`](Self::propose), if one of them is refused. Then none was accepted.
@@ -255,13 +261,14 @@ impl RawNode {
 
     /// Appends a command only if this node leads `term`. It is never passed on to another leader.
     ///
-    /// Use this for a command that was computed from the state while this node led `term`. If another node has led
-    /// since then, the state may have changed, and the command could undo what the clients of that node have done. This
-    /// node may even have been elected again in the meantime, which [`propose`](Self::propose) would not notice.
+    /// Use this for a command that was computed from the state while this node led `term`. If another node
+    /// has led since then, the state may have changed, and the command could undo what the clients of that
+    /// node have done. This node may even have been elected again in the meantime, which
+    /// [`propose`](Self::propose) would not notice.
     ///
     /// # Errors
-    /// [`ProposeError::TermNotLed`], or the reason for which [`propose`](Self::propose) would refuse the command. The
-    /// command is then in no log, and never will be.
+    /// [`ProposeError::TermNotLed`], or the reason for which [`propose`](Self::propose) would refuse the
+    /// command. The command is then in no log, and never will be.
     pub fn propose_in_term(&mut self, term: Term, data: impl Into<Bytes>) -> Result<Proposed, ProposeError> {
         if !self.raft.is_leader() || term != self.raft.term {
             return Err(ProposeError::TermNotLed { term });
@@ -271,9 +278,9 @@ impl RawNode {
 
     /// Proposes a change of membership. Only a leader can do this.
     ///
-    /// Each node puts the change in effect when it hands out the committed entry, and says so in [`Ready::conf_changes`].
-    /// The change is done when it is [settled](Self::settled). A leader that has lost its vote refuses
-    /// commands until then, and hands over.
+    /// Each node puts the change in effect when it hands out the committed entry, and says so in
+    /// [`Ready::conf_changes`]. The change is done when it is [settled](Self::settled). A leader that has
+    /// lost its vote refuses commands until then, and hands over.
     ///
     /// # Errors
     /// [`ConfChangeError`] says why the change was refused. Nothing is appended then.
@@ -303,9 +310,9 @@ impl RawNode {
         self.raft.check_conf_change()
     }
 
-    /// Transfers leadership to `to` (thesis §3.10). A later [`Ready::transfers`] reports the result, after an election
-    /// timeout at most. A follower can ask its leader to transfer leadership to this follower. It learns of its success
-    /// by becoming the leader.
+    /// Transfers leadership to `to` (thesis §3.10). A later [`Ready::transfers`] reports the result, after an
+    /// election timeout at most. A follower can ask its leader to transfer leadership to this follower. It
+    /// learns of its success by becoming the leader.
     ///
     /// A new target replaces the previous one. A leader cancels a transfer by naming itself.
     ///
@@ -320,17 +327,19 @@ impl RawNode {
         self.call(Raft::step_down);
     }
 
-    /// Stops following the current leader, but stays in the term. From then on, this node does not refuse its vote
-    /// because it has heard its leader a moment ago. [`report_down`](Self::report_down) also starts an election.
+    /// Stops following the current leader, but stays in the term. From then on, this node does not refuse its
+    /// vote because it has heard its leader a moment ago. [`report_down`](Self::report_down) also starts an
+    /// election.
     ///
-    /// If the leader is alive after all, the node follows it again at its next message. With [`Config::lease_reads`]
-    /// this does nothing, because the leader's lease relies on the followers to refuse their votes.
+    /// If the leader is alive after all, the node follows it again at its next message. With
+    /// [`Config::lease_reads`] this does nothing, because the leader's lease relies on the followers to
+    /// refuse their votes.
     pub fn forget_leader(&mut self) {
         self.call(Raft::forget_leader);
     }
 
-    /// Starts a linearizable read (thesis §6.4). A later [`Ready::reads`] says that the state machine may answer it, or
-    /// that the read was lost. Nothing is written to the log.
+    /// Starts a linearizable read (thesis §6.4). A later [`Ready::reads`] says that the state machine may
+    /// answer it, or that the read was lost. Nothing is written to the log.
     ///
     /// # Errors
     /// [`ReadError`] if no leader is known, or if too many reads are waiting.
@@ -338,8 +347,8 @@ impl RawNode {
         self.call(Raft::read_index)
     }
 
-    /// Starts a read that a leader answers at once while it has a lease. Without a lease, and on a follower, this is
-    /// the same as [`read_index`](Self::read_index).
+    /// Starts a read that a leader answers at once while it has a lease. Without a lease, and on a follower,
+    /// this is the same as [`read_index`](Self::read_index).
     ///
     /// The read is linearizable only under the assumption about clocks that [`Config::lease_reads`] states.
     ///
@@ -349,8 +358,9 @@ impl RawNode {
         self.call(Raft::read_lease)
     }
 
-    /// Asks a quorum whether this node still leads. This is a [read](Self::read_index) that needs no state, so it does not
-    /// wait for a state machine that is behind. It ends with `ReadOutcome::At(LogIndex::ZERO)` if the node led when it asked.
+    /// Asks a quorum whether this node still leads. This is a [read](Self::read_index) that needs no state,
+    /// so it does not wait for a state machine that is behind. It ends with `ReadOutcome::At(LogIndex::ZERO)`
+    /// if the node led when it asked.
     ///
     /// # Errors
     /// [`ReadError::NoLeader`] if this node does not lead, or [`ReadError::Busy`].
@@ -358,8 +368,8 @@ impl RawNode {
         self.call(Raft::verify_leader)
     }
 
-    /// Ends the lease of a leader. Call this when time has passed without ticks, for example because the process was
-    /// suspended. Another leader may have been elected meanwhile.
+    /// Ends the lease of a leader. Call this when time has passed without ticks, for example because the
+    /// process was suspended. Another leader may have been elected meanwhile.
     pub fn expire_lease(&mut self) {
         self.call(Raft::expire_lease);
     }
@@ -372,8 +382,8 @@ impl RawNode {
         self.call(Raft::campaign)
     }
 
-    /// Reports that the transport could not deliver a message to `node`. A leader then sends it one append at a time
-    /// until it answers. This is only a hint.
+    /// Reports that the transport could not deliver a message to `node`. A leader then sends it one append at
+    /// a time until it answers. This is only a hint.
     pub fn report_unreachable(&mut self, node: NodeId) {
         self.call(|raft| raft.report_unreachable(node));
     }
@@ -392,13 +402,14 @@ impl RawNode {
 
     /// Tells the node whether its storage is full.
     ///
-    /// While it is full, a leader refuses proposals ([`ProposeError::StorageFull`]), but not changes of membership, and
-    /// other nodes with the same log are preferred as leaders. Everything else goes on.
+    /// While it is full, a leader refuses proposals ([`ProposeError::StorageFull`]), but not changes of
+    /// membership, and other nodes with the same log are preferred as leaders. Everything else goes on.
     pub fn set_storage_full(&mut self, is_full: bool) {
         self.call(|raft| raft.is_storage_full = is_full);
     }
 
-    /// Whether [`ready`](Self::ready) has work, or a mistake to report. A `Ready` that was dropped shows after the next input.
+    /// Whether [`ready`](Self::ready) has work, or a mistake to report. A `Ready` that was dropped shows
+    /// after the next input.
     #[must_use]
     #[inline]
     pub fn has_ready(&self) -> bool {
@@ -429,12 +440,13 @@ impl RawNode {
         self.raft.hard_state() != self.hard_state || self.raft.leadership() != self.leadership
     }
 
-    /// Returns the work that has come up since the last `Ready`. It is boxed because it is large and is passed between
-    /// functions and threads.
+    /// Returns the work that has come up since the last `Ready`. It is boxed because it is large and is
+    /// passed between functions and threads.
     ///
     /// # Errors
-    /// [`ReadyError`] if the log cannot be read, or if the calls so far were [not valid](UsageError). Stop the node then. An
-    /// error of storage loses nothing: if `ready` is called again all the same, it returns everything.
+    /// [`ReadyError`] if the log cannot be read, or if the calls so far were [not valid](UsageError). Stop
+    /// the node then. An error of storage loses nothing: if `ready` is called again all the same, it returns
+    /// everything.
     pub fn ready(&mut self) -> Result<Box<Ready>, ReadyError> {
         if self.awaits_advance() {
             self.fail(UsageError::NotAdvanced { number: self.advanced + 1 });
@@ -460,8 +472,9 @@ impl RawNode {
         } else if self.raft.outbox.waits_for(ready.number) {
             self.raft.outbox.drop_repeated(ready.number);
         }
-        // This Ready contains everything except committed entries beyond `max_committed_bytes_per_ready`, reads that needed
-        // its entries, and what follows from the membership of a restored snapshot. If any are left, another Ready follows.
+        // This Ready contains everything except committed entries beyond `max_committed_bytes_per_ready`,
+        // reads that needed its entries, and what follows from the membership of a restored snapshot. If any
+        // are left, another Ready follows.
         self.may_have_ready = self.raft.reads.release(self.raft.log.applying())
             || self.raft.log.has_applicable()
             || ready.restore.is_some();
@@ -471,8 +484,8 @@ impl RawNode {
         Ok(ready)
     }
 
-    /// Adds the hard state and the leadership if they have changed since the last `Ready`, and decides whether the
-    /// write must be synced.
+    /// Adds the hard state and the leadership if they have changed since the last `Ready`, and decides
+    /// whether the write must be synced.
     fn add_state_changes(&mut self, ready: &mut Ready, has_conf_change: bool) {
         let mut votes_changed = false;
         if take(&mut self.raft.state_changed) {
@@ -487,9 +500,9 @@ impl RawNode {
                 self.unverified_votes.push_back((ready.number, self.raft.hard_state()));
             }
         }
-        // If a change of membership is among the committed entries, the commit index must be durable too. Otherwise,
-        // after a crash, this node would not know that the change is in effect, and would ask removed members for their
-        // votes.
+        // If a change of membership is among the committed entries, the commit index must be durable too.
+        // Otherwise, after a crash, this node would not know that the change is in effect, and would ask
+        // removed members for their votes.
         ready.must_sync =
             votes_changed || has_conf_change || !ready.entries.is_empty() || ready.snapshot.is_some();
         if votes_changed || self.raft.log.committed() != self.hard_state.commit {
@@ -503,7 +516,8 @@ impl RawNode {
         );
     }
 
-    /// Adds the messages that the driver has not taken by itself. They are older than the others, so they come first.
+    /// Adds the messages that the driver has not taken by itself. They are older than the others, so they
+    /// come first.
     #[inline(never)]
     fn add_persisted_messages(&mut self, ready: &mut Ready) {
         let later = ready.messages.len();
@@ -511,7 +525,8 @@ impl RawNode {
         ready.messages.rotate_left(later);
     }
 
-    /// Puts the changes of membership among the committed entries in effect. What follows from them is in the next `Ready`.
+    /// Puts the changes of membership among the committed entries in effect. What follows from them is in the
+    /// next `Ready`.
     #[cold]
     fn apply_conf_changes(&mut self, ready: &mut Ready) -> Result<(), UsageError> {
         self.may_have_ready = true;
@@ -523,8 +538,9 @@ impl RawNode {
         Ok(())
     }
 
-    /// Reports that everything in `ready` is done, and in all earlier ones: the write is durable, the state machine is
-    /// restored, and the entries are applied. A mistake is reported by the next call of [`ready`](Self::ready).
+    /// Reports that everything in `ready` is done, and in all earlier ones: the write is durable, the state
+    /// machine is restored, and the entries are applied. A mistake is reported by the next call of
+    /// [`ready`](Self::ready).
     #[inline]
     pub fn advance(&mut self, mut ready: Box<Ready>) {
         self.take_back(&ready);
@@ -538,8 +554,8 @@ impl RawNode {
 
     /// Reports that the work of `ready` was passed on, and will be done later. Take [`Ready::restore`] first.
     ///
-    /// Report the write with [`on_persist_ready`](Self::on_persist_ready) when it is durable, and the entries with
-    /// [`advance_apply_to`](Self::advance_apply_to) when they are applied.
+    /// Report the write with [`on_persist_ready`](Self::on_persist_ready) when it is durable, and the entries
+    /// with [`advance_apply_to`](Self::advance_apply_to) when they are applied.
     #[inline]
     pub fn advance_append_async(&mut self, ready: &Ready) {
         self.take_back(ready);
@@ -563,11 +579,12 @@ impl RawNode {
         }
     }
 
-    /// Reports that the write of the `Ready` with this number is durable, and so are all earlier ones. A `Ready` without
-    /// [`must_sync`](Ready::must_sync) needs no report, and may be reported as soon as the earlier ones are.
+    /// Reports that the write of the `Ready` with this number is durable, and so are all earlier ones. A
+    /// `Ready` without [`must_sync`](Ready::must_sync) needs no report, and may be reported as soon as the
+    /// earlier ones are.
     ///
-    /// Numbers may be left out, or be repeated. A late report does no harm, because entries that were overwritten in the
-    /// meantime do not count as durable.
+    /// Numbers may be left out, or be repeated. A late report does no harm, because entries that were
+    /// overwritten in the meantime do not count as durable.
     #[inline]
     pub fn on_persist_ready(&mut self, number: u64) {
         let number = if number >= self.last_sync { number.max(self.advanced) } else { number };
@@ -587,7 +604,8 @@ impl RawNode {
 
     #[inline(never)]
     fn verify_and_count_write(&mut self, number: u64) {
-        // The node is about to make promises about this write. So look whether the driver has really executed it.
+        // The node is about to make promises about this write. So look whether the driver has really executed
+        // it.
         let mut is_missing = self.raft.log.storage_lacks_entries(number);
         while let Some(&(_, written)) = self.unverified_votes.front().filter(|(write, _)| *write <= number) {
             is_missing |= self.raft.log.storage_lacks_vote(written);
@@ -600,10 +618,11 @@ impl RawNode {
         self.may_have_ready |= self.checked(|raft| raft.on_persisted(number));
     }
 
-    /// Takes the messages that have waited for a write which is [reported](Self::on_persist_ready) now: votes, and
-    /// acknowledgements of entries.
+    /// Takes the messages that have waited for a write which is [reported](Self::on_persist_ready) now:
+    /// votes, and acknowledgements of entries.
     ///
-    /// This is optional. Messages that are not taken here are among the [`messages`](Ready::messages) of the next `Ready`.
+    /// This is optional. Messages that are not taken here are among the [`messages`](Ready::messages) of the
+    /// next `Ready`.
     pub fn persisted_messages(&mut self) -> impl Iterator<Item = Envelope> {
         core::iter::from_fn(|| {
             let envelope = self.raft.outbox.take_persisted()?;
@@ -612,9 +631,9 @@ impl RawNode {
         })
     }
 
-    /// Reports that the state machine has applied all entries up to `index`, or was restored from a snapshot up to
-    /// there. Indexes may be left out, or be repeated. No-ops and changes of membership need no report, but
-    /// **each restore does**: the entries after it wait for that.
+    /// Reports that the state machine has applied all entries up to `index`, or was restored from a snapshot
+    /// up to there. Indexes may be left out, or be repeated. No-ops and changes of membership need no report,
+    /// but **each restore does**: the entries after it wait for that.
     #[inline]
     pub fn advance_apply_to(&mut self, index: LogIndex) {
         let dispatched = self.raft.log.applying();
@@ -680,7 +699,8 @@ impl RawNode {
     }
 
     /// Drops the applied entries up to `last` from memory. This is optional. Without it, the node keeps up to
-    /// [`Config::max_log_bytes_in_memory`] of them, and sends them to followers even after storage has compacted them.
+    /// [`Config::max_log_bytes_in_memory`] of them, and sends them to followers even after storage has
+    /// compacted them.
     pub fn release_entries(&mut self, last: LogIndex) {
         self.checked(|raft| raft.log.release(last));
     }
@@ -690,7 +710,8 @@ impl RawNode {
 fn take_work(raft: &mut Raft, ready: &mut Ready) -> Result<(), StorageError> {
     let is_leader = raft.is_leader();
     if is_leader && raft.outbox.immediate.is_empty() {
-        // Collect the messages that are created below in the memory of the Ready, so that they need not be moved there.
+        // Collect the messages that are created below in the memory of the Ready, so that they need not be
+        // moved there.
         swap(&mut raft.outbox.immediate, &mut ready.messages);
     }
     // Do first what can fail. If it fails, nothing has been taken yet that the next Ready would lack.
@@ -717,8 +738,8 @@ fn take_work(raft: &mut Raft, ready: &mut Ready) -> Result<(), StorageError> {
     Ok(())
 }
 
-/// Moves the outcomes of reads, forwards and transfers into the `Ready`. Most `Ready`s have none, so this is kept out
-/// of the usual path.
+/// Moves the outcomes of reads, forwards and transfers into the `Ready`. Most `Ready`s have none, so this is
+/// kept out of the usual path.
 fn take_outcomes(raft: &mut Raft, ready: &mut Ready) {
     raft.reads.take_ended(&mut ready.reads);
     raft.forwards.take_ended(&mut ready.forwards);

@@ -15,21 +15,24 @@ use super::{
 /// Everything that has to be done for a node:
 ///
 /// - Send [`messages`](Self::messages).
-/// - Write [`snapshot`](Self::snapshot), [`entries`](Self::entries) and [`hard_state`](Self::hard_state) as one unit, and
-///   if [`must_sync`](Self::must_sync) is set, wait until they are durable. [`StorageWriter::write`] does that.
+/// - Write [`snapshot`](Self::snapshot), [`entries`](Self::entries) and [`hard_state`](Self::hard_state) as
+///   one unit, and if [`must_sync`](Self::must_sync) is set, wait until they are durable.
+///   [`StorageWriter::write`] does that.
 /// - Take [`restore`](Self::restore), and apply the [`commands`](Self::commands).
 /// - Answer [`reads`](Self::reads), [`forwards`](Self::forwards) and [`transfers`](Self::transfers).
 ///
 /// Then give the `Ready` back with [`RawNode::advance`].
 ///
-/// **Any order is safe**, and the one above is the fastest. Work that depends on other work is never in the same `Ready`:
-/// the node holds it back until you have reported the first as done. `docs/design.md` explains what waits for what.
+/// **Any order is safe**, and the one above is the fastest. Work that depends on other work is never in the
+/// same `Ready`: the node holds it back until you have reported the first as done. `docs/design.md` explains
+/// what waits for what.
 ///
 /// [`StorageWriter::write`]: crate::StorageWriter::write
 /// [`RawNode::advance`]: crate::RawNode::advance
 #[derive(Debug, Default)]
 pub struct Ready {
-    /// The number of this `Ready`, for [`RawNode::on_persist_ready`](crate::RawNode::on_persist_ready). It counts up from 1.
+    /// The number of this `Ready`, for [`RawNode::on_persist_ready`](crate::RawNode::on_persist_ready). It
+    /// counts up from 1.
     pub number: u64,
 
     /// The [seed](crate::Config::seed) of the node, by which it recognizes its own `Ready`s.
@@ -38,12 +41,12 @@ pub struct Ready {
     /// The leader and the role of this node, if either has changed since the last `Ready`.
     pub leadership: Option<Leadership>,
 
-    /// Messages to send. None of them depends on the write of this `Ready`. A leader's appends are among them, so that the
-    /// followers write while the leader writes (thesis §10.2.1).
+    /// Messages to send. None of them depends on the write of this `Ready`. A leader's appends are among
+    /// them, so that the followers write while the leader writes (thesis §10.2.1).
     pub messages: Vec<Envelope>,
 
-    /// A snapshot from the leader, to be written. It replaces the whole log. When it is durable, a later `Ready` has it in
-    /// [`restore`](Self::restore).
+    /// A snapshot from the leader, to be written. It replaces the whole log. When it is durable, a later
+    /// `Ready` has it in [`restore`](Self::restore).
     pub snapshot: Option<Box<Snapshot>>,
 
     /// Entries to append, in runs. They replace whatever the log holds from the index of the first one on.
@@ -52,32 +55,33 @@ pub struct Ready {
     /// The hard state, if it has changed.
     pub hard_state: Option<HardState>,
 
-    /// Whether this write, and all earlier ones, must be durable before it is reported. This is false if only the commit
-    /// index has changed, because other nodes can tell it again. If a change of membership is committed, it is true:
-    /// the nodes that could tell may be gone by then.
+    /// Whether this write, and all earlier ones, must be durable before it is reported. This is false if only
+    /// the commit index has changed, because other nodes can tell it again. If a change of membership is
+    /// committed, it is true: the nodes that could tell may be gone by then.
     pub must_sync: bool,
 
-    /// A snapshot that replaces the state of the state machine: one from the leader, or the one in storage if that
-    /// has replaced entries which are not applied, as after a start. If there is one, this `Ready` has no committed entries.
+    /// A snapshot that replaces the state of the state machine: one from the leader, or the one in storage if
+    /// that has replaced entries which are not applied, as after a start. If there is one, this `Ready` has
+    /// no committed entries.
     ///
-    /// **[Take](Option::take) it.** If it is still here when the `Ready` is given back, the node concludes that it was
-    /// forgotten, and stops with [`UsageError::NotRestored`](crate::UsageError::NotRestored).
+    /// **[Take](Option::take) it.** If it is still here when the `Ready` is given back, the node concludes
+    /// that it was forgotten, and stops with [`UsageError::NotRestored`](crate::UsageError::NotRestored).
     pub restore: Option<Box<Snapshot>>,
 
-    /// The next entries of the log that are committed, and durable on this node, in runs. The state machine needs only the
-    /// [`commands`](Self::commands) among them.
+    /// The next entries of the log that are committed, and durable on this node, in runs. The state machine
+    /// needs only the [`commands`](Self::commands) among them.
     pub committed_entries: Vec<Entries>,
 
-    /// The changes of membership among the committed entries. The node has put them in effect already. Use them to connect
-    /// to new members, for example.
+    /// The changes of membership among the committed entries. The node has put them in effect already. Use
+    /// them to connect to new members, for example.
     pub conf_changes: Vec<AppliedConfChange>,
 
     /// Reads that can be answered now, or that were lost.
     #[doc(alias = "read_states")]
     pub reads: Vec<Read>,
 
-    /// The outcomes of proposals that this node has forwarded to the leader. The entry of such a proposal is never among the
-    /// committed entries of the same `Ready`, or of an earlier one.
+    /// The outcomes of proposals that this node has forwarded to the leader. The entry of such a proposal is
+    /// never among the committed entries of the same `Ready`, or of an earlier one.
     pub forwards: Vec<Forward>,
 
     /// The outcomes of attempts to transfer leadership.
@@ -85,7 +89,8 @@ pub struct Ready {
 }
 
 impl Ready {
-    /// The committed entries that the state machine has to apply, in their order: all but no-ops and changes of membership.
+    /// The committed entries that the state machine has to apply, in their order: all but no-ops and changes
+    /// of membership.
     pub fn commands(&self) -> impl Iterator<Item = &Entry> {
         self.committed_entries.iter().flatten().filter(|entry| entry.kind() == EntryKind::Normal)
     }
@@ -112,7 +117,8 @@ impl Ready {
 /// A committed change of membership, and its result. All nodes come to the same result.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AppliedConfChange {
-    /// The entry of the change, as [`RawNode::propose_conf_change`](crate::RawNode::propose_conf_change) has returned it.
+    /// The entry of the change, as [`RawNode::propose_conf_change`](crate::RawNode::propose_conf_change) has
+    /// returned it.
     pub id: EntryId,
     /// The change, with the context that its proposer gave it.
     pub change: ConfChange,
@@ -148,8 +154,8 @@ pub struct Read {
 /// What became of a read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ReadOutcome {
-    /// The state machine may answer: it needs the entries up to this index (thesis §6.4), and earlier `Ready`s have handed
-    /// them out. If another thread applies them, queue the read behind them.
+    /// The state machine may answer: it needs the entries up to this index (thesis §6.4), and earlier
+    /// `Ready`s have handed them out. If another thread applies them, queue the read behind them.
     At(LogIndex),
     /// The leader has changed, or did not answer. A read changes nothing, so it is safe to start it again.
     Lost,
@@ -193,15 +199,15 @@ pub struct Transfer {
 pub enum TransferOutcome {
     /// The target leads.
     Done,
-    /// The target was not elected within an election timeout. This node goes on leading, unless another node was
-    /// elected meanwhile.
+    /// The target was not elected within an election timeout. This node goes on leading, unless another node
+    /// was elected meanwhile.
     TimedOut,
     /// A change of membership has taken the target's vote away. This node goes on leading.
     NotVoter,
     /// Another node was elected first.
     OtherLeader(NodeId),
-    /// The transfer was cancelled, or another target has replaced this one. The target may still be elected if it was
-    /// already told to start an election.
+    /// The transfer was cancelled, or another target has replaced this one. The target may still be elected
+    /// if it was already told to start an election.
     Cancelled,
 }
 
@@ -220,9 +226,9 @@ impl core::fmt::Display for TransferOutcome {
 /// The immediate result of a proposal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Proposed {
-    /// This node leads, and has appended the proposal as this entry. It is committed when the entry with this id is
-    /// among [`Ready::committed_entries`]. It is lost if a greater [id](EntryId) comes first, such as the no-op of a new leader.
-    /// After a [restore](Ready::restore), its outcome is unknown.
+    /// This node leads, and has appended the proposal as this entry. It is committed when the entry with this
+    /// id is among [`Ready::committed_entries`]. It is lost if a greater [id](EntryId) comes first, such as
+    /// the no-op of a new leader. After a [restore](Ready::restore), its outcome is unknown.
     Appended(EntryId),
     /// Another node leads, and the proposal is on its way there. A later [`Forward`] reports the outcome.
     Forwarded(ForwardId),

@@ -58,8 +58,8 @@ pub struct Progress {
     pub inflight_messages: usize,
     /// The size of their entries, in bytes.
     pub inflight_bytes: usize,
-    /// The snapshot that was sent last, until appends continue after it. Do not compact the log beyond it meanwhile, or the
-    /// follower will need another one.
+    /// The snapshot that was sent last, until appends continue after it. Do not compact the log beyond it
+    /// meanwhile, or the follower will need another one.
     pub snapshot: Option<Arc<Snapshot>>,
     /// How often a snapshot was sent since the follower has last accepted appends.
     pub snapshot_attempts: u32,
@@ -104,8 +104,8 @@ impl Progress {
         }
     }
 
-    /// The last entry that the follower has, or will have when the snapshot has arrived. It still needs the leader's
-    /// log after this entry.
+    /// The last entry that the follower has, or will have when the snapshot has arrived. It still needs the
+    /// leader's log after this entry.
     #[must_use]
     pub fn covered(&self) -> LogIndex {
         self.snapshot.as_ref().map_or(self.matched, |snapshot| snapshot.last.index.max(self.matched))
@@ -124,8 +124,8 @@ pub struct Elections {
 }
 
 impl Elections {
-    /// How often it was not elected. `role` is its current role: if that is candidate, the latest election is still
-    /// open.
+    /// How often it was not elected. `role` is its current role: if that is candidate, the latest election is
+    /// still open.
     #[must_use]
     pub fn lost(&self, role: StateRole) -> u64 {
         self.begun - self.won - u64::from(role == StateRole::Candidate)
@@ -151,8 +151,8 @@ impl RawNode {
         self.raft.role.kind()
     }
 
-    /// On a leader, the total size of the entries that are not committed yet, or not durable on its own disk. Otherwise
-    /// 0.
+    /// On a leader, the total size of the entries that are not committed yet, or not durable on its own disk.
+    /// Otherwise 0.
     #[must_use]
     pub fn uncommitted_bytes(&self) -> usize {
         self.raft.role.as_leader().map_or(0, |leader| leader.uncommitted_bytes)
@@ -178,28 +178,29 @@ impl RawNode {
 
     /// Whether this node is idle, so that its driver may stop ticking it until something happens.
     ///
-    /// A follower is idle if it knows its leader, and its whole log is committed and applied. A leader is idle if, as
-    /// far as it knows, this is also true of its followers. Followers that `is_silent` names are left out, but the
-    /// others must be a quorum together with the leader. In both cases nothing else may be in progress, such as a read or
-    /// a transfer.
+    /// A follower is idle if it knows its leader, and its whole log is committed and applied. A leader is
+    /// idle if, as far as it knows, this is also true of its followers. Followers that `is_silent` names are
+    /// left out, but the others must be a quorum together with the leader. In both cases nothing else may be
+    /// in progress, such as a read or a transfer.
     ///
-    /// Before a driver stops ticking a leader, it must call [`expire_lease`](Self::expire_lease). While it does not
-    /// tick a follower, it has to find out in another way whether the leader still runs.
+    /// Before a driver stops ticking a leader, it must call [`expire_lease`](Self::expire_lease). While it
+    /// does not tick a follower, it has to find out in another way whether the leader still runs.
     #[must_use]
     pub fn can_quiesce(&self, is_silent: impl Fn(NodeId) -> bool) -> bool {
         !self.has_ready() && self.raft.can_quiesce(is_silent)
     }
 
-    /// The index up to which all changes of membership are settled. Once
-    /// a change is settled, any majority of the new voters can elect a leader, and servers that were removed may be
-    /// switched off.
+    /// The index up to which all changes of membership are settled. Once a change is settled, any majority of
+    /// the new voters can elect a leader, and servers that were removed may be switched off.
     ///
-    /// Compare it with the index of a change that was among [`Ready::conf_changes`](crate::Ready::conf_changes). The index of a
-    /// change that was only proposed is not enough, because the leader of a later term may put another entry there.
+    /// Compare it with the index of a change that was among
+    /// [`Ready::conf_changes`](crate::Ready::conf_changes). The index of a change that was only proposed is
+    /// not enough, because the leader of a later term may put another entry there.
     ///
-    /// A change is settled soon after the leader has [put it in effect](crate::Ready::conf_changes). Tell an operator only
-    /// then that it is done. A node that loses leadership before that does not learn of it. In that case, look at the
-    /// membership on the new leader, and propose the change again if it is missing there.
+    /// A change is settled soon after the leader has [put it in effect](crate::Ready::conf_changes). Tell an
+    /// operator only then that it is done. A node that loses leadership before that does not learn of it. In
+    /// that case, look at the membership on the new leader, and propose the change again if it is missing
+    /// there.
     #[must_use]
     pub fn settled(&self) -> LogIndex {
         self.raft.settled()

@@ -1,4 +1,5 @@
-//! Lets tests observe every call to a node, and compare the result with a specification, as `tests/randomized` does.
+//! Lets tests observe every call to a node, and compare the result with a specification, as
+//! `tests/randomized` does.
 
 use alloc::{boxed::Box, vec::Vec};
 
@@ -37,7 +38,8 @@ pub enum Call<'a> {
         /// The messages that wait for its write.
         held: &'a [Envelope],
     },
-    /// [`RawNode::ready`] has put this change in effect, which is among the committed entries of the last `Ready`.
+    /// [`RawNode::ready`] has put this change in effect, which is among the committed entries of the last
+    /// `Ready`.
     Change(&'a AppliedConfChange),
     /// This message has waited for a write, and is handed out now.
     Released(&'a Envelope),

@@ -23,12 +23,14 @@ pub struct LogIndex(pub u64);
 
 /// The id of an entry. Two entries with the same index and term are the same entry (§5.3, Log Matching).
 ///
-/// Ids are ordered by term, then by index. This is what §5.4.1 calls "more up to date": a log that ends with entry `a`
-/// is at least as up to date as one that ends with entry `b` if `a >= b`. An id is printed as `index@term`.
+/// Ids are ordered by term, then by index. This is what §5.4.1 calls "more up to date": a log that ends with
+/// entry `a` is at least as up to date as one that ends with entry `b` if `a >= b`. An id is printed as
+/// `index@term`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct EntryId {
-    /// The term of the leader that created the entry. It must be the first field, because it is compared first.
+    /// The term of the leader that created the entry. It must be the first field, because it is compared
+    /// first.
     pub term: Term,
     /// The position of the entry in the log.
     pub index: LogIndex,
@@ -36,8 +38,8 @@ pub struct EntryId {
 
 /// A point in time on a node's own clock: the number of ticks since the node was created.
 ///
-/// Everything that can time out stores the tick in which it has begun. It times out when `now >= began + limit`, so no
-/// counters have to be updated in the meantime.
+/// Everything that can time out stores the tick in which it has begun. It times out when
+/// `now >= began + limit`, so no counters have to be updated in the meantime.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(crate) struct Tick(pub(crate) u64);
 
@@ -53,14 +55,15 @@ impl Term {
     /// The term before the first election.
     pub const ZERO: Self = Self(0);
 
-    /// The last valid term. No cluster ever reaches it, so a message or a disk with a later term must be damaged.
+    /// The last valid term. No cluster ever reaches it, so a message or a disk with a later term must be
+    /// damaged.
     pub const LAST: Self = Self(u64::MAX - 1);
 
     /// The most by which a single message can raise the term of a node.
     ///
-    /// A correct node never needs this much: it falls behind by one term for each election that it has missed. A faulty
-    /// peer that sends a million messages a second with wrong terms would still need eight years to reach
-    /// [`LAST`](Self::LAST).
+    /// A correct node never needs this much: it falls behind by one term for each election that it has
+    /// missed. A faulty peer that sends a million messages a second with wrong terms would still need eight
+    /// years to reach [`LAST`](Self::LAST).
     pub const STEP_MAX: u64 = 1 << 16;
 
     /// The term after this one.
@@ -135,8 +138,8 @@ impl fmt::Display for EntryId {
 mod tests {
     use super::EntryId;
 
-    /// A11: A voter compared the index of the last entry before its term, or compared both independently. A candidate
-    /// with a longer log won although its last entry was from an older term.
+    /// A11: A voter compared the index of the last entry before its term, or compared both independently. A
+    /// candidate with a longer log won although its last entry was from an older term.
     /// <https://github.com/databendlabs/openraft/commit/a48a3282>
     #[test]
     fn a11_a_newer_term_beats_a_longer_log() {

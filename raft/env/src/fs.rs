@@ -83,8 +83,8 @@ fn create_locked(path: &Path) -> io::Result<Option<fs::File>> {
             Err(fs::TryLockError::WouldBlock) => return Ok(None),
             Err(fs::TryLockError::Error(error)) => return Err(error),
         }
-        // Another process may have finished and renamed the file after this one opened it. In that case, open a new
-        // one.
+        // Another process may have finished and renamed the file after this one opened it. In that case, open
+        // a new one.
         let named = fs::metadata(path).map(|named| (named.dev(), named.ino()));
         let opened = file.metadata()?;
         if named.is_ok_and(|named| named == (opened.dev(), opened.ino())) {
@@ -123,7 +123,8 @@ pub fn open_stream(path: &Path) -> io::Result<Box<dyn Read + Send>> {
     Ok(if simulated().is_some() { Box::new(File::open(path)?) } else { Box::new(fs::File::open(path)?) })
 }
 
-/// Opens a pipe, a device or a descriptor such as `/dev/fd/3` for writing. Returns `None` if `path` leads to another file, or to nothing.
+/// Opens a pipe, a device or a descriptor such as `/dev/fd/3` for writing. Returns `None` if `path` leads to
+/// another file, or to nothing.
 #[cfg(unix)]
 pub fn open_special(path: &Path) -> io::Result<Option<Box<dyn Write>>> {
     let is_descriptor = |link: PathBuf| {
@@ -131,7 +132,8 @@ pub fn open_special(path: &Path) -> io::Result<Option<Box<dyn Write>>> {
     };
     match simulated().is_none().then(|| fs::metadata(path)) {
         Some(Ok(metadata)) if !metadata.is_file() || follow_links(path).any(is_descriptor) => {
-            // With this flag, a write to a device returns when its data are durable. It has no effect on a pipe.
+            // With this flag, a write to a device returns when its data are durable. It has no effect on a
+            // pipe.
             let flags = rustix::fs::OFlags::SYNC.bits().cast_signed();
             Ok(Some(Box::new(fs::File::options().write(true).truncate(true).custom_flags(flags).open(path)?)))
         }
@@ -140,7 +142,8 @@ pub fn open_special(path: &Path) -> io::Result<Option<Box<dyn Write>>> {
     }
 }
 
-/// Returns `path` and the paths to which it leads as a symbolic link, even if nothing is there. Like Linux, this follows 40 links.
+/// Returns `path` and the paths to which it leads as a symbolic link, even if nothing is there. Like Linux,
+/// this follows 40 links.
 pub fn follow_links(path: &Path) -> impl Iterator<Item = PathBuf> {
     let follow = |link: &PathBuf| Some(link.parent()?.join(fs::read_link(link).ok()?));
     let paths = std::iter::successors(Some(path.to_owned()), follow);

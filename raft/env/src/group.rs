@@ -14,8 +14,8 @@ impl GroupId {
     /// The group of a program that runs its own nodes, and has only one.
     pub const DEFAULT: Self = Self(0);
 
-    /// The group in which the servers of a cluster replicate the list of servers and groups. It runs no code of
-    /// the user.
+    /// The group in which the servers of a cluster replicate the list of servers and groups. It runs no code
+    /// of the user.
     pub const METADATA: Self = Self::DEFAULT;
 
     /// The group with the state that is passed to `start`. It has a replica on every server.
@@ -26,7 +26,8 @@ impl GroupId {
         self.0 > Self::MAIN.0
     }
 
-    /// Returns the server on which a node of this group runs. In group 0, nodes and servers have the same ids.
+    /// Returns the server on which a node of this group runs. In group 0, nodes and servers have the same
+    /// ids.
     pub const fn server_of(self, node: NodeId) -> NodeId {
         if self.0 == Self::DEFAULT.0 { node } else { server_of(node) }
     }
@@ -58,8 +59,8 @@ const SERVER_BITS: u32 = 32;
 
 /// Returns the node id of a group's replica on `server`, if the group had `earlier` replicas there before.
 ///
-/// A replica that is removed from a server and later created there again is a new node. It has lost its vote and its
-/// log, so it must not use the old id. The first replica on a server has the id of the server.
+/// A replica that is removed from a server and later created there again is a new node. It has lost its vote
+/// and its log, so it must not use the old id. The first replica on a server has the id of the server.
 pub const fn replica_on(server: NodeId, earlier: u32) -> NodeId {
     NodeId(server.0 | (earlier as u64) << SERVER_BITS)
 }

@@ -14,7 +14,8 @@ use crate::consensus::RawNode;
 /// A value of which each simulated thread has its own.
 pub type Local = std::rc::Rc<dyn Any>;
 
-/// A simulated operating system. Each call acts for the simulated thread that is running, and for its process.
+/// A simulated operating system. Each call acts for the simulated thread that is running, and for its
+/// process.
 ///
 /// A `timeout` of `None` means no limit. A `key` is an address, which must only be compared for equality.
 pub trait Env {
@@ -57,14 +58,15 @@ pub trait Env {
     /// Wakes a thread like [`std::thread::Thread::unpark`].
     fn unpark(&self, thread: u64);
 
-    /// Blocks until another thread [wakes](Self::wake) `key`. Returns false if the timeout has passed instead.
+    /// Blocks until another thread [wakes](Self::wake) `key`. Returns false if the timeout has passed
+    /// instead.
     fn wait(&self, key: usize, timeout: Option<Duration>) -> bool;
 
     /// Wakes up to `count` threads that wait for `key`.
     fn wake(&self, key: usize, count: usize);
 
-    /// Blocks until `is_free` returns true. Releasing a lock does not call the environment, so that it costs nothing in
-    /// production. The environment has to ask again after other threads have run.
+    /// Blocks until `is_free` returns true. Releasing a lock does not call the environment, so that it costs
+    /// nothing in production. The environment has to ask again after other threads have run.
     fn wait_for_lock(&self, is_free: &dyn Fn() -> bool);
 
     /// Returns the thread's value for `key`, which `create` makes at the first call.
@@ -77,7 +79,8 @@ pub trait Env {
         create: fn() -> Arc<dyn Any + Send + Sync>,
     ) -> Arc<dyn Any + Send + Sync>;
 
-    /// Is called when the process starts a node of the group with this id. The simulator adds its tracer then.
+    /// Is called when the process starts a node of the group with this id. The simulator adds its tracer
+    /// then.
     fn observe(&self, group: u32, node: &mut RawNode);
 }
 
@@ -85,8 +88,8 @@ pub trait Env {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Descriptor(pub u64);
 
-/// Simulated TCP. The calls fail with the errors of their real counterparts. A call with a timeout of zero does not
-/// block.
+/// Simulated TCP. The calls fail with the errors of their real counterparts. A call with a timeout of zero
+/// does not block.
 pub trait Network {
     /// Returns the addresses for `host:port`.
     fn resolve(&self, address: &str) -> io::Result<Vec<SocketAddr>>;

@@ -1,15 +1,17 @@
-//! **This crate is internal to Quorate, and may change in every version.** It has what the other crates share: logging, conditions,
-//! the ids of groups, and small tools.
+//! **This crate is internal to Quorate, and may change in every version.** It has what the other crates
+//! share: logging, conditions, the ids of groups, and small tools.
 //!
-//! It is also the library's only access to the operating system: clocks, random numbers, threads, blocking, sockets and files.
+//! It is also the library's only access to the operating system: clocks, random numbers, threads, blocking,
+//! sockets and files.
 //!
-//! The types here have the names and methods of those in `std`, `parking_lot` and `crossbeam_channel`. In production,
-//! they call those directly. The simulator [installs](install) an [`Env`] on its thread, and the same calls then go to
-//! a simulated operating system. So the rest of the library is the same code in both, and passes no environment around.
+//! The types here have the names and methods of those in `std`, `parking_lot` and `crossbeam_channel`. In
+//! production, they call those directly. The simulator [installs](install) an [`Env`] on its thread, and the
+//! same calls then go to a simulated operating system. So the rest of the library is the same code in both,
+//! and passes no environment around.
 //!
-//! Simulated threads share one real thread, and take turns only where one of them blocks. Code outside this crate must
-//! therefore never block in another way, for example in the initializer of a `OnceLock`. It also must not depend on the
-//! order of a `HashMap` or on addresses, because a seed would no longer repeat a run.
+//! Simulated threads share one real thread, and take turns only where one of them blocks. Code outside this
+//! crate must therefore never block in another way, for example in the initializer of a `OnceLock`. It also
+//! must not depend on the order of a `HashMap` or on addresses, because a seed would no longer repeat a run.
 
 #![allow(
     missing_docs,
@@ -83,7 +85,8 @@ pub fn simulated() -> Option<&'static dyn Env> {
 pub fn random_u64() -> u64 {
     match simulated() {
         Some(env) => env.random_u64(),
-        // The standard library takes the keys of its hasher from the operating system. After a fork, the time still differs.
+        // The standard library takes the keys of its hasher from the operating system. After a fork, the time
+        // still differs.
         None => RandomState::new().hash_one(std::time::SystemTime::now()),
     }
 }
@@ -97,8 +100,8 @@ pub fn file_system() -> Arc<dyn FileSystem> {
     }
 }
 
-/// Returns a number that identifies the executable of this process, or a random one if that cannot be read. The first call
-/// must come early, because an update replaces the file.
+/// Returns a number that identifies the executable of this process, or a random one if that cannot be read.
+/// The first call must come early, because an update replaces the file.
 pub fn executable_id() -> u64 {
     static ID: OnceLock<u64> = OnceLock::new();
     // The beginning contains the id of the build, or at least the addresses of all sections.

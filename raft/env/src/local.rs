@@ -1,5 +1,5 @@
-//! Values of which each process or each thread has its own. A plain `static` or `thread_local!` would be shared by all
-//! simulated processes and threads.
+//! Values of which each process or each thread has its own. A plain `static` or `thread_local!` would be
+//! shared by all simulated processes and threads.
 
 use std::{
     cell::Cell,

@@ -98,7 +98,8 @@ pub fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
 }
 
 impl TcpListener {
-    /// Listens at the first of `addresses` that can be used. A simulated host name has to be [resolved](resolve) first.
+    /// Listens at the first of `addresses` that can be used. A simulated host name has to be
+    /// [resolved](resolve) first.
     pub fn bind(addresses: impl ToSocketAddrs) -> io::Result<Self> {
         let Some(env) = simulated() else {
             return Ok(Self(Socket::Real(real::TcpListener::bind(addresses)?)));

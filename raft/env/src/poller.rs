@@ -14,8 +14,8 @@ const EVENTS: usize = 256;
 
 const WAKER: Token = Token(usize::MAX);
 
-/// Waits for changes of connections. It reports each change once (edge-triggered), so the caller has to read or write
-/// until the connection would block.
+/// Waits for changes of connections. It reports each change once (edge-triggered), so the caller has to read
+/// or write until the connection would block.
 #[derive(Debug)]
 pub struct Poller(Socket<(Poll, Events)>);
 

@@ -1,7 +1,7 @@
 //! Locks and condition variables, like those of `parking_lot`.
 //!
-//! `tests/models/threads/` compiles some files of the library again, with its own version of this module. That
-//! version tries every order in which the threads can run.
+//! `tests/models/threads/` compiles some files of the library again, with its own version of this module.
+//! That version tries every order in which the threads can run.
 
 use std::time::Duration;
 
@@ -16,7 +16,8 @@ pub struct Mutex<T: ?Sized>(parking_lot::Mutex<T>);
 /// A lock for many readers or one writer. Readers wait behind a waiting writer, so never read twice at once.
 #[derive(Default, Debug)]
 pub struct RwLock<T: ?Sized> {
-    /// Held by a writer that waits. A simulated thread does not wait in `inner`, which would let readers pass.
+    /// Held by a writer that waits. A simulated thread does not wait in `inner`, which would let readers
+    /// pass.
     queue: Mutex<()>,
     inner: parking_lot::RwLock<T>,
 }
@@ -25,8 +26,8 @@ pub struct RwLock<T: ?Sized> {
 #[derive(Default, Debug)]
 pub struct Condvar(parking_lot::Condvar);
 
-/// On a simulated thread, waits until a lock is free, so that taking it does not block the real thread. No other thread
-/// can take it first, because simulated threads take turns only where they block.
+/// On a simulated thread, waits until a lock is free, so that taking it does not block the real thread. No
+/// other thread can take it first, because simulated threads take turns only where they block.
 #[cold]
 fn wait_if_simulated(is_free: &dyn Fn() -> bool) {
     if let Some(env) = simulated()
@@ -66,7 +67,8 @@ impl<T: ?Sized> Mutex<T> {
     }
 }
 
-/// Releases the lock while `body` runs. Use this instead of `MutexGuard::unlocked`, which can block the real thread.
+/// Releases the lock while `body` runs. Use this instead of `MutexGuard::unlocked`, which can block the real
+/// thread.
 pub fn unlocked<T: ?Sized, R>(guard: &mut MutexGuard<'_, T>, body: impl FnOnce() -> R) -> R {
     /// Waits when it is dropped, because the lock is also taken again if `body` unwinds.
     struct Relock<'a>(&'a dyn Fn() -> bool);

@@ -1,4 +1,5 @@
-//! Threads, like [`std::thread`]. There are no scoped threads, because a simulated thread cannot borrow from another.
+//! Threads, like [`std::thread`]. There are no scoped threads, because a simulated thread cannot borrow from
+//! another.
 
 use std::{
     io,

@@ -12,7 +12,8 @@ use super::simulated;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Instant(pub(super) time::Instant);
 
-/// The instant at which simulated clocks show zero. Its value has no effect, because only differences can be observed.
+/// The instant at which simulated clocks show zero. Its value has no effect, because only differences can be
+/// observed.
 static SIMULATED_ZERO: LazyLock<time::Instant> = LazyLock::new(time::Instant::now);
 
 impl Instant {

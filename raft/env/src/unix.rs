@@ -14,15 +14,16 @@ use parking_lot::Mutex;
 
 use crate::{File, FileSystem, LocalFileSystem, OpenMode, is_out_of_descriptors};
 
-/// A directory stays open while a file in it is locked. A log can wait for a free descriptor before it creates a file, but not
-/// between a change and the sync of its directory.
+/// A directory stays open while a file in it is locked. A log can wait for a free descriptor before it
+/// creates a file, but not between a change and the sync of its directory.
 static LOCKED_DIRECTORIES: Mutex<BTreeMap<PathBuf, Weak<fs::File>>> = Mutex::new(BTreeMap::new());
 
 /// The number of attempts to take a lock, and the time between two of them.
 const LOCK_ATTEMPTS: u32 = 50;
 const LOCK_PAUSE: Duration = Duration::from_millis(10);
 
-/// Only their owner may use the files and directories that the library creates, because they contain the whole state.
+/// Only their owner may use the files and directories that the library creates, because they contain the
+/// whole state.
 pub(super) const FILE_MODE: u32 = 0o600;
 const DIRECTORY_MODE: u32 = 0o700;
 
@@ -43,7 +44,8 @@ impl FileSystem for LocalFileSystem {
     fn check_writable(&self, directory: &Path) -> io::Result<()> {
         use rustix::fs::{Access, AtFlags, CWD, accessat};
         let check = |flags| accessat(CWD, directory, Access::WRITE_OK | Access::EXEC_OK, flags);
-        // The first call ignores the effective user and the capabilities, and some containers forbid the second one.
+        // The first call ignores the effective user and the capabilities, and some containers forbid the
+        // second one.
         Ok(check(AtFlags::empty()).or_else(|error| check(AtFlags::EACCESS).map_err(|_| error))?)
     }
 
@@ -82,8 +84,8 @@ impl FileSystem for LocalFileSystem {
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
         let file =
             fs::OpenOptions::new().write(true).create(true).truncate(false).mode(FILE_MODE).open(path)?;
-        // The lock of a log that was just closed may still be taken for a moment. If this process has just started
-        // another program, the new process holds copies of all open files until that program begins.
+        // The lock of a log that was just closed may still be taken for a moment. If this process has just
+        // started another program, the new process holds copies of all open files until that program begins.
         let mut attempts = LOCK_ATTEMPTS;
         while let Err(error) = file.try_lock() {
             attempts -= 1;
@@ -181,8 +183,8 @@ fn inode_of(metadata: &fs::Metadata) -> Inode {
 }
 
 fn inode_at(path: &Path) -> io::Result<Inode> {
-    // Request only the inode number, and not the timestamps. Since Linux 6.13, reading a file's timestamps makes the next
-    // write update them, which slows a small commit by about 10 %.
+    // Request only the inode number, and not the timestamps. Since Linux 6.13, reading a file's timestamps
+    // makes the next write update them, which slows a small commit by about 10 %.
     #[cfg(target_os = "linux")]
     {
         use rustix::fs::{AtFlags, CWD, StatxFlags, makedev, statx};
@@ -211,7 +213,8 @@ mod tests {
         assert!(LocalFileSystem.lock(&path).is_ok());
     }
 
-    /// The test uses up all file descriptors, so it runs in a process of its own. Otherwise, other tests would fail.
+    /// The test uses up all file descriptors, so it runs in a process of its own. Otherwise, other tests
+    /// would fail.
     #[test]
     fn a_locked_directory_is_synced_although_no_descriptor_is_left() {
         use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};

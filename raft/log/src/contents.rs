@@ -1,4 +1,5 @@
-//! Lists every entry of a log with its place, so that the simulator can aim its damage, and knows which copies are left.
+//! Lists every entry of a log with its place, so that the simulator can aim its damage, and knows which
+//! copies are left.
 
 use std::{
     collections::BTreeMap,

@@ -15,11 +15,11 @@ use crate::{
     group::GroupId,
 };
 
-/// The log of a server, which all its groups share. It needs a directory of its own. See the [module](super) for how it
-/// works.
+/// The log of a server, which all its groups share. It needs a directory of its own. See the [module](super)
+/// for how it works.
 ///
-/// Clones refer to the same log. The log is closed when all clones, and the [`DiskStorage`]s of all groups, have been
-/// dropped.
+/// Clones refer to the same log. The log is closed when all clones, and the [`DiskStorage`]s of all groups,
+/// have been dropped.
 ///
 /// ```
 /// use quorate_log::{DiskLog, DiskOptions, GroupId, consensus::{Membership, NodeId}, logging};
@@ -50,8 +50,8 @@ pub struct DiskUsage {
 }
 
 impl DiskLog {
-    /// Returns the id of this log, a random number that was chosen when the log was created. If a server's log has a
-    /// different id than before, the server has lost its disk.
+    /// Returns the id of this log, a random number that was chosen when the log was created. If a server's
+    /// log has a different id than before, the server has lost its disk.
     #[must_use]
     pub fn incarnation(&self) -> u64 {
         self.open.shared.log
@@ -71,7 +71,8 @@ impl DiskLog {
         Some(DiskUsage { used_bytes, allocated_bytes, free_bytes })
     }
 
-    /// Checks that the log has not failed, and that a restart would find its segments. Waits for the write that is in progress.
+    /// Checks that the log has not failed, and that a restart would find its segments. Waits for the write
+    /// that is in progress.
     #[doc(hidden)]
     pub fn check(&self) -> Result<(), StorageError> {
         let writer = self.open.writer()?;
@@ -104,12 +105,13 @@ impl DiskLog {
         Ok(held_replica(&*self.open.writer()?, group))
     }
 
-    /// Opens a group, or creates it if it is not in the log. `replica` is the id of the group's node on this server.
-    /// A program with only one group uses [`GroupId::DEFAULT`].
+    /// Opens a group, or creates it if it is not in the log. `replica` is the id of the group's node on this
+    /// server. A program with only one group uses [`GroupId::DEFAULT`].
     ///
-    /// `initial` is the membership with which the group was created, and all of these first members must be given the same
-    /// one. A node that joins later passes `Membership::default()`, and [learns the members from the log](crate::consensus::RawNode::new).
-    /// If the log already contains the group, `initial` is ignored.
+    /// `initial` is the membership with which the group was created, and all of these first members must be
+    /// given the same one. A node that joins later passes `Membership::default()`, and [learns the members
+    /// from the log](crate::consensus::RawNode::new). If the log already contains the group, `initial` is
+    /// ignored.
     ///
     /// A new group becomes durable with its first write. This never deletes anything: to replace a replica,
     /// [remove](Self::remove_group) it first.
@@ -117,8 +119,8 @@ impl DiskLog {
     /// # Errors
     /// Returns
     ///
-    /// - [`OpenError::GroupRemoved`] if this replica, or a later one, was [removed](Self::remove_group) from this log.
-    ///   It must not vote again, because it no longer knows its earlier votes.
+    /// - [`OpenError::GroupRemoved`] if this replica, or a later one, was [removed](Self::remove_group) from
+    ///   this log. It must not vote again, because it no longer knows its earlier votes.
     /// - [`OpenError::OtherReplica`] if the log has the group under another id.
     /// - [`OpenError::GroupInUse`] if the group is already open.
     /// - [`OpenError::Io`] if the log cannot be written.
@@ -151,8 +153,8 @@ impl DiskLog {
             }
             Some(log) => {
                 if writer.staged.has(group) {
-                    // An earlier `DiskStorage` of this group has staged data that is not written yet. The new one must
-                    // start after it.
+                    // An earlier `DiskStorage` of this group has staged data that is not written yet. The new
+                    // one must start after it.
                     writer.flush().map_err(failed)?;
                 }
                 log

@@ -83,7 +83,8 @@ impl DiskReader {
         }
     }
 
-    /// Reads the ranges, of which the first begins with the entry `first`. If the log is repaired, stops before a damaged entry.
+    /// Reads the ranges, of which the first begins with the entry `first`. If the log is repaired, stops
+    /// before a damaged entry.
     fn read(&self, first: LogIndex, ranges: &[ReadRange]) -> Result<Entries, StorageError> {
         let mut entries = Vec::new();
         for range in ranges {
@@ -112,7 +113,8 @@ impl DiskReader {
         Entries::try_from(entries).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error).into())
     }
 
-    /// Reads one entry, and records whether it is damaged. Fails only because of a shortage, which says nothing about that.
+    /// Reads one entry, and records whether it is damaged. Fails only because of a shortage, which says
+    /// nothing about that.
     pub(super) fn read_single(
         &self,
         segment: &Arc<Segment>,
@@ -142,8 +144,8 @@ impl Storage for DiskReader {
 
     fn entries(&self, first: LogIndex, last: LogIndex, max_bytes: usize) -> Result<Entries, StorageError> {
         let read_ranges = read_ranges(&self.group.state.read(), first, last, max_bytes)?;
-        // The files are read without holding the lock. This is safe, because a segment that a `ReadRange` refers to may
-        // be deleted, but is not reused for new data.
+        // The files are read without holding the lock. This is safe, because a segment that a `ReadRange`
+        // refers to may be deleted, but is not reused for new data.
         self.read(first, &read_ranges)
     }
 
@@ -170,8 +172,8 @@ impl Storage for DiskReader {
     }
 }
 
-/// Returns where to read the entries from `first` to `last`. Stops before a damaged entry, and before the total size
-/// exceeds `max_bytes`, unless that is the first entry.
+/// Returns where to read the entries from `first` to `last`. Stops before a damaged entry, and before the
+/// total size exceeds `max_bytes`, unless that is the first entry.
 fn read_ranges(
     state: &LogState,
     first: LogIndex,
@@ -207,8 +209,8 @@ fn read_ranges(
 }
 
 impl ReadRange {
-    /// The maximum distance between two entries of a range. If the gap is larger, a second read is cheaper than reading the
-    /// data in between.
+    /// The maximum distance between two entries of a range. If the gap is larger, a second read is cheaper
+    /// than reading the data in between.
     const GAP_BYTES_MAX: u64 = 4 << 10;
 
     /// Returns whether the entry at this place follows the range closely enough.

@@ -1,4 +1,5 @@
-//! Writes the data of one group. It checks each `Ready` and stages it in the buffer that all groups of the log share.
+//! Writes the data of one group. It checks each `Ready` and stages it in the buffer that all groups of the
+//! log share.
 
 use std::{io, sync::Arc};
 
@@ -18,8 +19,8 @@ use crate::consensus::{
 /// The size of the pieces in which a snapshot is copied.
 const COPY_BYTES: usize = 256 << 10;
 
-/// The durable storage of one group in a [`DiskLog`](super::DiskLog): its hard state, entries and snapshots. See the
-/// [module](super) for how it works.
+/// The durable storage of one group in a [`DiskLog`](super::DiskLog): its hard state, entries and snapshots.
+/// See the [module](super) for how it works.
 ///
 /// Dropping it closes the group. Data that was synced is durable. Data that was only staged may be lost.
 pub struct DiskStorage {
@@ -34,8 +35,8 @@ pub struct DiskStorage {
 }
 
 impl DiskStorage {
-    /// Opens the storage of a group. No other `DiskStorage` of this group may be open, and nothing may be staged for
-    /// the group except its creation.
+    /// Opens the storage of a group. No other `DiskStorage` of this group may be open, and nothing may be
+    /// staged for the group except its creation.
     pub(super) fn new(log: Arc<OpenLog>, group: Arc<GroupLog>) -> Self {
         let (hard_state, last) = {
             let state = group.state.read();
@@ -44,8 +45,8 @@ impl DiskStorage {
         Self { log, group, hard_state, is_hard_state_dirty: false, last }
     }
 
-    /// Returns the id of the log, a random number that was chosen when the log was created. If a server's log has a
-    /// different id than before, the server has lost its disk.
+    /// Returns the id of the log, a random number that was chosen when the log was created. If a server's log
+    /// has a different id than before, the server has lost its disk.
     #[must_use]
     pub fn incarnation(&self) -> u64 {
         self.log.shared.log
@@ -94,7 +95,8 @@ impl DiskStorage {
         check_contiguous(&ready.entries, base)?;
         let mut change = Change::Append;
         if let Some(snapshot) = &ready.snapshot {
-            // Save the snapshot before taking the writer's lock, so that the other groups do not have to wait for it.
+            // Save the snapshot before taking the writer's lock, so that the other groups do not have to wait
+            // for it.
             self.save_copy(snapshot)?;
             change = Change::Install(self.start(snapshot, base));
         }
@@ -145,7 +147,8 @@ impl StorageWriter for DiskStorage {
         DiskReader { shared: Arc::clone(&self.log.shared), group: Arc::clone(&self.group) }
     }
 
-    /// After [`StorageError::Full`], votes can still be written, as long as the reserve at the end of the segment lasts.
+    /// After [`StorageError::Full`], votes can still be written, as long as the reserve at the end of the
+    /// segment lasts.
     fn stage(&mut self, ready: &Ready) -> Result<(), StorageError> {
         self.log.shared.check()?;
         let hard_state = ready.hard_state.unwrap_or(self.hard_state);
@@ -168,8 +171,8 @@ impl StorageWriter for DiskStorage {
         Ok(())
     }
 
-    /// Flushes the staged data of all groups. If several groups sync one after another, only the first has to wait for
-    /// the disk.
+    /// Flushes the staged data of all groups. If several groups sync one after another, only the first has to
+    /// wait for the disk.
     fn sync(&mut self) -> Result<(), StorageError> {
         let mut writer = self.log.writer()?;
         if self.is_hard_state_dirty {
@@ -192,9 +195,9 @@ impl StorageWriter for DiskStorage {
         Ok(())
     }
 
-    /// When a segment is half full, its successor should be ready. If none can be made, this returns an error, while
-    /// the second half of the segment is still free. That half is for commands that were already accepted, for
-    /// elections, and for the record of a snapshot that frees old segments.
+    /// When a segment is half full, its successor should be ready. If none can be made, this returns an
+    /// error, while the second half of the segment is still free. That half is for commands that were already
+    /// accepted, for elections, and for the record of a snapshot that frees old segments.
     fn check_space(&self) -> Result<(), StorageError> {
         let writer = self.log.writer()?;
         if !writer.staged.is_half_full() {

@@ -11,7 +11,8 @@ use crate::{
     util::resource_errors::{is_damage, is_exhausted},
 };
 
-/// Why a log on disk could not be opened. Opening has changed nothing on disk, unless the error came from a write.
+/// Why a log on disk could not be opened. Opening has changed nothing on disk, unless the error came from a
+/// write.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
@@ -77,8 +78,8 @@ pub enum OpenError {
         /// The version that this program knows.
         known: u32,
     },
-    /// The log is damaged: data that was durable is missing or has changed. The node must not start with the rest,
-    /// because it may have lost votes or entries that it has acknowledged.
+    /// The log is damaged: data that was durable is missing or has changed. The node must not start with the
+    /// rest, because it may have lost votes or entries that it has acknowledged.
     ///
     /// A `Server` repairs damaged entries and snapshots. It gets this error only if the log does not
     /// know what the damaged place held, for example because a segment is missing.
@@ -102,14 +103,14 @@ impl OpenError {
         Self::Io { action: "write to the log in", path: directory.to_owned(), source }
     }
 
-    /// Returns whether the cause is a lack of disk space, file descriptors or memory, so that a later attempt may
-    /// succeed.
+    /// Returns whether the cause is a lack of disk space, file descriptors or memory, so that a later attempt
+    /// may succeed.
     pub(super) fn is_exhausted(&self) -> bool {
         matches!(self, Self::Io { source, .. } if is_exhausted(source))
     }
 
-    /// Returns whether this error of a read shows that the data are bad or gone, so that another copy would help. The
-    /// segments have the version of this program, so a snapshot with another one is damaged too.
+    /// Returns whether this error of a read shows that the data are bad or gone, so that another copy would
+    /// help. The segments have the version of this program, so a snapshot with another one is damaged too.
     pub fn is_damage(&self) -> bool {
         if let Self::Io { source, .. } = self {
             is_damage(source)

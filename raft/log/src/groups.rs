@@ -1,6 +1,7 @@
 //! The durable state of all groups in a log.
 //!
-//! Recovery replays a write with the same function, [`Groups::apply`], with which the writer publishes it after its flush.
+//! Recovery replays a write with the same function, [`Groups::apply`], with which the writer publishes it
+//! after its flush.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -32,7 +33,8 @@ pub(super) struct Usage {
     pub(super) is_open: bool,
     /// Called to ask for a snapshot, when that would free much disk space.
     pub(super) on_compaction_needed: Option<Box<dyn Fn() + Send + Sync>>,
-    /// How much the log may grow beyond its usual size, so that the entries before this group's snapshot can stay.
+    /// How much the log may grow beyond its usual size, so that the entries before this group's snapshot can
+    /// stay.
     pub(super) retention_bytes: u64,
 }
 
@@ -66,8 +68,8 @@ impl GroupLog {
         self.snapshots.lock().iter().copied().filter(|last| last.index < index).max_by_key(|last| last.index)
     }
 
-    /// Removes the snapshots before `index` from the list, except for the latest of them, and returns them. The latest
-    /// is kept for readers that still use it, and for repairs.
+    /// Removes the snapshots before `index` from the list, except for the latest of them, and returns them.
+    /// The latest is kept for readers that still use it, and for repairs.
     pub(super) fn take_older_snapshots(&self, index: LogIndex) -> Vec<EntryId> {
         let kept = self.snapshot_before(index);
         self.snapshots.lock().extract_if(.., |last| last.index < index && Some(*last) != kept).collect()

@@ -34,8 +34,8 @@ pub struct Inspection {
     pub snapshots: Vec<SnapshotReport>,
     /// Spare files, and files that were not finished.
     pub others: Vec<PathBuf>,
-    /// The damaged places in the segments. Entries that are no longer in the log are not repaired, so they are listed
-    /// until their segment is removed.
+    /// The damaged places in the segments. Entries that are no longer in the log are not repaired, so they
+    /// are listed until their segment is removed.
     pub damage: Vec<Damage>,
     /// The result that opening the log would have for a `Server`, which repairs damaged entries and
     /// snapshots.
@@ -115,8 +115,8 @@ pub enum SegmentCondition {
     Closed,
     /// The segment ends with a valid frame. It is in use, or the server crashed between two writes.
     Open,
-    /// The segment ends with an incomplete write that nothing has confirmed. Usually a crash has cut it off, and
-    /// nothing of it was acknowledged.
+    /// The segment ends with an incomplete write that nothing has confirmed. Usually a crash has cut it off,
+    /// and nothing of it was acknowledged.
     Torn,
     /// The file cannot be read, or acknowledged data is missing and no record says what it was.
     Damaged(String),
@@ -140,8 +140,8 @@ pub struct SnapshotReport {
 /// Inspects the log in `directory`. This only reads files, takes no lock, and needs little memory.
 ///
 /// # Errors
-/// Returns [`OpenError::Io`] if the directory cannot be listed. Problems of the log itself are part of the returned
-/// [`Inspection`].
+/// Returns [`OpenError::Io`] if the directory cannot be listed. Problems of the log itself are part of the
+/// returned [`Inspection`].
 pub fn inspect(directory: &Path) -> Result<Inspection, OpenError> {
     inspect_in(&*file_system(), directory)
 }
@@ -151,8 +151,8 @@ pub fn inspect(directory: &Path) -> Result<Inspection, OpenError> {
 /// # Errors
 /// Returns the same errors as [`inspect`].
 pub fn inspect_in(files: &dyn FileSystem, directory: &Path) -> Result<Inspection, OpenError> {
-    // If a server writes to the log at the same time, the log can look damaged, because some files are read before a
-    // write and others after it. Real damage is still there at the next attempt.
+    // If a server writes to the log at the same time, the log can look damaged, because some files are read
+    // before a write and others after it. Real damage is still there at the next attempt.
     const ATTEMPTS: usize = 5;
     let mut inspection = inspect_once(files, directory)?;
     for _ in 1..ATTEMPTS {

@@ -1,5 +1,5 @@
-//! The durable state of a group, as readers see it: the hard state, the current snapshot, and the position of each
-//! entry.
+//! The durable state of a group, as readers see it: the hard state, the current snapshot, and the position of
+//! each entry.
 //!
 //! A damaged entry stays a part of the log, with its index and its term. Only its payload cannot be read.
 
@@ -29,10 +29,11 @@ pub(super) struct LogState {
     pub(super) start: LogStart,
     /// The entry before the first one in the log.
     base: EntryId,
-    /// Whether `base` is known. This is false only during a replay that starts in the middle of the group's frames,
-    /// until it reaches the first entries.
+    /// Whether `base` is known. This is false only during a replay that starts in the middle of the group's
+    /// frames, until it reaches the first entries.
     is_base_known: bool,
-    /// The oldest segment that the group needs, or `None` if no frame has set the beginning of the group's log yet.
+    /// The oldest segment that the group needs, or `None` if no frame has set the beginning of the group's
+    /// log yet.
     first_segment: Option<u64>,
     /// The first entry of each term.
     terms: VecDeque<EntryId>,
@@ -149,8 +150,8 @@ impl LogState {
         Ok(())
     }
 
-    /// Sets the beginning of the log to `first`, the first entry that the replay has found. The entries before it were
-    /// in segments that have been deleted.
+    /// Sets the beginning of the log to `first`, the first entry that the replay has found. The entries
+    /// before it were in segments that have been deleted.
     fn begin_before(&mut self, first: LogIndex) {
         let index = first.previous();
         let is_at_start = self.start.base.index == index;
@@ -161,8 +162,8 @@ impl LogState {
     /// Removes the entries from `first` on, which a later frame replaces. Their bytes stay in the file.
     fn truncate(&mut self, first: LogIndex) {
         if first <= self.base.index {
-            // This happens only during a replay: the earlier entries were in a segment that has been deleted, and were
-            // replaced there.
+            // This happens only during a replay: the earlier entries were in a segment that has been deleted,
+            // and were replaced there.
             self.base = EntryId { index: first.previous(), term: Term::ZERO };
         }
         while let Some(extent) = self.extents.back_mut().filter(|extent| extent.end() > first.0) {
@@ -181,8 +182,8 @@ impl LogState {
 
     fn compact(&mut self, base: EntryId) -> Result<(), String> {
         if !self.is_base_known || base.index < self.base.index {
-            // This happens only during a replay: the segments with these entries have been deleted, because of a later
-            // compaction.
+            // This happens only during a replay: the segments with these entries have been deleted, because
+            // of a later compaction.
             return Ok(());
         }
         if base.index > self.last_id().index {
@@ -199,7 +200,8 @@ impl LogState {
         Ok(())
     }
 
-    /// Returns whether the log begins where the last [`LogStart`] says. Must be called after all frames were replayed.
+    /// Returns whether the log begins where the last [`LogStart`] says. Must be called after all frames were
+    /// replayed.
     pub(super) fn is_complete(&mut self) -> bool {
         if !self.is_base_known {
             // There are no entries after the snapshot, and none were kept before it.
@@ -284,8 +286,8 @@ impl LogState {
         self.damaged_snapshot == Some(self.start.snapshot)
     }
 
-    /// Records whether the entry at `index` could be read at this place, unless it was replaced or copied meanwhile. Returns
-    /// whether this is new damage.
+    /// Records whether the entry at `index` could be read at this place, unless it was replaced or copied
+    /// meanwhile. Returns whether this is new damage.
     pub(super) fn set_readable(
         &mut self,
         index: LogIndex,

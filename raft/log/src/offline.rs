@@ -43,7 +43,8 @@ pub struct OfflineGroup {
 }
 
 impl OfflineLog {
-    /// Reads the log in `directory`. If its files belong to different logs, reads those with the id `expected`.
+    /// Reads the log in `directory`. If its files belong to different logs, reads those with the id
+    /// `expected`.
     ///
     /// # Errors
     /// Returns an [`OpenError`] if nothing can be read, or if the reason is no damage.

@@ -43,7 +43,8 @@ impl DiskLog {
     /// Opens the log in `directory`, or creates one if there is none.
     ///
     /// # Errors
-    /// Returns an [`OpenError`]. After [`OpenError::Damaged`], the server must not start with the remaining data.
+    /// Returns an [`OpenError`]. After [`OpenError::Damaged`], the server must not start with the remaining
+    /// data.
     pub fn open(
         directory: impl Into<PathBuf>,
         options: DiskOptions,
@@ -86,7 +87,8 @@ impl DiskLog {
             })?;
             let first = FileName::Segment(FIRST_SEQUENCE).path(directory);
             if listing.unfinished.contains(&unfinished(&first)) {
-                // A crash has interrupted `rename_again`. The log is empty, but a server may have recorded its id.
+                // A crash has interrupted `rename_again`. The log is empty, but a server may have recorded
+                // its id.
                 files.rename(&unfinished(&first), &first).context("rename to", &first)?;
             } else {
                 create(directory, &options)?;
@@ -108,8 +110,8 @@ impl DiskLog {
     }
 }
 
-/// Recovers an existing log: reads it, restores what a crash or damage has left of its records, and removes files that are no
-/// longer needed.
+/// Recovers an existing log: reads it, restores what a crash or damage has left of its records, and removes
+/// files that are no longer needed.
 fn recover(
     listing: &Listing,
     options: &DiskOptions,
@@ -129,7 +131,8 @@ fn recover(
     staged.is_blocked = !may_clear && last.unreadable.contains(&(end.data / PAGE));
     let is_confirmed = replay.is_confirmed && !last.is_torn;
     let Replay { groups, segments: mut findings, first_segment, is_closed, .. } = replay;
-    // Segments that were released but not deleted may have the only intact originals of entries that were copied.
+    // Segments that were released but not deleted may have the only intact originals of entries that were
+    // copied.
     let needed = first_segment.min(groups.first_needed(segment.sequence()))..=segment.sequence();
     findings.retain(|findings| needed.contains(&findings.segment.sequence()));
     for findings in &mut findings {
@@ -158,7 +161,8 @@ fn recover(
 
 /// Plans a placeholder for each unconfirmed entry in a segment, because the next write would confirm it.
 fn plan_placeholders(findings: &mut Findings, groups: &Groups) {
-    // An entry that only seems to be damaged must stay. If it is taken for confirmed later, a repair is only more careful.
+    // An entry that only seems to be damaged must stay. If it is taken for confirmed later, a repair is only
+    // more careful.
     if findings.end.is_some() && findings.unreadable.is_empty() {
         for log in groups.iter().collect::<Vec<_>>() {
             let state = log.state.read();
@@ -217,8 +221,9 @@ fn create(directory: &Path, options: &DiskOptions) -> Result<(), OpenError> {
     files.sync_directory(directory).context("flush directory", directory)
 }
 
-/// Renames a file and then renames it back. If an earlier process failed to make the name durable, a flush of the
-/// directory alone might report success without writing it. After the renames, the flush really has to write the name.
+/// Renames a file and then renames it back. If an earlier process failed to make the name durable, a flush of
+/// the directory alone might report success without writing it. After the renames, the flush really has to
+/// write the name.
 fn rename_again(files: &dyn FileSystem, path: &Path) -> Result<(), OpenError> {
     // After a crash between the two renames, the next opening does the second one.
     let other = unfinished(path);
@@ -252,8 +257,8 @@ fn remove_leftovers(
     Ok(())
 }
 
-/// Returns the spare files from before that can be used, and a number that no file has. The other spare files are
-/// removed, if possible.
+/// Returns the spare files from before that can be used, and a number that no file has. The other spare files
+/// are removed, if possible.
 fn reusable_spares(
     files: &dyn FileSystem,
     listing: &Listing,

@@ -12,13 +12,13 @@ use crate::{
 #[derive(Clone, Debug)]
 pub struct DiskOptions {
     /// The size of a segment, which is one file of the log, in bytes. Default: 64 MiB. It must be from
-    /// [`SEGMENT_BYTES_MIN`](Self::SEGMENT_BYTES_MIN) to [`SEGMENT_BYTES_MAX`](Self::SEGMENT_BYTES_MAX), and is rounded up to
-    /// a multiple of 4 KiB.
+    /// [`SEGMENT_BYTES_MIN`](Self::SEGMENT_BYTES_MIN) to [`SEGMENT_BYTES_MAX`](Self::SEGMENT_BYTES_MAX), and
+    /// is rounded up to a multiple of 4 KiB.
     ///
-    /// The log frees space by whole segments. It keeps up to two old ones for reuse, or as many as fit into 128 MiB,
-    /// but at most eight. Reuse saves time, because a new file has to be filled with zeros first. If segments are too
-    /// small, the log changes to the next one often, which costs a few flushes each time. If they are too large, the
-    /// log uses more disk space than it needs, and preparing a segment takes long.
+    /// The log frees space by whole segments. It keeps up to two old ones for reuse, or as many as fit into
+    /// 128 MiB, but at most eight. Reuse saves time, because a new file has to be filled with zeros first. If
+    /// segments are too small, the log changes to the next one often, which costs a few flushes each time. If
+    /// they are too large, the log uses more disk space than it needs, and preparing a segment takes long.
     pub segment_bytes: u64,
 
     /// Where the files are. Default: the local file system. Tests can use one that fails or loses power. A

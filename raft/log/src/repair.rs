@@ -31,7 +31,8 @@ use crate::{
     group::GroupId,
 };
 
-/// Reads the writes that a segment had when the check began. They do not change, so the log can be written meanwhile.
+/// Reads the writes that a segment had when the check began. They do not change, so the log can be written
+/// meanwhile.
 pub struct SegmentCheck {
     segment: Arc<Segment>,
     walk: Walk,
@@ -66,12 +67,14 @@ impl SegmentCheck {
 
 #[doc(hidden)]
 impl DiskLog {
-    /// Returns the segment that is being written, and the end of its last write in both zones, for tests that damage it.
+    /// Returns the segment that is being written, and the end of its last write in both zones, for tests that
+    /// damage it.
     pub fn end(&self) -> Result<(PathBuf, [u64; 2]), StorageError> {
         self.open.writer().map(|writer| (writer.staged.segment().path.clone(), writer.staged.end().both()))
     }
 
-    /// Returns the groups with damaged entries or snapshots. If there are none, this does not wait for the disk.
+    /// Returns the groups with damaged entries or snapshots. If there are none, this does not wait for the
+    /// disk.
     pub fn damaged_groups(&self) -> Result<Vec<GroupId>, StorageError> {
         let may_be_damaged = &self.open.shared.may_be_damaged;
         if !may_be_damaged.swap(false, Ordering::AcqRel) {
@@ -84,7 +87,8 @@ impl DiskLog {
         Ok(damaged)
     }
 
-    /// Returns whether the group has damaged entries or a damaged snapshot. Until they are repaired, it cannot be opened.
+    /// Returns whether the group has damaged entries or a damaged snapshot. Until they are repaired, it
+    /// cannot be opened.
     pub fn is_damaged(&self, group: GroupId) -> bool {
         matches!(self.reader(group), Ok(Some(reader)) if reader.group.state.read().is_damaged())
     }
@@ -95,7 +99,8 @@ impl DiskLog {
         Ok(group.map(|group| DiskReader { shared: Arc::clone(&self.open.shared), group }))
     }
 
-    /// Returns what the log has of a group. Returns `None` if it had a replica of the group, which was removed.
+    /// Returns what the log has of a group. Returns `None` if it had a replica of the group, which was
+    /// removed.
     pub fn summary(&self, group: GroupId) -> Result<Option<LogSummary>, StorageError> {
         let writer = self.open.writer()?;
         let never_had = || writer.groups.removed(group).is_none().then(LogSummary::default);
@@ -140,8 +145,8 @@ impl DiskLog {
         Ok(Some(SegmentCheck { segment, walk, offset, invalid: Vec::new(), has_gap: false }))
     }
 
-    /// Records the damaged entries that a check has found, and restores the lost copies of records. If both copies of one are
-    /// lost, moves everything to a new segment.
+    /// Records the damaged entries that a check has found, and restores the lost copies of records. If both
+    /// copies of one are lost, moves everything to a new segment.
     pub fn finish_check(&self, check: SegmentCheck) -> Result<(), StorageError> {
         let SegmentCheck { segment, walk, invalid, has_gap, .. } = check;
         let mut writer = self.open.writer()?;
@@ -169,8 +174,8 @@ impl DiskLog {
         written.map_err(|error| shared.postpone_or_fail(error))
     }
 
-    /// Returns entries that were compacted, if their segments are still there. They are consecutive, and the caller must check
-    /// that they end with the right one.
+    /// Returns entries that were compacted, if their segments are still there. They are consecutive, and the
+    /// caller must check that they end with the right one.
     pub fn compacted_entries(
         &self,
         group: &DiskReader,
@@ -274,9 +279,10 @@ impl DiskLog {
         writer.write_compaction(log, hard_state, start)
     }
 
-    /// Makes a copy of another replica's state the current snapshot. As with a snapshot from the leader, the later entries
-    /// stay if the log has its `last` one (§7). If the copy ends before the log begins, `entries` are those in between, up
-    /// to the base. If `last` is zero, the group continues without a snapshot. The group must not be open.
+    /// Makes a copy of another replica's state the current snapshot. As with a snapshot from the leader, the
+    /// later entries stay if the log has its `last` one (§7). If the copy ends before the log begins,
+    /// `entries` are those in between, up to the base. If `last` is zero, the group continues without a
+    /// snapshot. The group must not be open.
     pub fn replace_snapshot(
         &self,
         group: &DiskReader,
@@ -341,7 +347,8 @@ impl DiskLog {
         }
     }
 
-    /// Locks the writer, and makes everything durable that is staged. So the state of `log` is its latest one.
+    /// Locks the writer, and makes everything durable that is staged. So the state of `log` is its latest
+    /// one.
     fn writer_of(&self, log: &Arc<GroupLog>) -> Result<WriterGuard<'_>, StorageError> {
         let mut writer = self.open.writer()?;
         writer.flush()?;

@@ -1,10 +1,10 @@
 //! A segment, which is a file of the log with a fixed size.
 //!
-//! Its first eighth is the **index zone**, and the rest is the **data zone**. Each zone begins with a copy of the header,
-//! and is then filled with [records](super::format::record) from the beginning to the end.
+//! Its first eighth is the **index zone**, and the rest is the **data zone**. Each zone begins with a copy of
+//! the header, and is then filled with [records](super::format::record) from the beginning to the end.
 //!
-//! All blocks of the file were written before it became a segment, with zeros or with earlier records. So a write
-//! changes neither the file's size nor its block map, and needs only one flush of the device.
+//! All blocks of the file were written before it became a segment, with zeros or with earlier records. So a
+//! write changes neither the file's size nor its block map, and needs only one flush of the device.
 
 use std::{
     io,
@@ -78,8 +78,8 @@ pub(super) struct Segment {
     pub(super) header: Header,
     pub(super) path: PathBuf,
     pub(super) file: Box<dyn File>,
-    /// The seed of the checksums in this segment. It makes everything invalid that belongs to another log, or to an earlier
-    /// use of the file.
+    /// The seed of the checksums in this segment. It makes everything invalid that belongs to another log, or
+    /// to an earlier use of the file.
     pub(super) seed: u32,
     /// Whether damage was found in this segment, and its other contents were not checked since.
     pub(super) is_suspect: AtomicBool,
@@ -150,7 +150,8 @@ impl Segment {
         if self.file.is_gone_from(&self.path) { Err(OpenError::Gone(self.path.clone())) } else { Ok(()) }
     }
 
-    /// Makes the written data durable. They are not if the file has lost its name, although the flush succeeds.
+    /// Makes the written data durable. They are not if the file has lost its name, although the flush
+    /// succeeds.
     pub(super) fn sync(&self) -> Result<(), OpenError> {
         self.file.sync_data().context("flush", &self.path)?;
         self.check_name()
@@ -158,8 +159,8 @@ impl Segment {
 
     /// Writes all pages again that `range` touches, with `bytes` at the beginning of the range.
     ///
-    /// A page that cannot be read can only be written as a whole. If `may_clear`, the rest of such a page becomes zeros.
-    /// Otherwise that is an error. Returns whether a page was cleared.
+    /// A page that cannot be read can only be written as a whole. If `may_clear`, the rest of such a page
+    /// becomes zeros. Otherwise that is an error. Returns whether a page was cleared.
     pub(super) fn patch(&self, range: Range<u64>, bytes: &[u8], may_clear: bool) -> Result<bool, OpenError> {
         let mut has_cleared = false;
         for start in (range.start / PAGE..range.end.div_ceil(PAGE)).map(|page| page * PAGE) {
@@ -182,14 +183,14 @@ impl Segment {
     }
 }
 
-/// The size of one write, and the number of bytes between two flushes. The flushes are frequent, so that a commit never
-/// has to wait for many of these bytes.
+/// The size of one write, and the number of bytes between two flushes. The flushes are frequent, so that a
+/// commit never has to wait for many of these bytes.
 const FILLING: &[u8] = &[0; 256 << 10];
 const BYTES_PER_FLUSH: u64 = 4 << 20;
 
 impl SpareFile {
-    /// Creates a file of `size` zeros. It gets its final name when it is durable. If `abandoned` becomes true, stops
-    /// early.
+    /// Creates a file of `size` zeros. It gets its final name when it is durable. If `abandoned` becomes
+    /// true, stops early.
     pub(super) fn new(
         files: &dyn FileSystem,
         directory: &Path,
@@ -203,15 +204,16 @@ impl SpareFile {
         let file = files.open(&temporary, OpenMode::CreateNew).context("create", &temporary)?;
         let made = fill(&*file, size, abandoned).context("write zeros to", &temporary);
         let named = made.and_then(|()| files.rename(&temporary, &path).context("rename", &temporary));
-        // An unfinished file only uses disk space. If it cannot be removed now, the next opening of the log removes
-        // it.
+        // An unfinished file only uses disk space. If it cannot be removed now, the next opening of the log
+        // removes it.
         named.inspect_err(|_| drop(files.remove(&temporary)))?;
         Ok(Self { path, file, size })
     }
 
-    // A spare file becomes a segment in four steps: write the header, flush it, rename the file, and flush the
-    // directory. So a segment never has an incomplete header, and the file's earlier contents can never be read as a
-    // segment. Before the rename, the log has not changed, because the header of a spare file has no meaning.
+    // A spare file becomes a segment in four steps: write the header, flush it, rename the file, and flush
+    // the directory. So a segment never has an incomplete header, and the file's earlier contents can never
+    // be read as a segment. Before the rename, the log has not changed, because the header of a spare file
+    // has no meaning.
 
     /// Writes the beginning of each zone of the future segment, with the header and an end marker.
     pub(super) fn write_header(&self, header: &Header) -> Result<(), OpenError> {
@@ -233,8 +235,8 @@ impl SpareFile {
         self.file.sync_data().context("flush", &self.path)
     }
 
-    /// Renames the file to the name of segment `sequence`. The new name is durable after the next flush of the
-    /// directory.
+    /// Renames the file to the name of segment `sequence`. The new name is durable after the next flush of
+    /// the directory.
     pub(super) fn rename(
         &self,
         files: &dyn FileSystem,

@@ -30,8 +30,8 @@ pub(super) struct Shared {
     pub(super) conditions: Conditions,
     /// The number of snapshots that were started. It gives each temporary file its own name.
     pub(super) snapshots_begun: AtomicU64,
-    /// The first error of a write or a flush. After it, the log does not know which data is durable, and allows no more
-    /// writes.
+    /// The first error of a write or a flush. After it, the log does not know which data is durable, and
+    /// allows no more writes.
     failure: OnceLock<String>,
 }
 
@@ -61,8 +61,8 @@ impl Shared {
     /// Checks that the log can still be written.
     ///
     /// # Errors
-    /// Returns an error after a write or a flush has failed. Trying again would not be safe, because the kernel may
-    /// drop the pages that it could not write, and report success the next time.
+    /// Returns an error after a write or a flush has failed. Trying again would not be safe, because the
+    /// kernel may drop the pages that it could not write, and report success the next time.
     pub(super) fn check(&self) -> Result<(), StorageError> {
         match self.failure.get() {
             None => Ok(()),
@@ -91,14 +91,14 @@ impl Shared {
         error
     }
 
-    /// Handles the error of a write. After a shortage, the same bytes can be written again, so the log remains usable.
-    /// After any other error, the log has failed.
+    /// Handles the error of a write. After a shortage, the same bytes can be written again, so the log
+    /// remains usable. After any other error, the log has failed.
     pub(super) fn postpone_or_fail(&self, error: OpenError) -> StorageError {
         if error.is_exhausted() { error.into_retryable() } else { self.fail(error).into() }
     }
 
-    /// Flushes the log's directory. If that fails, the log has failed, because a later flush could report success
-    /// although the names are not durable.
+    /// Flushes the log's directory. If that fails, the log has failed, because a later flush could report
+    /// success although the names are not durable.
     pub(super) fn sync_directory(&self) -> Result<(), OpenError> {
         let synced = self.files.sync_directory(&self.directory).context("flush directory", &self.directory);
         synced.map_err(|error| self.fail(error))

@@ -34,8 +34,8 @@ pub struct DamagedEntries {
     pub first: u64,
     /// The index of the last entry.
     pub last: u64,
-    /// Whether they belong to the last write before a crash, and nothing shows that this write was finished. If it was
-    /// not, this server has never acknowledged them.
+    /// Whether they belong to the last write before a crash, and nothing shows that this write was finished.
+    /// If it was not, this server has never acknowledged them.
     pub is_unconfirmed: bool,
 }
 

@@ -33,8 +33,8 @@ pub enum StartError {
     /// The state machine stores its state itself, and could not read it.
     #[error(transparent)]
     State(#[from] StateError),
-    /// The state machine stores its state itself, and the log was compacted because the state contained its entries.
-    /// But now the state is missing, or is an older copy.
+    /// The state machine stores its state itself, and the log was compacted because the state contained its
+    /// entries. But now the state is missing, or is an older copy.
     #[error(
         "the state machine has lost data: it contains the log up to index {applied}, but the log begins only after \
          index {log}. Restore the latest data of the state machine. Or reset this node, so that it gets its data from \
@@ -59,7 +59,8 @@ pub enum StartError {
         /// The index of the last entry in the log.
         log: LogIndex,
     },
-    /// The storage is empty, but the node [has voted or replicated entries](crate::transport::Transport::has_participated) before.
+    /// The storage is empty, but the node [has voted or replicated
+    /// entries](crate::transport::Transport::has_participated) before.
     #[error(
         "{node} has voted or replicated entries before, but its storage is empty, so acknowledged commands could be lost: \
          start it with its old storage. Or remove it from the cluster, and add it under a new id"
@@ -119,12 +120,12 @@ pub enum StopReason {
     /// The state machine could not restore a snapshot from the leader.
     #[error("stopped: {0}")]
     Restore(Arc<RestoreError>),
-    /// The state machine has returned an error, usually because of its disk. When the node is started again, it
-    /// continues from the last state that was committed to disk.
+    /// The state machine has returned an error, usually because of its disk. When the node is started again,
+    /// it continues from the last state that was committed to disk.
     #[error("stopped: {0}")]
     State(Arc<StateError>),
-    /// The cluster has committed a command that this node's version of the state machine does not know. The command
-    /// stays in the log. It is applied when a version that knows it is started.
+    /// The cluster has committed a command that this node's version of the state machine does not know. The
+    /// command stays in the log. It is applied when a version that knows it is started.
     #[error(
         "stopped: the command at index {index} of the log is committed, but this version does not know it: update this \
          server to the version that the others run, then start the node again ({error})"
@@ -135,9 +136,9 @@ pub enum StopReason {
         /// The error that the state machine returned.
         error: Arc<UnknownCommand>,
     },
-    /// The state machine panicked while it applied a committed command. It will panic again when the node is started
-    /// again, and on every other node that applies the command. The replicas on a `Server`
-    /// do not stop for this.
+    /// The state machine panicked while it applied a committed command. It will panic again when the node is
+    /// started again, and on every other node that applies the command. The replicas on a `Server` do not
+    /// stop for this.
     #[error(
         "stopped: the state machine panicked while it applied the command at index {index} of the log: {message}. The \
          command is committed, so this happens again on every start: correct the state machine"
@@ -165,8 +166,8 @@ pub enum StopReason {
         /// The message of the panic.
         message: Arc<str>,
     },
-    /// The node was stopped, but a part of it did not finish within 10 seconds. The thread of that part was left
-    /// behind, together with the storage or the state machine that it uses.
+    /// The node was stopped, but a part of it did not finish within 10 seconds. The thread of that part was
+    /// left behind, together with the storage or the state machine that it uses.
     #[error("stopped, but {0} hangs: end this process before you start the node again")]
     Hung(Component),
 }

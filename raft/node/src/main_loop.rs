@@ -1,4 +1,5 @@
-//! The main loop: one thread that owns some nodes, and drives their [`RawNode`](crate::consensus::RawNode)s from one channel.
+//! The main loop: one thread that owns some nodes, and drives their [`RawNode`](crate::consensus::RawNode)s
+//! from one channel.
 //!
 //! ```text
 //!  clients ──requests──► ┌──────┐ ──messages──► transport
@@ -12,10 +13,10 @@
 //!
 //! A command takes three iterations of its leader's loop:
 //!
-//! 1. It arrives in [`Event::Commands`], and is [proposed](Driver::propose). The next [`Ready`](Driver::handle_ready) has
-//!    its entry for the writer, and the appends for the followers.
-//! 2. The writer's [report](Driver::on_written) and the followers' [answers](Driver::step) arrive, and commit the entry. The
-//!    next `Ready` has it for the applier, which answers the client.
+//! 1. It arrives in [`Event::Commands`], and is [proposed](Driver::propose). The next
+//!    [`Ready`](Driver::handle_ready) has its entry for the writer, and the appends for the followers.
+//! 2. The writer's [report](Driver::on_written) and the followers' [answers](Driver::step) arrive, and commit
+//!    the entry. The next `Ready` has it for the applier, which answers the client.
 //! 3. The applier's [report](Driver::on_applied) arrives.
 //!
 //! The loop waits for its channel. It reads the disk only for the header of a snapshot that it sends, and to
@@ -117,8 +118,9 @@ impl<C: Clock> MainLoop<C> {
                 Ok(())
             });
         }
-        // Read the clock only after the events. A lease must be checked at a time after its query has arrived. And a node that
-        // was suspended must handle the waiting messages of its leader before its next tick.
+        // Read the clock only after the events. A lease must be checked at a time after its query has
+        // arrived. And a node that was suspended must handle the waiting messages of its leader before its
+        // next tick.
         let now = self.clock.now();
         self.touched.extend(self.timers.iter().take_while(|(due, _)| *due <= now).map(|(_, key)| *key));
         let touched: Vec<_> = self.touched.iter().copied().collect();
@@ -144,8 +146,8 @@ impl<C: Clock> MainLoop<C> {
         mem::take(&mut self.tasks)
     }
 
-    /// Takes events from the channel. Requests are only put aside, so that a flood of them delays neither peers nor ticks.
-    /// Their number is bounded, because senders count them until they are handled.
+    /// Takes events from the channel. Requests are only put aside, so that a flood of them delays neither
+    /// peers nor ticks. Their number is bounded, because senders count them until they are handled.
     fn receive(&mut self, mut next: Option<(NodeKey, Event)>) {
         let mut handled = 0;
         while let Some((key, event)) = next {
@@ -176,7 +178,8 @@ impl<C: Clock> MainLoop<C> {
         }
     }
 
-    /// Does `work` with a node, unless it has stopped. An error or a panic stops that node, and the others go on.
+    /// Does `work` with a node, unless it has stopped. An error or a panic stops that node, and the others go
+    /// on.
     fn with_node(
         &mut self,
         key: NodeKey,
@@ -192,7 +195,8 @@ impl<C: Clock> MainLoop<C> {
             self.timers.remove(&(node.timer.unwrap_or_default(), key));
             let _panic = catch_unwind(AssertUnwindSafe(|| {
                 node.close(reason, &mut self.tasks);
-                // Dropping a request refuses it. The node's owner may wait for that, until the node is dropped.
+                // Dropping a request refuses it. The node's owner may wait for that, until the node is
+                // dropped.
                 self.requests.retain(|(other, _)| *other != key);
                 drop(node);
             }));
@@ -231,7 +235,8 @@ impl RunningNode {
             clock.advance(now);
         }
         if self.ticker.has_missed_tick(now) {
-            // More time has passed than the ticks have counted. A leader that was suspended may have been replaced.
+            // More time has passed than the ticks have counted. A leader that was suspended may have been
+            // replaced.
             driver.raw.expire_lease();
         }
         let is_tick = !self.quiescence.is_quiesced() && self.ticker.take_due(now);
@@ -324,8 +329,8 @@ impl Driver {
         }
     }
 
-    /// Turns the next `Ready` into messages and jobs, and then creates the jobs that had to wait for those. Returns whether
-    /// the leader, the membership or the leadership guard has changed.
+    /// Turns the next `Ready` into messages and jobs, and then creates the jobs that had to wait for those.
+    /// Returns whether the leader, the membership or the leadership guard has changed.
     pub(super) fn handle_ready(&mut self) -> Result<bool, StopReason> {
         if let Some(reason) = self.storage_reads.failure.get() {
             return Err(reason.clone());
@@ -370,7 +375,8 @@ impl Driver {
             self.reads.on_read(read);
         }
 
-        // 3. For the applier: a snapshot or committed entries. They are durable already, so they need not wait for step 4.
+        // 3. For the applier: a snapshot or committed entries. They are durable already, so they need not
+        //    wait for step 4.
         if let Some(snapshot) = ready.restore.take() {
             self.proposals.pending.on_restored(snapshot.last, leader, now);
             self.dispatch.restore(*snapshot, &self.context);
@@ -384,7 +390,8 @@ impl Driver {
         }
         self.dispatch.count_backlog(&ready, self.raw.hard_state().commit);
 
-        // 4. For the writer: a snapshot, new entries and the hard state. The node goes on without waiting for it.
+        // 4. For the writer: a snapshot, new entries and the hard state. The node goes on without waiting for
+        //    it.
         self.raw.advance_append_async(&ready);
         if let Some(snapshot) = &ready.snapshot {
             self.snapshots.on_received(snapshot, &self.context);
@@ -404,8 +411,8 @@ impl Driver {
         self.on_persisted(report.number);
     }
 
-    /// Tells the node that its `Ready`s up to number `written` are durable. It then counts its own copy of their entries, and
-    /// releases the votes and acknowledgements that had to wait for that.
+    /// Tells the node that its `Ready`s up to number `written` are durable. It then counts its own copy of
+    /// their entries, and releases the votes and acknowledgements that had to wait for that.
     fn on_persisted(&mut self, written: u64) {
         if let Some(number) = self.writes.take_persisted(written) {
             self.raw.on_persist_ready(number);

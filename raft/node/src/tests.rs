@@ -60,7 +60,8 @@ impl StateMachine for Journal {
     }
 }
 
-/// Adds to a state machine what only the replica of a server has: it counts batches, and the command `epoch 5` begins epoch 5.
+/// Adds to a state machine what only the replica of a server has: it counts batches, and the command
+/// `epoch 5` begins epoch 5.
 #[derive(Default)]
 pub(super) struct Extended<S> {
     pub(super) inner: S,

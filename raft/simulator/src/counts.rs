@@ -120,13 +120,14 @@ impl Counts {
         *self.actions.entry((action.kind(), skipped)).or_default() += 1;
     }
 
-    /// Returns each [kind](Action::kind) of action with a reason for skipping it, and how often that has happened. Actions
-    /// that were executed have no reason.
+    /// Returns each [kind](Action::kind) of action with a reason for skipping it, and how often that has
+    /// happened. Actions that were executed have no reason.
     pub fn actions(&self) -> impl Iterator<Item = (&str, Option<&'static str>, u64)> {
         self.actions.iter().map(|((kind, skipped), times)| (kind.as_str(), *skipped, *times))
     }
 
-    /// Returns how many actions were executed whose [kind](Action::kind) begins with this text, such as `Fault Crash`.
+    /// Returns how many actions were executed whose [kind](Action::kind) begins with this text, such as
+    /// `Fault Crash`.
     #[must_use]
     pub fn executed(&self, kind: &str) -> u64 {
         self.actions()

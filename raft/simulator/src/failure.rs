@@ -1,4 +1,5 @@
-//! A simulation with a violation: what was violated, the smallest plan that shows it, and how to run it again.
+//! A simulation with a violation: what was violated, the smallest plan that shows it, and how to run it
+//! again.
 
 use std::{
     env, fmt, fs,
@@ -16,8 +17,8 @@ use super::{plan::Plan, shrink::shrink, simulation::Report, trace, violation::Vi
 const RUNS: u64 = 2000;
 const SHRINK_TIME_MAX: Duration = Duration::from_secs(30);
 
-/// Returns the processor time that this thread has used. It limits the search instead of real time, so that the plan
-/// gets as small on a busy machine as on an idle one.
+/// Returns the processor time that this thread has used. It limits the search instead of real time, so that
+/// the plan gets as small on a busy machine as on an idle one.
 fn processor_time() -> Duration {
     let time = clock_gettime(ClockId::ThreadCPUTime);
     let seconds = u64::try_from(time.tv_sec).unwrap_or_default();
@@ -45,8 +46,8 @@ pub struct Failure {
 quorate::internals::debug_as_display!(Failure);
 
 impl Failure {
-    /// Searches for the smallest plan that still causes the violation. `run` executes a plan, and records a trace if
-    /// its second argument is true. Nothing is written to the disk.
+    /// Searches for the smallest plan that still causes the violation. `run` executes a plan, and records a
+    /// trace if its second argument is true. Nothing is written to the disk.
     pub fn explain(original: Plan, violation: Violation, run: &dyn Fn(&Plan, bool) -> Report) -> Self {
         let until = processor_time() + SHRINK_TIME_MAX;
         let shrunk = shrink(original.clone(), violation, RUNS, |plan| {
@@ -99,7 +100,8 @@ impl Failure {
     }
 }
 
-/// Returns the flags that select this program. `cargo test` does not find the tests of all packages and examples otherwise.
+/// Returns the flags that select this program. `cargo test` does not find the tests of all packages and
+/// examples otherwise.
 fn target_flags() -> Option<String> {
     let (package, program) = (env::var("CARGO_PKG_NAME").ok()?, env::current_exe().ok()?);
     if !program.parent()?.ends_with("examples") {
@@ -114,8 +116,8 @@ fn test_name() -> Option<String> {
     thread::current().name().filter(|name| *name != "main").map(str::to_owned)
 }
 
-/// Returns the directory for the files of a failure, for example `target/failures/17`. In a test it is for example
-/// `target/failures/tests.transfers/17`, because other tests may fail at the same time.
+/// Returns the directory for the files of a failure, for example `target/failures/17`. In a test it is for
+/// example `target/failures/tests.transfers/17`, because other tests may fail at the same time.
 fn directory_of(seed: u64) -> PathBuf {
     let directory = build_directory().join("failures");
     let directory = match test_name() {

@@ -13,8 +13,8 @@ use super::plan::{Action, Fault, NetworkConditions, Plan};
 pub struct Faults {
     /// Links are slow or cut, connections break, and servers of other clusters answer at known addresses.
     pub network: bool,
-    /// Processes are killed, lose power, are paused, get no file descriptors, have slow state machines, and are
-    /// upgraded.
+    /// Processes are killed, lose power, are paused, get no file descriptors, have slow state machines, and
+    /// are upgraded.
     pub processes: bool,
     /// Disks are slow, full or lost, fail, are damaged, and are restored from an old backup.
     pub disks: bool,

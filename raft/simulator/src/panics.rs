@@ -14,8 +14,8 @@ thread_local! {
     static LISTENS: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Calls `run` and catches a panic. The first result is the return value or the message of the panic. The second one is
-/// the message and the location of the first panic, even if that was caught inside `run`.
+/// Calls `run` and catches a panic. The first result is the return value or the message of the panic. The
+/// second one is the message and the location of the first panic, even if that was caught inside `run`.
 pub(super) fn listen<T>(run: impl FnOnce() -> T) -> (Result<T, String>, Option<String>) {
     static HOOK: Once = Once::new();
     // Panics of other threads, and those of this thread outside of `listen`, are printed as before.

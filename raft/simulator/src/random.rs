@@ -7,13 +7,14 @@ use rand_pcg::Pcg64Mcg;
 
 /// A deterministic random number generator: the same seed always gives the same numbers.
 ///
-/// A simulation has several generators, one for each purpose. So if something is removed from a plan, the random
-/// numbers everywhere else stay the same, and the plan can be made smaller.
+/// A simulation has several generators, one for each purpose. So if something is removed from a plan, the
+/// random numbers everywhere else stay the same, and the plan can be made smaller.
 #[derive(Clone, Debug)]
 pub struct Random(Pcg64Mcg);
 
 impl Random {
-    /// Creates a generator for one purpose. Generators with the same seed and different purposes are independent.
+    /// Creates a generator for one purpose. Generators with the same seed and different purposes are
+    /// independent.
     #[must_use]
     pub fn new(seed: u64, purpose: &str) -> Self {
         let purpose = u64::from(crc32fast::hash(purpose.as_bytes()));

@@ -21,9 +21,9 @@ const SEEDS: &str = "QUORATE_SEEDS";
 
 /// A simulated cluster with your own state machine and clients.
 ///
-/// The seed decides everything that is random: the faults and their times, how long everything takes, and what clients
-/// do. Two runs with the same seed are identical, provided that the workload and its state machine are
-/// [deterministic](quorate::node::StateMachine).
+/// The seed decides everything that is random: the faults and their times, how long everything takes, and
+/// what clients do. Two runs with the same seed are identical, provided that the workload and its state
+/// machine are [deterministic](quorate::node::StateMachine).
 #[derive(Clone, Debug)]
 #[must_use = "it does nothing until it is run"]
 pub struct Simulation {
@@ -74,8 +74,8 @@ impl Simulation {
         self
     }
 
-    /// Sets the length of the fault phase, in which faults happen. The seed draws 8 to 20 s. A shorter phase leaves out
-    /// the later faults. A longer one adds neither faults nor requests, so run more seeds instead.
+    /// Sets the length of the fault phase, in which faults happen. The seed draws 8 to 20 s. A shorter phase
+    /// leaves out the later faults. A longer one adds neither faults nor requests, so run more seeds instead.
     pub fn fault_phase(mut self, fault_phase: Duration) -> Self {
         self.fault_phase = Some(fault_phase);
         self
@@ -87,12 +87,12 @@ impl Simulation {
         self
     }
 
-    /// Sets the number of further Raft groups besides the first one, on the machines of all initial members. They exist from
-    /// the beginning to the end, with every profile. By default, the profile and the seed decide whether there are
-    /// further groups, and these may be created and removed during the fault phase.
+    /// Sets the number of further Raft groups besides the first one, on the machines of all initial members.
+    /// They exist from the beginning to the end, with every profile. By default, the profile and the seed
+    /// decide whether there are further groups, and these may be created and removed during the fault phase.
     ///
-    /// [`for_another_group`](crate::typed::TypedWorkload::for_another_group) creates the workload of each further group. If these workloads need to know
-    /// about each other, they can share an `Rc`.
+    /// [`for_another_group`](crate::typed::TypedWorkload::for_another_group) creates the workload of each
+    /// further group. If these workloads need to know about each other, they can share an `Rc`.
     pub fn groups(mut self, groups: usize) -> Self {
         self.groups = Some(groups);
         self
@@ -105,16 +105,17 @@ impl Simulation {
         self
     }
 
-    /// Also tries some commands of a [typed](crate::typed) workload with extreme arguments: numbers at the limits of
-    /// their types, and empty or odd texts and lists. A panic is a violation, because such a command would halt all
-    /// replicas. They are applied to a copy of the state, so the workload sees nothing of them.
+    /// Also tries some commands of a [typed](crate::typed) workload with extreme arguments: numbers at the
+    /// limits of their types, and empty or odd texts and lists. A panic is a violation, because such a
+    /// command would halt all replicas. They are applied to a copy of the state, so the workload sees nothing
+    /// of them.
     pub fn extreme_arguments(mut self) -> Self {
         self.extreme_arguments = true;
         self
     }
 
-    /// Executes this plan instead, and ignores all other settings. It may be the plan of a failure, or one that you
-    /// have written.
+    /// Executes this plan instead, and ignores all other settings. It may be the plan of a failure, or one
+    /// that you have written.
     pub fn plan(mut self, plan: Plan) -> Self {
         self.plan = Some(plan);
         self
@@ -165,8 +166,8 @@ impl Simulation {
     /// Does the same as [`try_run`](Self::try_run), for a test.
     ///
     /// # Panics
-    /// Panics if a guarantee is violated. The message says which one, shows the smallest plan that causes it, and how
-    /// to run it again. Also panics if the plan cannot be executed.
+    /// Panics if a guarantee is violated. The message says which one, shows the smallest plan that causes it,
+    /// and how to run it again. Also panics if the plan cannot be executed.
     #[track_caller]
     pub fn run(&self, workload: impl Fn() -> Typed) -> Report {
         self.try_run(workload).unwrap_or_else(|failure| fail(&failure.to_string()))
@@ -174,9 +175,9 @@ impl Simulation {
 
     /// Runs one simulation for each seed, each with its own workload.
     ///
-    /// Two environment variables choose other seeds, without a change of the test. `QUORATE_SEED=7` runs only the seed
-    /// 7, to repeat a failure. `QUORATE_SEEDS=1000` runs a thousand seeds, from that one or the first of `seeds` on. So a test can
-    /// be short while you work, and thorough at night.
+    /// Two environment variables choose other seeds, without a change of the test. `QUORATE_SEED=7` runs only
+    /// the seed 7, to repeat a failure. `QUORATE_SEEDS=1000` runs a thousand seeds, from that one or the
+    /// first of `seeds` on. So a test can be short while you work, and thorough at night.
     ///
     /// # Panics
     /// Panics like [`run`](Self::run), and also if one of these variables is not a number.
@@ -209,9 +210,10 @@ impl Simulation {
         Ok(checked)
     }
 
-    /// Returns the first of these seeds that causes a violation, and the violation. Use this in a test that plants a
-    /// bug, to show that the simulation finds it. It does not search for the smallest plan, and takes much less time
-    /// than [`try_check`](Self::try_check). It ignores `QUORATE_SEED` and `QUORATE_SEEDS`, because other seeds may miss the bug.
+    /// Returns the first of these seeds that causes a violation, and the violation. Use this in a test that
+    /// plants a bug, to show that the simulation finds it. It does not search for the smallest plan, and
+    /// takes much less time than [`try_check`](Self::try_check). It ignores `QUORATE_SEED` and
+    /// `QUORATE_SEEDS`, because other seeds may miss the bug.
     ///
     /// # Panics
     /// Panics if a plan cannot be executed.
@@ -238,7 +240,8 @@ impl Simulation {
     }
 }
 
-/// Returns `count` seeds from `from` on. Without `from`, they begin with the first of `seeds`. Without both, they are `seeds`.
+/// Returns `count` seeds from `from` on. Without `from`, they begin with the first of `seeds`. Without both,
+/// they are `seeds`.
 fn selected(
     seeds: impl IntoIterator<Item = u64>,
     from: Option<u64>,
@@ -284,7 +287,8 @@ pub struct Report {
     pub violation: Option<Violation>,
 }
 
-/// Executes a plan. A panic in the workload or its state machine violates the guarantee [`Violation::NO_PANIC`].
+/// Executes a plan. A panic in the workload or its state machine violates the guarantee
+/// [`Violation::NO_PANIC`].
 ///
 /// With `None`, the clients use the simulator's own state, which tests only the library.
 #[must_use]
@@ -480,8 +484,9 @@ mod tests {
         assert!(plan.actions.iter().all(|planned| planned.at < plan.fault_phase));
     }
 
-    /// Cargo unifies features. If this library enables a feature of `serde_json`, it is enabled for its users' own types
-    /// too. With `arbitrary_precision`, a number in an internally tagged enum cannot be read as `f64`.
+    /// Cargo unifies features. If this library enables a feature of `serde_json`, it is enabled for its
+    /// users' own types too. With `arbitrary_precision`, a number in an internally tagged enum cannot be read
+    /// as `f64`.
     #[test]
     fn numbers_in_enums_of_users_can_be_read() {
         #[derive(serde::Deserialize, PartialEq, Debug)]

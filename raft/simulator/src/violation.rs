@@ -7,15 +7,15 @@ use quorate::NodeId;
 /// A guarantee that was violated, with the time and the place.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Violation {
-    /// The name of the guarantee, for example `election safety` or `log matching`. It stays the same when the plan is
-    /// made smaller.
+    /// The name of the guarantee, for example `election safety` or `log matching`. It stays the same when the
+    /// plan is made smaller.
     pub guarantee: &'static str,
     /// What was seen.
     pub message: String,
     /// The time since the beginning.
     pub at: Duration,
-    /// The group. The main group is 0, and the [named ones](crate::plan::Plan::groups) follow. A violation on a single
-    /// node has the id of its group instead.
+    /// The group. The main group is 0, and the [named ones](crate::plan::Plan::groups) follow. A violation on
+    /// a single node has the id of its group instead.
     pub group: usize,
     /// The node, if the violation concerns a single one.
     pub node: Option<NodeId>,

@@ -1,7 +1,7 @@
 //! Compares the states of a group's replicas. An [`Admin`] does this on demand, and each server regularly.
 //!
-//! A replica that applies a `Digest` entry of the log hashes its state, and keeps its last few digests in its status. So comparing
-//! them is a pure function of the statuses.
+//! A replica that applies a `Digest` entry of the log hashes its state, and keeps its last few digests in its
+//! status. So comparing them is a pure function of the statuses.
 
 use std::{cmp::Reverse, collections::BTreeMap, fmt, time::Duration};
 
@@ -43,8 +43,8 @@ pub struct Comparison {
     pub group: String,
     /// The last entry that the compared states contained.
     pub index: u64,
-    /// The last index before this comparison at which the states are known to have been equal, or 0. If they differ, the
-    /// cause is an entry after this one, up to [`index`](Self::index).
+    /// The last index before this comparison at which the states are known to have been equal, or 0. If they
+    /// differ, the cause is an entry after this one, up to [`index`](Self::index).
     pub equal_at: u64,
     /// The servers that were compared, with one list for each different state. The longest list comes first.
     pub states: Vec<Vec<NodeId>>,
@@ -126,7 +126,8 @@ impl Admin {
         }
     }
 
-    /// Waits for the digests of the `replicas` at `index`, and compares them. A server that has not answered is not asked again.
+    /// Waits for the digests of the `replicas` at `index`, and compares them. A server that has not answered
+    /// is not asked again.
     pub(crate) async fn compare(
         &self,
         group: GroupId,

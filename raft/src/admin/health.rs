@@ -1,7 +1,8 @@
 //! Judges a cluster by the statuses of its servers. This is a pure function.
 //!
-//! [`VoterHealth`] is the only definition of a healthy voter. [`Health`] counts by it, and the operations that give or take a vote or the
-//! leadership are refused by it. So an operation never relies on a server that the status calls broken.
+//! [`VoterHealth`] is the only definition of a healthy voter. [`Health`] counts by it, and the operations
+//! that give or take a vote or the leadership are refused by it. So an operation never relies on a server
+//! that the status calls broken.
 
 #[cfg(test)]
 mod tests;
@@ -19,19 +20,21 @@ use crate::{
     group::{METADATA_NAME, describe_group},
 };
 
-/// The health of a cluster at one moment. It prints as one sentence. The guide (`docs/guide/operations.md`) explains how it is computed.
+/// The health of a cluster at one moment. It prints as one sentence. The guide (`docs/guide/operations.md`)
+/// explains how it is computed.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
 #[non_exhaustive]
 pub struct Health {
-    /// How many more servers may fail, whichever they are, so that every group still makes progress. `None` if a group has no
-    /// majority of healthy voters now. In doubt, the number is too low.
+    /// How many more servers may fail, whichever they are, so that every group still makes progress. `None`
+    /// if a group has no majority of healthy voters now. In doubt, the number is too low.
     pub fault_tolerance: Option<usize>,
     /// The name of a group with the lowest fault tolerance.
     pub weakest_group: String,
     /// What an operator must look into, the most severe first. The cluster is healthy if this is empty.
     pub problems: Vec<String>,
-    /// For each server, how many committed entries of the main group it has not applied. For a server that does not answer, this
-    /// is the number of committed entries that it lacks. It is missing if the leader does not know that.
+    /// For each server, how many committed entries of the main group it has not applied. For a server that
+    /// does not answer, this is the number of committed entries that it lacks. It is missing if the leader
+    /// does not know that.
     pub behind: BTreeMap<NodeId, u64>,
 }
 
@@ -72,8 +75,8 @@ impl Health {
         Self { fault_tolerance, weakest_group, problems, behind: behind(status) }
     }
 
-    /// Returns the health that the cluster will have when `server` has lost its votes, if nothing else changes. Each of its named
-    /// groups is assumed to move to another voter if there is one.
+    /// Returns the health that the cluster will have when `server` has lost its votes, if nothing else
+    /// changes. Each of its named groups is assumed to move to another voter if there is one.
     #[must_use]
     pub fn without(status: &ClusterStatus, server: NodeId) -> Self {
         let mut after = status.clone();
@@ -107,8 +110,8 @@ impl fmt::Display for Health {
 fn describe_conditions(status: &ClusterStatus, severity: Severity) -> Vec<String> {
     let mut messages: Vec<(String, Vec<String>)> = Vec::new();
     for ServerStatus { id, conditions, .. } in status.servers.values() {
-        // About a server that does not answer, it is enough to know that the leader misses it too. And advice about its disk
-        // would mislead if it refuses the log of the leader.
+        // About a server that does not answer, it is enough to know that the leader misses it too. And advice
+        // about its disk would mislead if it refuses the log of the leader.
         let is_consequence = |it: &Condition| match it.server.map(|other| status.servers.get(&other)) {
             Some(None) => it.kind != Kind::MemberSilent,
             Some(Some(other)) => {
@@ -152,7 +155,8 @@ fn behind(ClusterStatus { leader, servers, .. }: &ClusterStatus) -> BTreeMap<Nod
     behind
 }
 
-/// Tells from the statuses of the servers that have answered which voters are healthy, and how many of them may fail.
+/// Tells from the statuses of the servers that have answered which voters are healthy, and how many of them
+/// may fail.
 pub(crate) struct VoterHealth<'a> {
     servers: &'a BTreeMap<NodeId, ServerStatus>,
     /// The servers that any status calls unhealthy in every group.
@@ -161,7 +165,8 @@ pub(crate) struct VoterHealth<'a> {
     unhealthy: BTreeSet<(&'a str, NodeId)>,
 }
 
-/// Why a server does not count as a healthy voter. It prints as the rest of a sentence that begins with the server.
+/// Why a server does not count as a healthy voter. It prints as the rest of a sentence that begins with the
+/// server.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub(crate) enum Unhealthy<'a> {
     #[error("does not answer")]
@@ -178,7 +183,8 @@ pub(crate) enum Unhealthy<'a> {
 }
 
 impl Unhealthy<'_> {
-    /// Returns whether this needs a repair. The other problems are normal for a moment after a start or an election.
+    /// Returns whether this needs a repair. The other problems are normal for a moment after a start or an
+    /// election.
     pub(crate) const fn is_fault(self) -> bool {
         matches!(self, Self::Condition(it) if !matches!(it.kind, Kind::NoLeader | Kind::CatchingUp | Kind::GroupNotStarted))
     }
@@ -194,8 +200,8 @@ impl<'a> VoterHealth<'a> {
         Self { servers, unhealthy_everywhere, unhealthy }
     }
 
-    /// Counts the halted replicas of a group as healthy if none of its replicas is. They still vote, and must not keep servers
-    /// from being added or removed.
+    /// Counts the halted replicas of a group as healthy if none of its replicas is. They still vote, and must
+    /// not keep servers from being added or removed.
     pub(crate) fn accepting_failed_groups(mut self) -> Self {
         for Quorum { group, voters, .. } in self.quorums().collect::<Vec<_>>() {
             if voters.iter().all(|voter| self.problem(*voter, group).is_some()) {
@@ -214,8 +220,8 @@ impl<'a> VoterHealth<'a> {
     /// Returns why `server` is not healthy in the group with this name. One status that says so is enough.
     pub(crate) fn problem(&self, server: NodeId, group: &str) -> Option<Unhealthy<'a>> {
         let Some(status) = self.servers.get(&server) else { return Some(Unhealthy::NoAnswer) };
-        // A server that knows no leader of the main group, and is unhealthy in the metadata too, is probably cut off, also in
-        // its quiesced groups.
+        // A server that knows no leader of the main group, and is unhealthy in the metadata too, is probably
+        // cut off, also in its quiesced groups.
         let is_cut_off = status.main.leader.is_none() && self.unhealthy.contains(&(METADATA_NAME, server));
         let is_everywhere = is_cut_off || self.unhealthy_everywhere.contains(&server);
         if !is_everywhere && !self.unhealthy.contains(&(group, server)) {
@@ -227,7 +233,8 @@ impl<'a> VoterHealth<'a> {
         Some(status.conditions.iter().find(is_cause).map_or(Unhealthy::NotFollowing, Unhealthy::Condition))
     }
 
-    /// Checks that a group would make progress with these voters. Otherwise returns one of the servers that prevent it.
+    /// Checks that a group would make progress with these voters. Otherwise returns one of the servers that
+    /// prevent it.
     pub(crate) fn check(&self, group: &str, voters: &[NodeId]) -> Result<(), (NodeId, Unhealthy<'a>)> {
         let quorum = Quorum { group: group.to_owned(), voters: voters.to_vec(), ..Quorum::default() };
         if self.fault_tolerance(&quorum).is_some() {
@@ -243,8 +250,8 @@ impl<'a> VoterHealth<'a> {
         cause.or_else(|| voters.iter().find_map(missing_link)).map_or(Ok(()), Err)
     }
 
-    /// Returns the voters of the groups. A server without a leader may have missed changes of the membership, so its view
-    /// counts only if there is no other.
+    /// Returns the voters of the groups. A server without a leader may have missed changes of the membership,
+    /// so its view counts only if there is no other.
     fn quorums(&self) -> impl Iterator<Item = &'a Quorum> + use<'a> {
         let has_leader = self.servers.values().any(|server| server.main.leader.is_some());
         let views = self.servers.values().filter(move |server| server.main.leader.is_some() == has_leader);
@@ -253,8 +260,9 @@ impl<'a> VoterHealth<'a> {
 
     /// Returns how many of the healthy voters may fail, or `None` if they are too few already.
     ///
-    /// A leader needs only its own links. But when it fails, a follower that reaches a majority may lack entries, and one that has
-    /// them may not reach a majority. So an election is certain only among a majority in which all reach each other.
+    /// A leader needs only its own links. But when it fails, a follower that reaches a majority may lack
+    /// entries, and one that has them may not reach a majority. So an election is certain only among a
+    /// majority in which all reach each other.
     fn fault_tolerance(&self, quorum: &Quorum) -> Option<usize> {
         let voters: BTreeSet<NodeId> = quorum.voters.iter().chain(&quorum.outgoing).copied().collect();
         let healthy: Vec<_> =
@@ -279,8 +287,8 @@ impl<'a> VoterHealth<'a> {
         spare(&self.fully_linked(&healthy)).or_else(|| healthy.iter().any(can_lead).then_some(0))
     }
 
-    /// Leaves out the server with the most missing links until all others reach each other. Finding the largest such set
-    /// would take exponential time, and this differs from it only if many links are missing.
+    /// Leaves out the server with the most missing links until all others reach each other. Finding the
+    /// largest such set would take exponential time, and this differs from it only if many links are missing.
     fn fully_linked(&self, servers: &[NodeId]) -> Vec<NodeId> {
         let mut linked = servers.to_vec();
         loop {

@@ -1,5 +1,5 @@
-//! The administration of a cluster: its status and its health, its servers, its groups, and backups. The command `quorate` is
-//! built on this module.
+//! The administration of a cluster: its status and its health, its servers, its groups, and backups. The
+//! command `quorate` is built on this module.
 //!
 //! ```no_run
 //! use std::time::Duration;
@@ -28,9 +28,8 @@
 //! # }
 //! ```
 //!
-//! A **server** is named by its address or by its id, as a [`NodeId`](crate::NodeId) or as a text such as `n3`.
-//! A **group** is named by its name.
-//! That of the main group is [`MAIN_GROUP`].
+//! A **server** is named by its address or by its id, as a [`NodeId`](crate::NodeId) or as a text such as
+//! `n3`. A **group** is named by its name. That of the main group is [`MAIN_GROUP`].
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "all unexpected responses are treated alike")]
 
@@ -88,12 +87,13 @@ const NOT_ACCEPTED: &str = "no server has accepted it yet, so it may not have be
 /// The number of groups that are compared at the same time.
 const CONCURRENT_GROUPS: usize = 8;
 
-/// Administers a cluster: see [the module](self). [`Server::admin`](crate::Server::admin), [`Client::admin`] and
-/// [`Admin::builder`] return one. Without a server, its secret or certificate must have the [role](crate::transport::tcp::Role)
-/// of an admin.
+/// Administers a cluster: see [the module](self). [`Server::admin`](crate::Server::admin), [`Client::admin`]
+/// and [`Admin::builder`] return one. Without a server, its secret or certificate must have the
+/// [role](crate::transport::tcp::Role) of an admin.
 ///
-/// A server executes each [`Operation`]. Once it has accepted it, it continues even if this program ends. It is safe to repeat an
-/// operation. After a removal has finished, repeating it is refused if the address or the name is no longer known.
+/// A server executes each [`Operation`]. Once it has accepted it, it continues even if this program ends. It
+/// is safe to repeat an operation. After a removal has finished, repeating it is refused if the address or
+/// the name is no longer known.
 ///
 /// Clones share their connections. Like a client, an admin stays with its cluster (`docs/guide/clients.md`).
 #[derive(Clone)]
@@ -137,13 +137,14 @@ impl<S: State> Client<S> {
 }
 
 impl Admin {
-    /// Returns a builder for the cluster to which the servers at `addresses` belong. At least one of them must be running. The
-    /// admin learns the others from it.
+    /// Returns a builder for the cluster to which the servers at `addresses` belong. At least one of them
+    /// must be running. The admin learns the others from it.
     pub fn builder<A: Into<String>>(addresses: impl IntoIterator<Item = A>) -> ClientBuilder<Self> {
         ClientBuilder::new(addresses, TIMEOUT)
     }
 
-    /// Returns an admin that waits for `timeout` until a server answers, or until one knows a leader that can begin an operation.
+    /// Returns an admin that waits for `timeout` until a server answers, or until one knows a leader that can
+    /// begin an operation.
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Self {
         Self { timeout, ..self.clone() }
@@ -155,8 +156,8 @@ impl Admin {
         self.pool.pin().id()
     }
 
-    /// Asks all servers for their statuses, and judges the [health](ClusterStatus::health) of the cluster. If a server hangs,
-    /// this takes the whole timeout.
+    /// Asks all servers for their statuses, and judges the [health](ClusterStatus::health) of the cluster. If
+    /// a server hangs, this takes the whole timeout.
     ///
     /// # Errors
     /// [`AdminError`] if no server has answered.
@@ -164,8 +165,9 @@ impl Admin {
         block_on(self.collect_status())
     }
 
-    /// Waits until the [status](Self::status) meets a condition, and returns that status. The condition is checked up to five times a
-    /// second, also if the servers do not answer at first. A server that hangs delays each check, and the end, by up to five seconds.
+    /// Waits until the [status](Self::status) meets a condition, and returns that status. The condition is
+    /// checked up to five times a second, also if the servers do not answer at first. A server that hangs
+    /// delays each check, and the end, by up to five seconds.
     ///
     /// # Errors
     /// [`AdminError::TimedOut`] after the timeout, or the error of `status` if the last check has got none.
@@ -188,8 +190,9 @@ impl Admin {
         }
     }
 
-    /// Returns the named groups of the cluster in the order in which they were created, each as its leader knows it. With these,
-    /// a program can find busy servers, and [move](ReplicaAdmin::move_to) groups to others.
+    /// Returns the named groups of the cluster in the order in which they were created, each as its leader
+    /// knows it. With these, a program can find busy servers, and [move](ReplicaAdmin::move_to) groups to
+    /// others.
     ///
     /// # Errors
     /// [`AdminError`] if no server could answer.
@@ -216,25 +219,26 @@ impl Admin {
         }
     }
 
-    /// Returns the handle for the group with this name, such as [`MAIN_GROUP`]. Each of its methods looks the name up.
+    /// Returns the handle for the group with this name, such as [`MAIN_GROUP`]. Each of its methods looks the
+    /// name up.
     pub fn group(&self, name: impl Into<String>) -> GroupAdmin {
         GroupAdmin { admin: self.clone(), name: name.into() }
     }
 
     /// Makes a [read replica](crate::ServerBuilder::learner) a voter.
     ///
-    /// Each group gives the server its vote when that replica has caught up. The operation is refused if the server is not
-    /// [healthy](crate::admin::Health). [`demote`](Self::demote) cancels it.
+    /// Each group gives the server its vote when that replica has caught up. The operation is refused if the
+    /// server is not [healthy](crate::admin::Health). [`demote`](Self::demote) cancels it.
     ///
-    /// The operation has finished when the server votes on the metadata, in the main group, and in every group that gets a
-    /// replica there. So its program must start those groups. For a server that [joins](crate::ServerBuilder::join) as a voter,
-    /// the operation only waits for that.
+    /// The operation has finished when the server votes on the metadata, in the main group, and in every
+    /// group that gets a replica there. So its program must start those groups. For a server that
+    /// [joins](crate::ServerBuilder::join) as a voter, the operation only waits for that.
     pub fn promote(&self, server: impl Display) -> Operation {
         self.begin([&server], |_, [server]| Ok(AdminCommand::Promote(server)))
     }
 
-    /// Makes a voter a [read replica](crate::ServerBuilder::learner), even if it is the leader. When the operation has finished,
-    /// the server has no vote in any group.
+    /// Makes a voter a [read replica](crate::ServerBuilder::learner), even if it is the leader. When the
+    /// operation has finished, the server has no vote in any group.
     ///
     /// The operation is refused for the last voter, and whenever [`remove`](Self::remove) would be.
     pub fn demote(&self, server: impl Display) -> Operation {
@@ -243,28 +247,30 @@ impl Admin {
 
     /// Removes a server from the cluster. When the operation has finished, you can switch the server off.
     ///
-    /// The operation is refused if the cluster or one of its groups would not have a [healthy](crate::admin::Health)
-    /// majority without this server, or if one of its replicas could move only to a server that is not healthy.
+    /// The operation is refused if the cluster or one of its groups would not have a
+    /// [healthy](crate::admin::Health) majority without this server, or if one of its replicas could move
+    /// only to a server that is not healthy.
     pub fn remove(&self, server: impl Display) -> Operation {
         self.begin([&server], |_, [server]| Ok(AdminCommand::RemoveServer(server)))
     }
 
     /// Lets the server `new` take the place of `old`, and removes `old`. Start the new server with
-    /// [`join`](crate::ServerBuilder::join) and [`learner`](crate::ServerBuilder::learner) first. If `old` is a voter, the new
-    /// server is promoted, so it must be healthy.
+    /// [`join`](crate::ServerBuilder::join) and [`learner`](crate::ServerBuilder::learner) first. If `old` is
+    /// a voter, the new server is promoted, so it must be healthy.
     ///
     /// The old server stays until the new one has received all its replicas, except those of groups that have
-    /// [failed](crate::node::Failure). If the join is cancelled before that, the operation fails, and the old server remains a
-    /// member.
+    /// [failed](crate::node::Failure). If the join is cancelled before that, the operation fails, and the old
+    /// server remains a member.
     pub fn replace(&self, old: impl Display, new: impl Display) -> Operation {
         self.begin([&old, &new], |_, [old, new]| Ok(AdminCommand::ReplaceServer { old, new }))
     }
 
-    /// Transfers the leadership of named groups until all servers lead about the same number. Only a server with a replica of a
-    /// group can lead it, and of the healthy ones only those with the highest [priority](crate::ServerBuilder::priority).
+    /// Transfers the leadership of named groups until all servers lead about the same number. Only a server
+    /// with a replica of a group can lead it, and of the healthy ones only those with the highest
+    /// [priority](crate::ServerBuilder::priority).
     ///
-    /// When a server fails, the others take over the leadership of its groups, and keep it when the server is back. Call this
-    /// to distribute it evenly again.
+    /// When a server fails, the others take over the leadership of its groups, and keep it when the server is
+    /// back. Call this to distribute it evenly again.
     pub fn balance_leaders(&self) -> Operation {
         self.begin([], |_, []| Ok(AdminCommand::BalanceLeaders))
     }
@@ -287,15 +293,16 @@ impl Admin {
     }
 
     /// Writes the state of the whole cluster into a file on this machine, from which you can [start a new
-    /// cluster](crate::recovery::Backup). The cluster continues to work meanwhile. Unlike the other operations, this one ends with
-    /// this program.
+    /// cluster](crate::recovery::Backup). The cluster continues to work meanwhile. Unlike the other
+    /// operations, this one ends with this program.
     ///
-    /// The backup shows all groups as they were at one instant after this call. For that, commands wait for a moment. It comes from
-    /// the server in this process, or else from a follower if one can be reached. If that fails meanwhile, the backup starts again.
+    /// The backup shows all groups as they were at one instant after this call. For that, commands wait for a
+    /// moment. It comes from the server in this process, or else from a follower if one can be reached. If
+    /// that fails meanwhile, the backup starts again.
     ///
-    /// The file gets its final name only when all of it is durable. Links are followed, and a pipe or a device is written to. If some
-    /// groups cannot be saved, the others are, and the operation fails with their names: see the
-    /// guide (`docs/guide/recovery.md`).
+    /// The file gets its final name only when all of it is durable. Links are followed, and a pipe or a
+    /// device is written to. If some groups cannot be saved, the others are, and the operation fails with
+    /// their names: see the guide (`docs/guide/recovery.md`).
     pub fn backup(&self, path: impl AsRef<Path>) -> Operation {
         let admin = self.clone();
         let path = env::fs::absolute(path);
@@ -304,8 +311,9 @@ impl Admin {
         })
     }
 
-    /// Like [`backup`](Self::backup), but writes to a stream, such as the standard output. The operation fails if the server fails
-    /// after the first byte. What was written then lacks its manifest, so it cannot be restored.
+    /// Like [`backup`](Self::backup), but writes to a stream, such as the standard output. The operation
+    /// fails if the server fails after the first byte. What was written then lacks its manifest, so it cannot
+    /// be restored.
     pub fn backup_to(&self, output: impl Write + Send + 'static) -> Operation {
         let admin = self.clone();
         spawn_operation(NOT_ACCEPTED, move |blocked_on| {
@@ -349,8 +357,8 @@ impl GroupAdmin {
     /// Compares the states of the group's replicas now, and waits for the result. Servers also do this by
     /// themselves (`docs/guide/state_machines.md`), from time to time.
     ///
-    /// This adds an entry to the log, and takes as long as the servers need to hash their states. A moment later, the servers
-    /// [report](ServerStatus::differences) a difference too, until it has ended.
+    /// This adds an entry to the log, and takes as long as the servers need to hash their states. A moment
+    /// later, the servers [report](ServerStatus::differences) a difference too, until it has ended.
     ///
     /// # Errors
     /// [`AdminError`] if there is no such group, or no server could answer. A server that is down is
@@ -361,26 +369,28 @@ impl GroupAdmin {
         Ok(block_on(self.admin.verify_group(group, &self.name, &status)))
     }
 
-    /// Transfers the group's leadership to its replica on `server`. The operation is refused if that replica is not
-    /// [healthy](crate::admin::Health). If another voter has a higher [priority](crate::ServerBuilder::priority),
-    /// leadership will return to that, and a warning among the [events](ServerStatus::events) says so.
+    /// Transfers the group's leadership to its replica on `server`. The operation is refused if that replica
+    /// is not [healthy](crate::admin::Health). If another voter has a higher
+    /// [priority](crate::ServerBuilder::priority), leadership will return to that, and a warning among the
+    /// [events](ServerStatus::events) says so.
     pub fn transfer(&self, server: impl Display) -> Operation {
         self.begin([&server], |group, [to]| AdminCommand::TransferLeader { group, to })
     }
 
-    /// Removes a named group from all servers, **and deletes its state**. A server that is down deletes its replica when it is
-    /// running again.
+    /// Removes a named group from all servers, **and deletes its state**. A server that is down deletes its
+    /// replica when it is running again.
     pub fn remove(&self) -> Operation {
         self.begin([], |group, []| AdminCommand::RemoveGroup(group))
     }
 
-    /// Skips the command at `index` of the log, at which all replicas have [failed](crate::node::Failure). The decision is
-    /// permanent: the command never takes effect, even with a corrected program. Each server restarts its replica, which then
-    /// applies the log without the command. Other servers than the one that was asked may need a moment longer.
+    /// Skips the command at `index` of the log, at which all replicas have [failed](crate::node::Failure).
+    /// The decision is permanent: the command never takes effect, even with a corrected program. Each server
+    /// restarts its replica, which then applies the log without the command. Other servers than the one that
+    /// was asked may need a moment longer.
     ///
-    /// Every replica must first confirm that it has not applied the command. The operation is refused if one has, or does not answer.
-    /// [Remove](Admin::remove) a server first that is lost for good. Only commands can be skipped: a failure of `advance_time` or
-    /// `begin_version` needs a corrected program.
+    /// Every replica must first confirm that it has not applied the command. The operation is refused if one
+    /// has, or does not answer. [Remove](Admin::remove) a server first that is lost for good. Only commands
+    /// can be skipped: a failure of `advance_time` or `begin_version` needs a corrected program.
     pub fn skip(&self, index: u64) -> Operation {
         self.begin([], move |group, []| AdminCommand::Skip { group, index })
     }
@@ -403,8 +413,9 @@ impl GroupAdmin {
 impl ReplicaAdmin {
     /// Moves this replica of a named group to `server`. The main group has a replica on every server.
     ///
-    /// The group continues to work meanwhile. When the operation has finished, the new server has a complete copy, and the group no
-    /// longer needs the old one. To cancel the move before that, move the replica back.
+    /// The group continues to work meanwhile. When the operation has finished, the new server has a complete
+    /// copy, and the group no longer needs the old one. To cancel the move before that, move the replica
+    /// back.
     pub fn move_to(&self, server: impl Display) -> Operation {
         self.group.begin([&self.server, &server], |group, [old, new]| AdminCommand::MoveReplica {
             group,
@@ -413,12 +424,12 @@ impl ReplicaAdmin {
         })
     }
 
-    /// Replaces the state of this replica with that of the replica on `server`. The guide (`docs/guide/state_machines.md`) says how to
-    /// choose that.
+    /// Replaces the state of this replica with that of the replica on `server`. The guide
+    /// (`docs/guide/state_machines.md`) says how to choose that.
     ///
-    /// **The old state of this replica is lost.** When the operation has finished, the new one is durable. Meanwhile the replica is
-    /// stopped, so the operation is refused if a group with three or more voters would lack its majority. If the copy fails, the
-    /// replica continues with its old state.
+    /// **The old state of this replica is lost.** When the operation has finished, the new one is durable.
+    /// Meanwhile the replica is stopped, so the operation is refused if a group with three or more voters
+    /// would lack its majority. If the copy fails, the replica continues with its old state.
     pub fn rebuild_from(&self, server: impl Display) -> Operation {
         self.group.begin([&self.server, &server], |group, [server, from]| AdminCommand::Rebuild {
             group,

@@ -19,8 +19,8 @@ use crate::{
 
 /// An operation on the cluster that is in progress. Dropping it does not cancel the operation.
 ///
-/// When it has finished, any majority of the remaining members can work without the others, on the metadata and in
-/// every group that the operation has changed. You can then switch off the servers that were removed.
+/// When it has finished, any majority of the remaining members can work without the others, on the metadata
+/// and in every group that the operation has changed. You can then switch off the servers that were removed.
 pub type Operation = Pending<(), AdminError>;
 
 /// Why a method or an operation of an [`Admin`](super::Admin) has not succeeded.
@@ -30,24 +30,26 @@ pub enum AdminError {
     /// It is not possible. The text says why.
     #[error("{0}")]
     Refused(String),
-    /// The operation has not finished within the timeout. It is still in progress. The text says what it waits for.
+    /// The operation has not finished within the timeout. It is still in progress. The text says what it
+    /// waits for.
     #[error("the operation is still in progress: {0}")]
     InProgress(String),
-    /// The operation has failed because no leader has executed it in time, or because the server that executed it has
-    /// stopped. Parts of it may have been done. It is safe to repeat it.
+    /// The operation has failed because no leader has executed it in time, or because the server that
+    /// executed it has stopped. Parts of it may have been done. It is safe to repeat it.
     #[error(
         "the operation was not finished: check that this server and a majority of the servers are running, then try again"
     )]
     Aborted,
-    /// No server can be reached, or none that knows a leader. The text says what is wrong with each. An operation may have begun
-    /// before, and may continue.
+    /// No server can be reached, or none that knows a leader. The text says what is wrong with each. An
+    /// operation may have begun before, and may continue.
     #[error("no server can answer: {0}")]
     Unreachable(String),
-    /// The servers and this program do not accept each other's secret or certificate (`docs/guide/security.md`), or only one side
-    /// has any.
+    /// The servers and this program do not accept each other's secret or certificate
+    /// (`docs/guide/security.md`), or only one side has any.
     #[error("this program cannot authenticate itself or the servers ({0}): check its `secret_file` or `tls`")]
     Unauthenticated(String),
-    /// The status has not met the [awaited](super::Admin::wait_until) condition. These were its last problems.
+    /// The status has not met the [awaited](super::Admin::wait_until) condition. These were its last
+    /// problems.
     #[error("the cluster has not reached the awaited state in time; its problems are {0:?}")]
     TimedOut(Vec<String>),
 }

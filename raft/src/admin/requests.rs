@@ -1,4 +1,5 @@
-//! How an [`Admin`] reaches the servers. It sends the same requests whether one of them runs in its process or not.
+//! How an [`Admin`] reaches the servers. It sends the same requests whether one of them runs in its process
+//! or not.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,9 +27,9 @@ use crate::{
     util::{backoff::Backoff, tap::Tap},
 };
 
-/// An operation that a server has begun fails if for this time no server that knows a leader has responded. This is
-/// longer than the usual timeout, because a new leader may have to be elected during the operation, and a user who repeats
-/// it waits from the beginning.
+/// An operation that a server has begun fails if for this time no server that knows a leader has responded.
+/// This is longer than the usual timeout, because a new leader may have to be elected during the operation,
+/// and a user who repeats it waits from the beginning.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The shortest and the longest pause before a request is repeated.
@@ -48,7 +49,8 @@ pub(crate) trait LocalServer: Send + Sync {
 #[derive(Clone)]
 pub(super) enum Link {
     Local(Arc<dyn LocalServer>),
-    /// The router stays with one server until that fails, because two servers that execute the same operation hinder each other.
+    /// The router stays with one server until that fails, because two servers that execute the same operation
+    /// hinder each other.
     Remote(Arc<Router>),
 }
 
@@ -81,7 +83,8 @@ impl Admin {
         }
     }
 
-    /// Sends a request to all these servers at once. Returns the value of each, or the reason why there is none.
+    /// Sends a request to all these servers at once. Returns the value of each, or the reason why there is
+    /// none.
     pub(super) async fn ask_all<R: Rpc>(
         &self,
         servers: BTreeMap<NodeId, String>,
@@ -119,7 +122,8 @@ impl Admin {
             let mut rounds =
                 candidates.into_iter().map(|round| BTreeSet::from_iter(round.into_iter().filter(is_new)));
             let Some(next) = rounds.find(|round| !round.is_empty()) else { break };
-            // Each round has the whole timeout. Otherwise one silent server would leave no time for the next round.
+            // Each round has the whole timeout. Otherwise one silent server would leave no time for the next
+            // round.
             answers.extend(join_all(next.into_iter().map(ask)).await);
             // A server of a predecessor may have responded before one of the restored cluster did.
             for answer in answers.values_mut() {
@@ -145,8 +149,8 @@ impl Admin {
         R::decode(self.request(&request.into(), false)?).or_else(|error| refused(error.to_string()))
     }
 
-    /// Asks the servers one after the other, until one of them knows a leader and responds. Fails at once if no server can be
-    /// reached, unless the request `resumes` an operation.
+    /// Asks the servers one after the other, until one of them knows a leader and responds. Fails at once if
+    /// no server can be reached, unless the request `resumes` an operation.
     fn request(&self, request: &Request, resumes: bool) -> Result<Response, AdminError> {
         let limit = if resumes { self.timeout.max(RESUME_TIMEOUT) } else { self.timeout };
         let begin = Instant::now();
@@ -193,7 +197,8 @@ impl Admin {
     /// Returns the id of the server with this address or this id, such as `n3`.
     pub(super) fn find_server(&self, server: &str) -> Result<ServerId, AdminError> {
         match self.ask_any(rpc::FindServer(server.to_owned())) {
-            // This program may reach the server under an address that the cluster does not know, for example a proxy.
+            // This program may reach the server under an address that the cluster does not know, for example
+            // a proxy.
             Err(error @ AdminError::Refused(_)) if self.pool.seeds().iter().any(|seed| seed == server) => {
                 let response =
                     block_on(self.pool.to(server).call(&rpc::GetServerStatus.into(), self.timeout));
@@ -206,7 +211,8 @@ impl Admin {
         }
     }
 
-    /// Returns the id of the group with this name. Unless it must be `current`, it is also found while the metadata have no leader.
+    /// Returns the id of the group with this name. Unless it must be `current`, it is also found while the
+    /// metadata have no leader.
     pub(super) fn find_group(&self, name: &str, current: bool) -> Result<GroupId, AdminError> {
         if name == MAIN_GROUP {
             return Ok(GroupId::MAIN);
@@ -244,7 +250,8 @@ impl Admin {
         let addresses = if let Link::Remote(_) = self.link {
             let ClusterStatus { addresses, servers, .. } = self.status()?;
             let mut servers = Vec::from_iter(servers.into_values());
-            // Prefer a follower, and ask a server that is not ready last, because it would make this program wait.
+            // Prefer a follower, and ask a server that is not ready last, because it would make this program
+            // wait.
             servers.sort_by_key(|it| (it.readiness_failures().count(), it.main.role == ReplicaRole::Leader));
             servers.iter().map(|server| addresses[&server.id].clone()).collect()
         } else {
@@ -252,7 +259,8 @@ impl Admin {
             vec![String::new(); 2]
         };
         let mut output = open().or_else(|error| refused(error.to_string()))?;
-        // From here on, each text begins with "the backup". So the command `quorate` knows that the file is its own.
+        // From here on, each text begins with "the backup". So the command `quorate` knows that the file is
+        // its own.
         blocked_on.set("the backup waits until each group has a leader");
         let mut bytes = 0;
         let mut show_progress = |written: &[u8]| {

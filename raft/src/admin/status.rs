@@ -1,8 +1,8 @@
-//! The status of a cluster, of its servers, and of their replicas. The command `quorate`, the dashboard, the metrics and the
-//! checks before operations all read these.
+//! The status of a cluster, of its servers, and of their replicas. The command `quorate`, the dashboard, the
+//! metrics and the checks before operations all read these.
 //!
-//! Statuses are sent as JSON. Servers and programs of different releases understand each other: they ignore unknown fields, and
-//! missing fields get their default values.
+//! Statuses are sent as JSON. Servers and programs of different releases understand each other: they ignore
+//! unknown fields, and missing fields get their default values.
 
 use std::collections::BTreeMap;
 
@@ -13,17 +13,18 @@ use crate::{
     NodeId, client::RpcError, group::GroupId, node::Totals, protocol::ReplicaDigest, util::hexadecimal,
 };
 
-/// What the servers of a cluster have answered at one moment. [`Admin::status`](super::Admin::status) returns it, and
-/// `quorate status --json` prints it.
+/// What the servers of a cluster have answered at one moment. [`Admin::status`](super::Admin::status) returns
+/// it, and `quorate status --json` prints it.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
 #[non_exhaustive]
 pub struct ClusterStatus {
     /// How many more failures the cluster can take, and what is wrong.
     pub health: Health,
-    /// The server that leads the main group. One that was cut off may still believe that it does, but its term is lower.
+    /// The server that leads the main group. One that was cut off may still believe that it does, but its
+    /// term is lower.
     pub leader: Option<NodeId>,
-    /// The address of every server that any of them lists. For one that has answered, it is the address that was asked. It is
-    /// empty if another server has taken it.
+    /// The address of every server that any of them lists. For one that has answered, it is the address that
+    /// was asked. It is empty if another server has taken it.
     pub addresses: BTreeMap<NodeId, String>,
     /// The servers that have answered.
     pub servers: BTreeMap<NodeId, ServerStatus>,
@@ -31,7 +32,8 @@ pub struct ClusterStatus {
     pub unreachable: BTreeMap<NodeId, String>,
 }
 
-/// The status of a server at one moment. [`Server::server_status`](crate::Server::server_status) returns that of the local one.
+/// The status of a server at one moment. [`Server::server_status`](crate::Server::server_status) returns that
+/// of the local one.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -55,12 +57,13 @@ pub struct ServerStatus {
     pub main: ReplicaStatus,
     /// The servers of the cluster as far as this one knows, including those that are joining or leaving.
     pub addresses: BTreeMap<NodeId, String>,
-    /// The [read replicas](crate::ServerBuilder::learner) that have joined. Other learners are still joining, or are being
-    /// promoted or removed.
+    /// The [read replicas](crate::ServerBuilder::learner) that have joined. Other learners are still joining,
+    /// or are being promoted or removed.
     pub read_replicas: Vec<NodeId>,
     /// The size of the log's entries and of its snapshots, in bytes.
     pub log_bytes: u64,
-    /// The size of the log's files. They are created with their full size in advance, so even an empty log has one segment.
+    /// The size of the log's files. They are created with their full size in advance, so even an empty log
+    /// has one segment.
     pub allocated_bytes: u64,
     /// The free space on the disk, or `None` if its file system does not tell.
     pub free_bytes: Option<u64>,
@@ -68,9 +71,11 @@ pub struct ServerStatus {
     pub totals: Totals,
     /// What is wrong with the server now, the most severe first. There are at most 20 conditions of one kind.
     pub conditions: Vec<Condition>,
-    /// The groups on this server whose replicas have different states, at most 20. Each is among the conditions too.
+    /// The groups on this server whose replicas have different states, at most 20. Each is among the
+    /// conditions too.
     pub differences: Vec<Comparison>,
-    /// The number of replicas on this server that are never compared with others, because their states supply no digest.
+    /// The number of replicas on this server that are never compared with others, because their states supply
+    /// no digest.
     pub replicas_without_digest: u64,
     /// The replicas on this server whose states have failed, at most 20. Each is among the conditions too.
     pub failures: Vec<Failure>,
@@ -78,10 +83,11 @@ pub struct ServerStatus {
     pub events: Vec<Event>,
     /// The servers to which this one has a working connection.
     pub connected: Vec<NodeId>,
-    /// The voters of the cluster's groups. Groups with the same voters share one item, unless a replica is unhealthy.
+    /// The voters of the cluster's groups. Groups with the same voters share one item, unless a replica is
+    /// unhealthy.
     pub quorums: Vec<Quorum>,
-    /// The servers that must count as unhealthy in every group: this one if its disk hangs, and any that is unhealthy in more than
-    /// 100 groups.
+    /// The servers that must count as unhealthy in every group: this one if its disk hangs, and any that is
+    /// unhealthy in more than 100 groups.
     pub unhealthy: Vec<NodeId>,
 }
 
@@ -110,7 +116,8 @@ pub struct ReplicaStatus {
     pub committed: u64,
     /// The last entry that it has applied.
     pub applied: u64,
-    /// All replicas of the group, as far as this one knows. Only the leader knows how much of the log the others have.
+    /// All replicas of the group, as far as this one knows. Only the leader knows how much of the log the
+    /// others have.
     pub members: Vec<MemberStatus>,
     /// Why the replica no longer applies commands, if its state has failed.
     pub failure: Option<Failure>,
@@ -120,24 +127,26 @@ pub struct ReplicaStatus {
     pub(crate) equal_at: u64,
 }
 
-/// Where a named group runs. [`Admin::groups`](super::Admin::groups) and [`Server::groups`](crate::Server::groups) return it.
+/// Where a named group runs. [`Admin::groups`](super::Admin::groups) and
+/// [`Server::groups`](crate::Server::groups) return it.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct GroupStatus {
     /// The name of the group.
     pub name: String,
-    /// The id of the group. If a group is removed and then created again with the same name, it gets a new id.
+    /// The id of the group. If a group is removed and then created again with the same name, it gets a new
+    /// id.
     pub id: GroupId,
-    /// The servers that have its voting replicas. While the group [is moving](Self::is_moving), these are the servers to which it
-    /// moves.
+    /// The servers that have its voting replicas. While the group [is moving](Self::is_moving), these are the
+    /// servers to which it moves.
     pub servers: Vec<NodeId>,
     /// The servers that have its replicas without a vote: read replicas, and servers that are joining.
     pub learners: Vec<NodeId>,
     /// The server that leads the group, if that is known.
     pub leader: Option<NodeId>,
-    /// The last entry that the replica has applied, or `None` if no replica was asked. To find out how busy a group is, compare two
-    /// of these numbers.
+    /// The last entry that the replica has applied, or `None` if no replica was asked. To find out how busy a
+    /// group is, compare two of these numbers.
     pub applied: Option<u64>,
     /// Whether a replica is being moved, added or removed.
     pub is_moving: bool,
@@ -165,8 +174,8 @@ pub struct Quorum {
 pub struct Event {
     /// The time of the event by the machine's clock, in milliseconds since 1970.
     pub clock_ms: u64,
-    /// The level or the tag of the message: `warning`, `error`, `start`, `election`, `follow` if the server has learned who leads,
-    /// `membership`, or `resolved` if a condition has ended.
+    /// The level or the tag of the message: `warning`, `error`, `start`, `election`, `follow` if the server
+    /// has learned who leads, `membership`, or `resolved` if a condition has ended.
     pub kind: String,
     /// The message.
     pub text: String,
@@ -219,14 +228,15 @@ impl ClusterStatus {
 }
 
 impl ServerStatus {
-    /// Returns the conditions because of which clients should not be sent to this server: the critical ones of the server, of
-    /// its main group and of the metadata. The server is **ready** if there is none. The guide (`docs/guide/operations.md`) says more.
+    /// Returns the conditions because of which clients should not be sent to this server: the critical ones
+    /// of the server, of its main group and of the metadata. The server is **ready** if there is none. The
+    /// guide (`docs/guide/operations.md`) says more.
     pub fn readiness_failures(&self) -> impl Iterator<Item = &Condition> {
         self.conditions.iter().filter(|it| it.severity == Severity::Critical && !it.is_of_named_group())
     }
 
-    /// Returns the conditions that only a restart may end: the server has stopped, or one of these two groups is stuck. The server is
-    /// **live** if there is none.
+    /// Returns the conditions that only a restart may end: the server has stopped, or one of these two groups
+    /// is stuck. The server is **live** if there is none.
     pub fn liveness_failures(&self) -> impl Iterator<Item = &Condition> {
         self.readiness_failures()
             .filter(|it| matches!(it.kind, ConditionKind::Stopped | ConditionKind::ReplicaStalled))

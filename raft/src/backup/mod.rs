@@ -1,6 +1,8 @@
-//! Backups of a cluster. A backup is a tar file with the whole state, from which a new cluster can be started.
+//! Backups of a cluster. A backup is a tar file with the whole state, from which a new cluster can be
+//! started.
 //!
-//! [`recovery`](crate::recovery) offers the public part of this module. `docs/backup-format.md` specifies the file format.
+//! [`recovery`](crate::recovery) offers the public part of this module. `docs/backup-format.md` specifies the
+//! file format.
 
 mod manifest;
 mod output;
@@ -39,7 +41,8 @@ const STREAM: &str = "(stream)";
 /// The operation on a backup's file, for errors.
 const USE: &str = "use the backup";
 
-/// A backup that has not been read yet. It is read once, from its first byte to its last, so it may come from a pipe.
+/// A backup that has not been read yet. It is read once, from its first byte to its last, so it may come from
+/// a pipe.
 #[must_use = "only `verify` and `restore` read the backup"]
 pub struct Backup {
     path: PathBuf,
@@ -66,34 +69,36 @@ impl Backup {
         Self { path: STREAM.into(), reader: BackupReader::new(input), failure: None, accepts_loss: false }
     }
 
-    /// Allows a [restore](Self::restore) although groups are [missing](Manifest::missing). They begin with the initial state of
-    /// the program.
+    /// Allows a [restore](Self::restore) although groups are [missing](Manifest::missing). They begin with
+    /// the initial state of the program.
     pub fn accept_loss(self) -> Self {
         Self { accepts_loss: true, ..self }
     }
 
-    /// Reads the whole backup, and verifies its hashes. The server that has written it has verified that its program can decode
-    /// the states in it.
+    /// Reads the whole backup, and verifies its hashes. The server that has written it has verified that its
+    /// program can decode the states in it.
     ///
     /// # Errors
-    /// [`RecoveryError::BackupDamaged`] if any part of the backup is missing or has changed, or if its metadata cannot be
-    /// read. A [restore](Self::restore) refuses the same backups as damaged.
+    /// [`RecoveryError::BackupDamaged`] if any part of the backup is missing or has changed, or if its
+    /// metadata cannot be read. A [restore](Self::restore) refuses the same backups as damaged.
     pub fn verify(mut self) -> Result<Manifest, RecoveryError> {
         let metadata = self.read_metadata();
         let manifest = self.finish()?;
         metadata.map(|_| manifest)
     }
 
-    /// Creates the directory of the first server of a new cluster, which continues with the state in this backup. The
-    /// directory `into` must be empty, or not exist. `progress` is called with the number of bytes of states
-    /// that were read so far.
+    /// Creates the directory of the first server of a new cluster, which continues with the state in this
+    /// backup. The directory `into` must be empty, or not exist. `progress` is called with the number of
+    /// bytes of states that were read so far.
     ///
     /// Start a [`Server`](crate::Server) with this directory, and let other servers with empty directories
-    /// [join](crate::ServerBuilder::join) it. The servers of the old cluster cannot join the new one. No server can be started
-    /// with the directory until the whole backup is verified. If the restore fails or is interrupted, you can repeat it.
+    /// [join](crate::ServerBuilder::join) it. The servers of the old cluster cannot join the new one. No
+    /// server can be started with the directory until the whole backup is verified. If the restore fails or
+    /// is interrupted, you can repeat it.
     ///
     /// # Errors
-    /// [`RecoveryError`] if the backup is damaged, if it [lacks groups](Self::accept_loss), or if the directory cannot be written.
+    /// [`RecoveryError`] if the backup is damaged, if it [lacks groups](Self::accept_loss), or if the
+    /// directory cannot be written.
     pub fn restore(
         mut self,
         into: impl AsRef<Path>,
@@ -135,8 +140,8 @@ impl Backup {
         Ok(restored)
     }
 
-    /// Reads the metadata, which come first because the ids of the new replicas depend on them. Returns what they say about
-    /// the cluster, their last entry, and their state.
+    /// Reads the metadata, which come first because the ids of the new replicas depend on them. Returns what
+    /// they say about the cluster, their last entry, and their state.
     fn read_metadata(&mut self) -> Result<(Predecessor, EntryId, Vec<u8>), RecoveryError> {
         let mut state = Vec::new();
         let first = self.next_group().filter(|(group, _)| *group == GroupId::METADATA);
@@ -147,7 +152,8 @@ impl Backup {
         Ok((Predecessor { cluster, free_node: members.free_node() }, last, state))
     }
 
-    /// Returns the group whose state follows, with the last entry in that. Returns `None` at the end and after an error.
+    /// Returns the group whose state follows, with the last entry in that. Returns `None` at the end and
+    /// after an error.
     fn next_group(&mut self) -> Option<(GroupId, EntryId)> {
         while self.reader.contents.last != Some(Kind::Group) {
             self.next_member()?;
@@ -156,7 +162,8 @@ impl Backup {
         Some((group.id, EntryId::new(group.term, group.index)))
     }
 
-    /// Copies the state of the current group, and reads the member after it. Fails if the state is incomplete.
+    /// Copies the state of the current group, and reads the member after it. Fails if the state is
+    /// incomplete.
     fn copy_state(&mut self, output: &mut dyn Write, mut progress: impl FnMut(u64)) -> io::Result<()> {
         loop {
             match self.next_member() {

@@ -56,8 +56,9 @@ impl Output {
         }
     }
 
-    /// Ends the backup that was `written`, or deletes it after an error of its source. An earlier file with the same name
-    /// remains then. It also remains if groups are missing, because it may have the only copy of them.
+    /// Ends the backup that was `written`, or deletes it after an error of its source. An earlier file with
+    /// the same name remains then. It also remains if groups are missing, because it may have the only copy
+    /// of them.
     pub(crate) fn finish(self, written: Result<Manifest, String>) -> Result<(), RecoveryError> {
         let Self { mut path, sink, failure, .. } = self;
         let missing = written.as_ref().map(Manifest::list_missing).unwrap_or_default();
@@ -74,7 +75,8 @@ impl Output {
             let failed = RecoveryError::io(USE, &path);
             written = written.and_then(|()| publish(file, &unfinished, &path).map_err(failed));
             if written.is_err() {
-                // If this fails, the file only uses disk space, and the next backup with this name removes it.
+                // If this fails, the file only uses disk space, and the next backup with this name removes
+                // it.
                 let _removed = file_system().remove(&unfinished);
             }
         }

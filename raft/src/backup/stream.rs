@@ -1,7 +1,8 @@
 //! Writes and reads a backup from its first byte to its last, with at most one member in memory.
 //!
-//! The writer and the reader both build the [`Manifest`] from the members that pass. The writer appends it, and the reader
-//! compares it with its own. [backup-format.md](../../../docs/backup-format.md) specifies the format.
+//! The writer and the reader both build the [`Manifest`] from the members that pass. The writer appends it,
+//! and the reader compares it with its own. [backup-format.md](../../../docs/backup-format.md) specifies the
+//! format.
 
 use std::io::{self, BufWriter, Read, Write};
 
@@ -46,8 +47,8 @@ pub(super) struct Contents {
 }
 
 impl Contents {
-    /// Returns the name of the next member if it has this kind, and `None` if no such member may follow. A group's directory has
-    /// the number of its position in the backup.
+    /// Returns the name of the next member if it has this kind, and `None` if no such member may follow. A
+    /// group's directory has the number of its position in the backup.
     fn next_name(&self, kind: Kind) -> Option<String> {
         let groups = self.manifest.groups.len();
         Some(match (self.last, kind) {
@@ -106,7 +107,8 @@ impl<R: Read> BackupReader<R> {
         Self { input, contents: Contents::default() }
     }
 
-    /// Returns the kind, the name and the content of the next member. Only the manifest proves that the others were right.
+    /// Returns the kind, the name and the content of the next member. Only the manifest proves that the
+    /// others were right.
     pub(super) fn next(&mut self) -> Result<(Kind, String, Vec<u8>), ReadError> {
         let (name, content) = tar::read_member(&mut self.input)?;
         let mut kinds = [Kind::Cluster, Kind::Group, Kind::State, Kind::Error, Kind::Manifest].into_iter();

@@ -1,6 +1,7 @@
 //! The members of a tar file (ustar, POSIX.1-1988), as a stream.
 //!
-//! Only the name and the size of a member vary. So a reader computes the header that it expects, and notices any other change.
+//! Only the name and the size of a member vary. So a reader computes the header that it expects, and notices
+//! any other change.
 
 use std::io::{self, Read, Write};
 
@@ -29,7 +30,8 @@ impl ReadError {
 fn header(name: &str, size: usize) -> [u8; BLOCK_BYTES] {
     let mut header = [0; BLOCK_BYTES];
     let size = format!("{size:011o}");
-    // The name, the mode, the size, blanks in place of the checksum, the type, and the format with its version.
+    // The name, the mode, the size, blanks in place of the checksum, the type, and the format with its
+    // version.
     let fields = [
         (0, name),
         (100, "0000600"),
@@ -76,7 +78,8 @@ pub(super) fn read_member(input: &mut dyn Read) -> Result<(String, Vec<u8>), Rea
     Ok((name.to_owned(), content))
 }
 
-/// A device has other data after the end. But if another backup follows there, it is not clear which one is meant.
+/// A device has other data after the end. But if another backup follows there, it is not clear which one is
+/// meant.
 pub(super) fn read_end(input: &mut dyn Read, first_name: &str) -> Result<(), ReadError> {
     if read_exactly(input, END.len())? != END {
         return Err(ReadError::CHANGED);

@@ -21,7 +21,8 @@ fn group(id: u32, name: &str) -> GroupManifest {
     GroupManifest { id: GroupId(id), name: name.to_owned(), index: 9, term: 2, ..GroupManifest::default() }
 }
 
-/// Returns the stream of another server, with a group whose state cannot be written to its end, and with one that can.
+/// Returns the stream of another server, with a group whose state cannot be written to its end, and with one
+/// that can.
 fn stream() -> Vec<u8> {
     let mut bytes = Vec::new();
     let mut stream = BackupWriter::begin(&mut bytes, &Manifest::default()).unwrap();

@@ -6,7 +6,8 @@ use super::{connection::ClusterPin, connection::ConnectionPool};
 use crate::transport::tcp::{Secret, SecretError, TcpOptions};
 
 /// Configures how a [`Client`](super::Client) or an [`Admin`](crate::admin::Admin) connects to its cluster.
-/// [`Client::builder`](super::Client::builder) and [`Admin::builder`](crate::admin::Admin::builder) return one.
+/// [`Client::builder`](super::Client::builder) and [`Admin::builder`](crate::admin::Admin::builder) return
+/// one.
 #[must_use = "call `connect` to use it"]
 pub struct ClientBuilder<T> {
     addresses: Vec<String>,
@@ -38,8 +39,8 @@ impl<T> ClientBuilder<T> {
         )
     }
 
-    /// Reads a secret from a file: that of a client or of an admin, or the cluster's own. It decides which requests are
-    /// allowed (`docs/guide/security.md`). The file is read again for each new connection.
+    /// Reads a secret from a file: that of a client or of an admin, or the cluster's own. It decides which
+    /// requests are allowed (`docs/guide/security.md`). The file is read again for each new connection.
     ///
     /// # Errors
     /// [`SecretError`] if the file cannot be read, or does not contain a secret.
@@ -53,39 +54,42 @@ impl<T> ClientBuilder<T> {
         self
     }
 
-    /// Uses a certificate that the cluster's certificate authority has signed, instead of a secret. That of an admin needs
-    /// the DNS name [`Tls::ADMIN`](crate::transport::tcp::Tls::ADMIN).
+    /// Uses a certificate that the cluster's certificate authority has signed, instead of a secret. That of
+    /// an admin needs the DNS name [`Tls::ADMIN`](crate::transport::tcp::Tls::ADMIN).
     #[cfg(feature = "tls")]
     pub fn tls(mut self, tls: crate::transport::tcp::Tls) -> Self {
         self.tcp.tls = Some(tls.for_servers());
         self
     }
 
-    /// Sets the id of the cluster. [`Server::cluster_id`](crate::Server::cluster_id) returns it, and `quorate status`
-    /// shows it in hexadecimal. By default, the cluster is that of the first server that answers.
+    /// Sets the id of the cluster. [`Server::cluster_id`](crate::Server::cluster_id) returns it, and
+    /// `quorate status` shows it in hexadecimal. By default, the cluster is that of the first server that
+    /// answers.
     ///
-    /// Requests are sent only to this cluster, and to clusters that were restored or recovered from it: see the
-    /// guide (`docs/guide/clients.md`).
+    /// Requests are sent only to this cluster, and to clusters that were restored or recovered from it: see
+    /// the guide (`docs/guide/clients.md`).
     pub fn cluster_id(mut self, id: u64) -> Self {
         self.cluster_id = Some(id);
         self
     }
 
-    /// Sets whether the client continues with a cluster that was [restored or recovered](crate::recovery) from its
-    /// own. Default: `true`.
+    /// Sets whether the client continues with a cluster that was [restored or recovered](crate::recovery)
+    /// from its own. Default: `true`.
     ///
-    /// Turn this off in a program whose commands depend on the replies to earlier ones, such as a transaction across
-    /// groups. A restored cluster may lack the earlier commands. Calls then fail with
-    /// [`OtherCluster`](crate::typed::CallError::OtherCluster), and the program can begin again with a new client.
+    /// Turn this off in a program whose commands depend on the replies to earlier ones, such as a transaction
+    /// across groups. A restored cluster may lack the earlier commands. Calls then fail with
+    /// [`OtherCluster`](crate::typed::CallError::OtherCluster), and the program can begin again with a new
+    /// client.
     pub fn follow_restores(mut self, follows: bool) -> Self {
         self.follows_restores = follows;
         self
     }
 
-    /// Sets how long the cluster may take to answer a call. Default: 10 seconds for a [`Client`](super::Client), and 5
-    /// seconds for an [`Admin`](crate::admin::Admin). An [operation](crate::admin::Operation) also fails if no server knows a leader
-    /// that could begin it within this time. Apart from that, its duration is not limited.
-    /// [`Duration::MAX`] means that there is no limit.
+    /// Sets how long the cluster may take to answer a call. Default: 10 seconds for a
+    /// [`Client`](super::Client), and 5 seconds for an [`Admin`](crate::admin::Admin). An
+    /// [operation](crate::admin::Operation) also fails if no server knows a leader that could begin it within
+    /// this time. Apart from that, its duration is not limited. [`Duration::MAX`] means that there is no
+    /// limit.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self

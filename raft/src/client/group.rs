@@ -27,14 +27,16 @@ use crate::{
     typed::{self, CallError, State},
 };
 
-/// The default timeout of calls. It is long enough to elect a leader, and for a busy server to apply a command.
+/// The default timeout of calls. It is long enough to elect a leader, and for a busy server to apply a
+/// command.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A handle to a replicated state: the main state of a cluster, or that of a [named group](crate::Server::group).
+/// A handle to a replicated state: the main state of a cluster, or that of a [named
+/// group](crate::Server::group).
 ///
-/// A [`Server`](crate::Server) and a [`Client`](super::Client) dereference to the handle of the main state, and their
-/// method `group` gives you the others. The methods and their guarantees are the same everywhere. If this process has a
-/// replica, that serves the requests. Otherwise they go to other servers.
+/// A [`Server`](crate::Server) and a [`Client`](super::Client) dereference to the handle of the main state,
+/// and their method `group` gives you the others. The methods and their guarantees are the same everywhere.
+/// If this process has a replica, that serves the requests. Otherwise they go to other servers.
 ///
 /// | you want to | blocking | returns a [`Pending`] |
 /// |---|---|---|
@@ -46,13 +48,13 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
 ///
 /// All reads are linearizable, unless you choose [another consistency](Self::with_consistency).
 ///
-/// A closure runs in this process. So if there is no replica here, a server **sends the whole state** for each read. That
-/// is fine for small states and for tools. For a command, the server sends only the reply.
+/// A closure runs in this process. So if there is no replica here, a server **sends the whole state** for
+/// each read. That is fine for small states and for tools. For a command, the server sends only the reply.
 ///
 /// An [`Admin`](crate::admin::Admin) moves and repairs groups.
 ///
-/// Clones refer to the same group, and can be used by many threads. Dropping them does not stop the group. When
-/// the last one is dropped, their session (`docs/guide/limits.md`) is closed.
+/// Clones refer to the same group, and can be used by many threads. Dropping them does not stop the group.
+/// When the last one is dropped, their session (`docs/guide/limits.md`) is closed.
 pub struct Group<S> {
     pub(super) route: Arc<GroupRoute>,
     session: Arc<Session>,
@@ -102,8 +104,8 @@ impl<S: State> Group<S> {
         &self.route.pool
     }
 
-    /// Returns a handle whose blocking methods give up after `timeout`. Default: 10 seconds. [`Duration::MAX`] means that
-    /// there is no limit.
+    /// Returns a handle whose blocking methods give up after `timeout`. Default: 10 seconds.
+    /// [`Duration::MAX`] means that there is no limit.
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Self {
         Self { timeout, ..self.clone() }
@@ -111,9 +113,9 @@ impl<S: State> Group<S> {
 
     /// Returns a handle whose reads have this consistency. Default: [`Consistency::Linearizable`].
     ///
-    /// A read that may be out of date is cheaper, and does not need a leader. If this process has no replica, such a read
-    /// goes to the first server that the client was [given](super::Client::builder), for as long as that answers. So put
-    /// the nearest server first in the list.
+    /// A read that may be out of date is cheaper, and does not need a leader. If this process has no replica,
+    /// such a read goes to the first server that the client was [given](super::Client::builder), for as long
+    /// as that answers. So put the nearest server first in the list.
     ///
     /// ```no_run
     /// # use quorate::{Consistency, Replicated, Server, typed::CallError};
@@ -128,13 +130,13 @@ impl<S: State> Group<S> {
         Self { reads: ReadOptions { consistency, ..self.reads }, ..self.clone() }
     }
 
-    /// Returns a handle for slow reads. The replica clones its state, and reads the clone on another thread, so that
-    /// commands do not wait for the read. This works for closures and for commands, and does not weaken the
-    /// consistency.
+    /// Returns a handle for slow reads. The replica clones its state, and reads the clone on another thread,
+    /// so that commands do not wait for the read. This works for closures and for commands, and does not
+    /// weaken the consistency.
     ///
-    /// Commands do wait while the state is cloned, so keep a [large state](crate::node::typed#large-states) in persistent maps.
-    /// A state [on disk](crate::typed::OnDiskStateMachine) is always read this way, through its views. A server runs up
-    /// to 16 such reads at a time, and further ones wait.
+    /// Commands do wait while the state is cloned, so keep a [large state](crate::node::typed#large-states)
+    /// in persistent maps. A state [on disk](crate::typed::OnDiskStateMachine) is always read this way,
+    /// through its views. A server runs up to 16 such reads at a time, and further ones wait.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -151,30 +153,32 @@ impl<S: State> Group<S> {
         Self { reads: ReadOptions { in_background: true, ..self.reads }, ..self.clone() }
     }
 
-    /// Returns a handle whose reads go to the first of the client's addresses that answers, and not to the leader, whatever
-    /// their consistency is. Use it with the address of a [read replica](crate::ServerBuilder::learner).
+    /// Returns a handle whose reads go to the first of the client's addresses that answers, and not to the
+    /// leader, whatever their consistency is. Use it with the address of a [read
+    /// replica](crate::ServerBuilder::learner).
     ///
-    /// The reads keep their guarantees, because the server asks the leader how much of the log it must have applied (thesis
-    /// §6.4). That takes one more round trip. A handle in the process of a server always reads from that server's replica.
+    /// The reads keep their guarantees, because the server asks the leader how much of the log it must have
+    /// applied (thesis §6.4). That takes one more round trip. A handle in the process of a server always
+    /// reads from that server's replica.
     #[must_use]
     pub fn with_follower_reads(&self) -> Self {
         Self { reads_from_followers: true, ..self.clone() }
     }
 
-    /// Sends a command, waits until the group has applied it, and returns the reply. The command takes effect exactly
-    /// once, even if it has to be sent several times because the leader changes (thesis §6.3).
+    /// Sends a command, waits until the group has applied it, and returns the reply. The command takes effect
+    /// exactly once, even if it has to be sent several times because the leader changes (thesis §6.3).
     ///
     /// # Errors
-    /// [`CallError`]. Its method [`may_have_taken_effect`](CallError::may_have_taken_effect) tells whether it is
-    /// possible that the command was applied, or will still be applied.
+    /// [`CallError`]. Its method [`may_have_taken_effect`](CallError::may_have_taken_effect) tells whether it
+    /// is possible that the command was applied, or will still be applied.
     pub fn call(&self, command: impl Borrow<S::Command>) -> Result<S::Reply, CallError> {
         self.route.check_may_wait(false)?;
         self.call_async(command).wait(self.timeout)
     }
 
-    /// Like [`call`](Self::call), but does not wait. Up to 1,024 commands are in flight, and further ones wait in this
-    /// process. You can collect the replies in any order, late, or never. The commands of a handle and its clones go to the
-    /// server in batches, also those of threads that each wait in `call`.
+    /// Like [`call`](Self::call), but does not wait. Up to 1,024 commands are in flight, and further ones
+    /// wait in this process. You can collect the replies in any order, late, or never. The commands of a
+    /// handle and its clones go to the server in batches, also those of threads that each wait in `call`.
     pub fn call_async(&self, command: impl Borrow<S::Command>) -> Pending<S::Reply> {
         let decode = |reply| match reply {
             Reply::User(reply) => typed::decode(&reply).map_err(|_| CallError::TypeMismatch),
@@ -187,8 +191,8 @@ impl<S: State> Group<S> {
         }
     }
 
-    /// Has a replica answer a [read-only command](crate::Replicated::query), and returns the reply. This is cheaper than
-    /// [`call`](Self::call), because nothing is written to the log (thesis §6.4).
+    /// Has a replica answer a [read-only command](crate::Replicated::query), and returns the reply. This is
+    /// cheaper than [`call`](Self::call), because nothing is written to the log (thesis §6.4).
     ///
     /// # Errors
     /// [`CallError`], which is [`NotReadOnly`](CallError::NotReadOnly) if the command would change the state.
@@ -202,8 +206,8 @@ impl<S: State> Group<S> {
         Reader::start(self, |reader| async move { Ok(Ok(typed::decode(&reader.query(command?).await?)?)) })
     }
 
-    /// Like [`query`](Self::query), but returns only when the reply differs from `seen`. This way, the program learns of
-    /// a change at once, and does not have to poll:
+    /// Like [`query`](Self::query), but returns only when the reply differs from `seen`. This way, the
+    /// program learns of a change at once, and does not have to poll:
     ///
     /// ```no_run
     /// # use quorate::{Client, Replicated, typed::CallError};
@@ -219,16 +223,18 @@ impl<S: State> Group<S> {
     /// # }
     /// ```
     ///
-    /// Unless the consistency is [`Local`](Consistency::Local), the reply is never older than one that this handle has
-    /// returned before, even if it comes from another server. If the state changes quickly, you see only the result of
-    /// several changes. If you must see every change, keep a history in the state, as the example `watch` does.
+    /// Unless the consistency is [`Local`](Consistency::Local), the reply is never older than one that this
+    /// handle has returned before, even if it comes from another server. If the state changes quickly, you
+    /// see only the result of several changes. If you must see every change, keep a history in the state, as
+    /// the example `watch` does.
     ///
-    /// The encoded replies are compared. If they contain a `HashMap`, the order of its entries may differ, and then the
-    /// reply seems to have changed. The same happens if the server's replies have other fields than this program's.
+    /// The encoded replies are compared. If they contain a `HashMap`, the order of its entries may differ,
+    /// and then the reply seems to have changed. The same happens if the server's replies have other fields
+    /// than this program's.
     ///
     /// # Errors
-    /// [`CallError::WaitTimedOut`] if the reply has not changed until the timeout: in that case, call this again.
-    /// Otherwise the same as [`query`](Self::query).
+    /// [`CallError::WaitTimedOut`] if the reply has not changed until the timeout: in that case, call this
+    /// again. Otherwise the same as [`query`](Self::query).
     pub fn watch(&self, command: impl Borrow<S::Command>, seen: &S::Reply) -> Result<S::Reply, CallError> {
         self.watch_async(command, seen).wait(self.timeout)
     }
@@ -243,15 +249,16 @@ impl<S: State> Group<S> {
         )
     }
 
-    /// Passes the state to `read`, and returns its result. By default, `read` sees the effect of every command that any
-    /// client knew to be applied before this call.
+    /// Passes the state to `read`, and returns its result. By default, `read` sees the effect of every
+    /// command that any client knew to be applied before this call.
     ///
-    /// `read` must be short, because the replica applies no commands while it runs, unless it runs
-    /// [in the background](Self::with_background_reads). If it panics, the panic continues on the caller's thread.
+    /// `read` must be short, because the replica applies no commands while it runs, unless it runs [in the
+    /// background](Self::with_background_reads). If it panics, the panic continues on the caller's thread.
     ///
     /// # Errors
     /// [`CallError`] if no leader has confirmed within the timeout that the state is current.
-    /// [`ReadFailed`](CallError::ReadFailed) if the state must come from another server, and does not fit into a message.
+    /// [`ReadFailed`](CallError::ReadFailed) if the state must come from another server, and does not fit
+    /// into a message.
     pub fn read<T: Send + 'static>(
         &self,
         read: impl FnOnce(&S::View) -> T + Send + 'static,
@@ -267,7 +274,8 @@ impl<S: State> Group<S> {
         Reader::start(self, |reader| async move { reader.read::<S, T>(read).await })
     }
 
-    /// Waits until `check` returns `Some` for the state, and returns the value. For example, a worker can wait for a job:
+    /// Waits until `check` returns `Some` for the state, and returns the value. For example, a worker can
+    /// wait for a job:
     ///
     /// ```no_run
     /// # use std::collections::VecDeque;
@@ -282,16 +290,17 @@ impl<S: State> Group<S> {
     /// # }
     /// ```
     ///
-    /// The first state that `check` sees is as current as for [`read`](Self::read). After that, `check` is called again
-    /// whenever the state has changed, and never sees an older state after a newer one. If the state changes quickly, it
-    /// sees only the result of several changes. It must be short, and must not have side effects.
+    /// The first state that `check` sees is as current as for [`read`](Self::read). After that, `check` is
+    /// called again whenever the state has changed, and never sees an older state after a newer one. If the
+    /// state changes quickly, it sees only the result of several changes. It must be short, and must not have
+    /// side effects.
     ///
-    /// If this process has no replica, a server **sends the whole state** five times a second. [`watch`](Self::watch)
-    /// sends only the reply, and only when it has changed.
+    /// If this process has no replica, a server **sends the whole state** five times a second.
+    /// [`watch`](Self::watch) sends only the reply, and only when it has changed.
     ///
     /// # Errors
-    /// [`CallError::WaitTimedOut`] if `check` has returned `None` until the timeout: in that case, call this again.
-    /// Otherwise the same as [`read`](Self::read).
+    /// [`CallError::WaitTimedOut`] if `check` has returned `None` until the timeout: in that case, call this
+    /// again. Otherwise the same as [`read`](Self::read).
     pub fn wait_until<T: Send + 'static>(
         &self,
         check: impl Fn(&S::View) -> Option<T> + Send + Sync + 'static,
@@ -307,21 +316,23 @@ impl<S: State> Group<S> {
         Reader::start(self, |reader| async move { reader.wait_until::<S, T>(check).await })
     }
 
-    /// Begins a new [epoch](crate::FencingToken::epoch), and returns its number. All later fencing tokens of the group
-    /// are greater than all earlier ones. The leader gets a new guard.
+    /// Begins a new [epoch](crate::FencingToken::epoch), and returns its number. All later fencing tokens of
+    /// the group are greater than all earlier ones. The leader gets a new guard.
     ///
     /// This needs the [role](crate::transport::tcp::Role) of an admin.
     ///
-    /// Call it if resources refuse the tokens of the group because they have seen greater ones. This happens if **all**
-    /// servers were reset to an earlier state, for example because the disks of their virtual machines were restored. It
-    /// is not necessary after creating a new cluster, which begins with a new epoch.
+    /// Call it if resources refuse the tokens of the group because they have seen greater ones. This happens
+    /// if **all** servers were reset to an earlier state, for example because the disks of their virtual
+    /// machines were restored. It is not necessary after creating a new cluster, which begins with a new
+    /// epoch.
     ///
-    /// The number is the time of this machine's clock in milliseconds since 1970. If this clock is wrong, or was wrong
-    /// when an earlier epoch began, set `at_least` to the greatest epoch that a resource has seen, plus one. Otherwise
-    /// set it to 0.
+    /// The number is the time of this machine's clock in milliseconds since 1970. If this clock is wrong, or
+    /// was wrong when an earlier epoch began, set `at_least` to the greatest epoch that a resource has seen,
+    /// plus one. Otherwise set it to 0.
     ///
     /// # Errors
-    /// [`CallError`], which tells whether it is possible that the epoch has begun. It is safe to begin another one.
+    /// [`CallError`], which tells whether it is possible that the epoch has begun. It is safe to begin
+    /// another one.
     pub fn begin_epoch(&self, at_least: u64) -> Result<u64, CallError> {
         self.route.check_may_wait(false)?;
         let command = SystemCommand::BeginEpoch(env::unix_millis().max(at_least)).encode();
@@ -338,15 +349,16 @@ impl<S: State> Group<S> {
         &self.route.target.name
     }
 
-    /// Returns the id of the group. If a group is removed and then created again with the same name, it gets a new id.
-    /// `None` until the first request of a [`Client`](super::Client) has looked it up.
+    /// Returns the id of the group. If a group is removed and then created again with the same name, it gets
+    /// a new id. `None` until the first request of a [`Client`](super::Client) has looked it up.
     #[must_use]
     pub fn id(&self) -> Option<GroupId> {
         self.route.target.id()
     }
 
-    /// Returns the latest status of the replica in this process: see [`NodeStatus`]. `None` if there is no replica here, as in
-    /// a [`Client`](super::Client). A server always has one of the main group, even after it has stopped.
+    /// Returns the latest status of the replica in this process: see [`NodeStatus`]. `None` if there is no
+    /// replica here, as in a [`Client`](super::Client). A server always has one of the main group, even after
+    /// it has stopped.
     #[must_use]
     pub fn status(&self) -> Option<NodeStatus> {
         let slot = self.route.slot.as_ref()?;
@@ -359,15 +371,15 @@ impl<S: State> Group<S> {
         Some(self.route.slot.as_ref()?.replica()?.session_usage())
     }
 
-    /// Returns the [version](crate::Replicated::VERSION) of the state that is active on the replica in this process. It is
-    /// 1 if there is no replica here.
+    /// Returns the [version](crate::Replicated::VERSION) of the state that is active on the replica in this
+    /// process. It is 1 if there is no replica here.
     #[must_use]
     pub fn state_version(&self) -> u32 {
         self.route.replica().map_or(1, |replica| replica.state_version())
     }
 
-    /// Returns an iterator that tells when the replica in this process becomes the group's leader, and when it steps
-    /// down. Use it for work that only one server may do at a time, as in the example `workers`.
+    /// Returns an iterator that tells when the replica in this process becomes the group's leader, and when
+    /// it steps down. Use it for work that only one server may do at a time, as in the example `workers`.
     ///
     /// ```no_run
     /// # use quorate::{LeadershipChange, Replicated, Server};
@@ -382,8 +394,8 @@ impl<S: State> Group<S> {
     /// # }
     /// ```
     ///
-    /// Each group has its own leader and its own fencing tokens. While this server has no replica of the group, the
-    /// iterator waits until it has one again. For a [`Client`](super::Client), it is empty.
+    /// Each group has its own leader and its own fencing tokens. While this server has no replica of the
+    /// group, the iterator waits until it has one again. For a [`Client`](super::Client), it is empty.
     #[must_use]
     pub fn leadership(&self) -> GroupLeadership {
         GroupLeadership::new(self.route.slot.clone())

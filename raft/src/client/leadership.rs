@@ -7,8 +7,9 @@ use crate::{
     replica::ReplicaSlot,
 };
 
-/// An iterator that tells when this server leads a group, returned by [`Group::leadership`](super::Group::leadership). It
-/// is like [`LeadershipChanges`], but continues if the group's replica is restarted, or leaves this server and comes back.
+/// An iterator that tells when this server leads a group, returned by
+/// [`Group::leadership`](super::Group::leadership). It is like [`LeadershipChanges`], but continues if the
+/// group's replica is restarted, or leaves this server and comes back.
 ///
 /// [`next`](Iterator::next) returns `None` when the server has stopped, or the group was removed.
 pub struct GroupLeadership {

@@ -1,5 +1,5 @@
-//! The handles through which programs use a cluster: [`Group`] for a replicated state, and [`Client`] for programs that do not
-//! run a server. The guide (`docs/guide/clients.md`) shows how to use them.
+//! The handles through which programs use a cluster: [`Group`] for a replicated state, and [`Client`] for
+//! programs that do not run a server. The guide (`docs/guide/clients.md`) shows how to use them.
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "all unexpected responses are treated alike")]
 
@@ -27,17 +27,17 @@ use self::{route::GroupRoute, session::CloseBarrier};
 pub use crate::sessions::SessionUsage;
 use crate::typed::State;
 
-/// Calls a cluster of [`Server`](crate::Server)s from a program that does not run a server itself. It dereferences to the
-/// [`Group`] of the cluster's main state, which has the methods for commands and reads.
+/// Calls a cluster of [`Server`](crate::Server)s from a program that does not run a server itself. It
+/// dereferences to the [`Group`] of the cluster's main state, which has the methods for commands and reads.
 ///
-/// A client begins with the addresses of some servers of the cluster, and learns the others from them. It sends its
-/// requests to the leader. If a server does not answer, the client tries another one, and still no command takes effect
-/// twice. It sends nothing to servers of another cluster (`docs/guide/clients.md`).
+/// A client begins with the addresses of some servers of the cluster, and learns the others from them. It
+/// sends its requests to the leader. If a server does not answer, the client tries another one, and still no
+/// command takes effect twice. It sends nothing to servers of another cluster (`docs/guide/clients.md`).
 ///
 /// Clones and [groups](Self::group) share one connection to each server, and can be used by many threads.
 ///
-/// Dropping the last of them closes the client's sessions (`docs/guide/limits.md`). This waits for the cluster's
-/// answer, so that a program can exit right afterwards, but at most for one second.
+/// Dropping the last of them closes the client's sessions (`docs/guide/limits.md`). This waits for the
+/// cluster's answer, so that a program can exit right afterwards, but at most for one second.
 ///
 /// ```no_run
 /// # use quorate::{Client, Replicated};
@@ -65,20 +65,21 @@ impl<S: State> ClientBuilder<Client<S>> {
 }
 
 impl<S: State> Client<S> {
-    /// Returns a builder for a client of the cluster to which the servers at `addresses` belong. At least one of them
-    /// must be running when the client first connects.
+    /// Returns a builder for a client of the cluster to which the servers at `addresses` belong. At least one
+    /// of them must be running when the client first connects.
     pub fn builder<A: Into<String>>(addresses: impl IntoIterator<Item = A>) -> ClientBuilder<Self> {
         ClientBuilder::new(addresses, group::TIMEOUT)
     }
 
-    /// Returns a client for servers that run without a secret. For other servers, use [`builder`](Self::builder).
+    /// Returns a client for servers that run without a secret. For other servers, use
+    /// [`builder`](Self::builder).
     pub fn connect<A: Into<String>>(addresses: impl IntoIterator<Item = A>) -> Self {
         Self::builder(addresses).connect()
     }
 
     /// Returns the id of the client's cluster. It is `None` until a server has answered, unless it was
-    /// [given](ClientBuilder::cluster_id). It changes only when the client follows a cluster that was restored or
-    /// recovered from its own. Commands that the old cluster has acknowledged may be lost then.
+    /// [given](ClientBuilder::cluster_id). It changes only when the client follows a cluster that was
+    /// restored or recovered from its own. Commands that the old cluster has acknowledged may be lost then.
     #[must_use]
     pub fn cluster_id(&self) -> Option<u64> {
         self.main.pool().pin().id()
@@ -92,8 +93,8 @@ impl<S: State> Client<S> {
 
     /// Returns a handle to the [group](crate::Server::group) with this name.
     ///
-    /// The handle looks up the group at its first request. If the group has served a request and is removed after that, all
-    /// further requests fail, even if a new group is created with the same name.
+    /// The handle looks up the group at its first request. If the group has served a request and is removed
+    /// after that, all further requests fail, even if a new group is created with the same name.
     #[must_use]
     pub fn group<T: State>(&self, name: impl Into<String>) -> Group<T> {
         self.main.sibling(name.into())

@@ -10,13 +10,14 @@ use std::{
 
 use crate::typed::CallError;
 
-/// The result of a command, a read or an [operation](crate::admin::Operation) that is in progress. The methods whose names end
-/// with `_async` return it.
+/// The result of a command, a read or an [operation](crate::admin::Operation) that is in progress. The
+/// methods whose names end with `_async` return it.
 ///
-/// A thread can [wait](Self::wait) for it, or a task can await it as a future, with any executor. The future has no
-/// timeout. If you need one, use that of your executor.
+/// A thread can [wait](Self::wait) for it, or a task can await it as a future, with any executor. The future
+/// has no timeout. If you need one, use that of your executor.
 ///
-/// The request has been sent when you get this value. What happens if you do not wait, or drop it, depends on the request:
+/// The request has been sent when you get this value. What happens if you do not wait, or drop it, depends on
+/// the request:
 ///
 /// | request | while you do not wait | if you drop this |
 /// |---|---|---|
@@ -26,8 +27,8 @@ use crate::typed::CallError;
 #[must_use = "only this tells the result"]
 pub struct Pending<T, E = CallError>(Box<dyn Waitable<T, E>>);
 
-/// A request in progress. Threads and tasks wait for it in different ways, because a thread can decide better whether
-/// another attempt fits into its timeout.
+/// A request in progress. Threads and tasks wait for it in different ways, because a thread can decide better
+/// whether another attempt fits into its timeout.
 pub(crate) trait Waitable<T, E>: Send {
     fn wait(&mut self, timeout: Duration) -> Result<T, E>;
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<T, E>>;
@@ -38,13 +39,14 @@ impl<T, E> Pending<T, E> {
         Self(Box::new(progress))
     }
 
-    /// Waits for the result, at most for `timeout`. If a closure that reads the state has panicked, the panic continues
-    /// on this thread.
+    /// Waits for the result, at most for `timeout`. If a closure that reads the state has panicked, the panic
+    /// continues on this thread.
     ///
     /// # Errors
-    /// The error of the request, or one that says why there was no result within `timeout`. You can wait again after a
-    /// timeout. You can also wait again for a command that was refused, which sends it again. It still takes effect only
-    /// once. A reply is returned only once: after that, the error is [`CallError::AlreadyReturned`].
+    /// The error of the request, or one that says why there was no result within `timeout`. You can wait
+    /// again after a timeout. You can also wait again for a command that was refused, which sends it again.
+    /// It still takes effect only once. A reply is returned only once: after that, the error is
+    /// [`CallError::AlreadyReturned`].
     pub fn wait(&mut self, timeout: Duration) -> Result<T, E> {
         self.0.wait(timeout)
     }

@@ -34,8 +34,8 @@ use crate::{
     util::backoff::Backoff,
 };
 
-/// The interval at which a closure that waits for a change asks the leader again. This server may be cut off from the
-/// others, which would know of newer changes.
+/// The interval at which a closure that waits for a change asks the leader again. This server may be cut off
+/// from the others, which would know of newer changes.
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The interval at which a closure that waits for a change fetches the state, if this process has no replica.
@@ -46,8 +46,8 @@ pub(super) struct Reader {
     route: Arc<GroupRoute>,
     options: ReadOptions,
     preference: Preference,
-    /// Whether queries go in batches. That needs a leader which reads on the thread of its state, one read after the other.
-    /// Only then does a batch delay none.
+    /// Whether queries go in batches. That needs a leader which reads on the thread of its state, one read
+    /// after the other. Only then does a batch delay none.
     batches_queries: bool,
     /// What to report if the caller's timeout passes now. `None` if no attempt has ended yet.
     last_error: Mutex<Option<CallError>>,
@@ -94,7 +94,8 @@ impl Reader {
     pub(super) async fn watch(&self, command: Bytes, seen: Bytes) -> Result<Bytes, CallError> {
         let watch = Read::Watch { command: command.clone(), seen: seen.clone() };
         loop {
-            // This also confirms that the server is not cut off from the others, if the consistency demands it.
+            // This also confirms that the server is not cut off from the others, if the consistency demands
+            // it.
             let reply = self.query(command.clone()).await?;
             if reply != seen {
                 return Ok(reply);
@@ -144,8 +145,8 @@ impl Reader {
         }
     }
 
-    /// Runs a closure on the replica in this process, or else on a copy of the state. On a replica, runs it again after
-    /// each change for as long as `wait` says, until it returns `Some`.
+    /// Runs a closure on the replica in this process, or else on a copy of the state. On a replica, runs it
+    /// again after each change for as long as `wait` says, until it returns `Some`.
     async fn run_closure<S: State, T: Send + 'static>(
         &self,
         consistency: Consistency,
@@ -189,8 +190,8 @@ impl Reader {
 
     /// Repeats a read until a replica has served it, or it is refused for a reason that will not go away.
     ///
-    /// Calls `local` if this process has a replica. Otherwise sends `read` to another server, and passes the result to
-    /// `remote`.
+    /// Calls `local` if this process has a replica. Otherwise sends `read` to another server, and passes the
+    /// result to `remote`.
     async fn retry<T, F: Future<Output = Outcome<(Result<T, CallError>, u64)>>>(
         &self,
         read: &Read,
@@ -289,7 +290,8 @@ pub(super) struct QueryQueue(Mutex<QueueState>);
 struct QueueState {
     waiting: VecDeque<Query>,
     in_flight: usize,
-    /// Whether a thread is sending, so that a request which fails at once does not send the next one recursively.
+    /// Whether a thread is sending, so that a request which fails at once does not send the next one
+    /// recursively.
     is_sending: bool,
 }
 
@@ -343,8 +345,8 @@ impl QueryQueue {
     }
 }
 
-/// Sends one request with queries that have the same options. Calls `on_end` with those that the server has left for the
-/// next request.
+/// Sends one request with queries that have the same options. Calls `on_end` with those that the server has
+/// left for the next request.
 fn send(router: &Arc<Router>, mut queries: Vec<Query>, on_end: Box<dyn FnOnce(Vec<Query>) + Send>) {
     let Some(ReadOptions { consistency, in_background }) = queries.first().map(|query| query.options) else {
         return;

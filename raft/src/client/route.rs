@@ -1,4 +1,5 @@
-//! Decides where the requests of a [`Group`](super::Group) go: to the replica in this process, or to other servers.
+//! Decides where the requests of a [`Group`](super::Group) go: to the replica in this process, or to other
+//! servers.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -27,8 +28,8 @@ pub(super) struct GroupRoute {
     pub(super) pool: Arc<ConnectionPool>,
     /// `None` if this program does not run a server.
     pub(super) slot: Option<Arc<ReplicaSlot>>,
-    /// The routers, by their preference. They are created when they are first needed, because there may be thousands of
-    /// groups.
+    /// The routers, by their preference. They are created when they are first needed, because there may be
+    /// thousands of groups.
     routers: [OnceLock<Arc<Router>>; 2],
     /// The queries for the leader.
     pub(super) queries: Arc<QueryQueue>,
@@ -68,7 +69,8 @@ impl GroupRoute {
         if would_deadlock { Err(CallError::WouldDeadlock { was_sent }) } else { Ok(()) }
     }
 
-    /// Returns the destination for a request, or the reason why this group takes no more requests in this process.
+    /// Returns the destination for a request, or the reason why this group takes no more requests in this
+    /// process.
     pub(super) fn destination(&self, preference: Preference) -> Result<Destination<'_>, CallError> {
         if let Some(replica) = self.replica() {
             return Ok(Destination::Local(replica));
@@ -90,7 +92,8 @@ impl GroupRoute {
         self.slot.as_ref()?.ended()
     }
 
-    /// Returns the error that says what is wrong with each server. `None` if requests do not go to other servers.
+    /// Returns the error that says what is wrong with each server. `None` if requests do not go to other
+    /// servers.
     pub(super) fn unreachable(&self, preference: Preference) -> Option<CallError> {
         let Ok(Destination::Remote(router)) = self.destination(preference) else { return None };
         if router.is_group_unknown() {
@@ -119,7 +122,8 @@ impl Route for GroupRoute {
     fn propose(&self, commands: Vec<Bytes>, on_replies: OnReplies) {
         match self.destination(Preference::Leader) {
             Ok(Destination::Local(replica)) => {
-                // The replica checks the commands with code of the user, whose panic must not block the session.
+                // The replica checks the commands with code of the user, whose panic must not block the
+                // session.
                 let ticket = catch_unwind(AssertUnwindSafe(|| replica.propose(commands)));
                 let ticket = ticket.unwrap_or_else(|_| Ticket::refused(RefusalReason::UnknownCommand));
                 ticket.on_done(|outcome| on_replies(CallError::check(outcome)));
@@ -142,7 +146,8 @@ impl Route for GroupRoute {
 
     fn is_retryable(&self, error: &CallError) -> bool {
         match error.refusal_reason() {
-            // A client may be newer than the servers, and then waits for their update. But the program in this process stays.
+            // A client may be newer than the servers, and then waits for their update. But the program in
+            // this process stays.
             Some(RefusalReason::UnknownCommand) => self.replica().is_none(),
             // If the replica was moved to another server, it has stopped here, but the group continues there.
             Some(RefusalReason::Stopped) => {
@@ -159,8 +164,8 @@ fn replies_in(response: Response) -> Result<Replies, CallError> {
     if let Response::Applied(replies) = response { Ok(replies) } else { Err(error_in(&response)) }
 }
 
-/// Converts the response of one server that has not served a command or a read into an error of the cluster. If this server
-/// cannot serve it, another one may.
+/// Converts the response of one server that has not served a command or a read into an error of the cluster.
+/// If this server cannot serve it, another one may.
 pub(super) const fn error_in(response: &Response) -> CallError {
     use RefusalReason::{NoLeader, NotLeader, ReadTimeout, Stopped, UnknownCommand};
     match *response {

@@ -1,15 +1,18 @@
-//! The client's side of a [session](crate::sessions): one queue with all commands that wait for their replies.
+//! The client's side of a [session](crate::sessions): one queue with all commands that wait for their
+//! replies.
 //!
 //! Each command has a sequence number, which it keeps when it is sent again. It goes through these steps:
 //!
-//! 1. It is **ready**, and waits for a session, for room in the window, or until a [batch is due](is_batch_due).
+//! 1. It is **ready**, and waits for a session, for room in the window, or until a [batch is
+//!    due](is_batch_due).
 //! 2. It is **in flight**, in one request with the other commands that were ready.
-//! 3. It ends. Or it is **paused**, if there was no reply and another attempt may get one. After the pause, it is ready again.
+//! 3. It ends. Or it is **paused**, if there was no reply and another attempt may get one. After the pause,
+//!    it is ready again.
 //!
 //! A refused command that holds up the window [gives up its number](SessionState::unblock_window).
 //!
-//! The first command opens the session. If the cluster has ended the session, the next command opens another one. No thread
-//! runs the queue: the thread that has changed it sends what is due.
+//! The first command opens the session. If the cluster has ended the session, the next command opens another
+//! one. No thread runs the queue: the thread that has changed it sends what is due.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -44,11 +47,13 @@ use crate::{
     },
 };
 
-/// The first pause if the leader may be transferring its leadership, which takes only two flushes and a few messages.
+/// The first pause if the leader may be transferring its leadership, which takes only two flushes and a few
+/// messages.
 const TRANSFER_PAUSE: Duration = Duration::from_millis(2);
 
-/// How many pauses in a row end early because a leader was elected. A server that has just started refuses commands although
-/// it knows a leader, so without a limit, the attempts would follow each other without any pause.
+/// How many pauses in a row end early because a leader was elected. A server that has just started refuses
+/// commands although it knows a leader, so without a limit, the attempts would follow each other without any
+/// pause.
 const SHORT_PAUSES_MAX: u8 = 3;
 
 /// How long dropping a [`CloseBarrier`] waits for a cluster that does not answer.
@@ -58,8 +63,8 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) trait Route: Send + Sync {
     /// Proposes encoded [`SessionCommand`]s. Does not wait.
     ///
-    /// An error must be [`CallError::Unknown`] unless none of them will ever be applied, because they may be sent in another
-    /// session then.
+    /// An error must be [`CallError::Unknown`] unless none of them will ever be applied, because they may be
+    /// sent in another session then.
     fn propose(&self, commands: Vec<Bytes>, on_replies: OnReplies);
 
     /// Returns a ticket that is applied as soon as a quorum has confirmed a leader.
@@ -71,7 +76,8 @@ pub(super) trait Route: Send + Sync {
 
 pub(super) type OnReplies = Box<dyn FnOnce(Result<Replies, CallError>) + Send>;
 
-/// Sends commands so that each is applied at most once. It is closed when this is dropped and its commands have ended.
+/// Sends commands so that each is applied at most once. It is closed when this is dropped and its commands
+/// have ended.
 pub(super) struct Session(Arc<SessionQueue>);
 
 /// A command whose reply the caller has not collected yet. If this is dropped, the command is not sent again.
@@ -119,8 +125,8 @@ struct SessionState {
     ready: BTreeSet<u64>,
     paused: BTreeSet<u64>,
     in_flight: usize,
-    /// Whether a thread is sending. Only one does, so that the commands keep their order, and so that a request which
-    /// fails at once does not send the next one recursively.
+    /// Whether a thread is sending. Only one does, so that the commands keep their order, and so that a
+    /// request which fails at once does not send the next one recursively.
     is_sending: bool,
     has_timer: bool,
     awaits_leader: bool,
@@ -136,7 +142,8 @@ struct QueuedCommand {
     refusal: Option<(CallError, Duration)>,
     /// When the caller stops waiting, and for how long it does.
     wait: Option<(Instant, Duration)>,
-    /// Whether it needs a request of its own, because its batch was refused for a reason that may concern only one command.
+    /// Whether it needs a request of its own, because its batch was refused for a reason that may concern
+    /// only one command.
     is_alone: bool,
 }
 
@@ -194,8 +201,8 @@ impl Drop for Session {
 }
 
 impl Call {
-    /// Waits for the reply, at most for `timeout`. If the command has only been refused until then, takes it out of the queue,
-    /// and returns the refusal.
+    /// Waits for the reply, at most for `timeout`. If the command has only been refused until then, takes it
+    /// out of the queue, and returns the refusal.
     pub(super) fn wait(&mut self, timeout: Duration) -> Result<Reply, CallError> {
         if let Poll::Ready(result) = self.poll(&mut Context::from_waker(Waker::noop())) {
             return result;
@@ -245,8 +252,8 @@ impl Call {
 }
 
 impl Drop for Call {
-    /// A command inside the window gets its first attempt. It keeps its place until that has ended, so that the window also
-    /// limits commands for which nobody waits.
+    /// A command inside the window gets its first attempt. It keeps its place until that has ended, so that
+    /// the window also limits commands for which nobody waits.
     fn drop(&mut self) {
         let CallState::Queued(_) = self.stage else { return };
         let mut state = self.queue.state.lock();
@@ -301,7 +308,8 @@ impl SessionQueue {
         ticket
     }
 
-    /// Sends the requests that are due, begins a pause if commands need one, and closes the session if it is no longer used.
+    /// Sends the requests that are due, begins a pause if commands need one, and closes the session if it is
+    /// no longer used.
     fn send_due(self: &Arc<Self>, mut state: MutexGuard<'_, SessionState>) {
         while let Some(caller) = state.unblock_window(self.options) {
             unlocked(&mut state, || drop(caller));
@@ -358,7 +366,8 @@ impl SessionQueue {
             && state.short_pauses < SHORT_PAUSES_MAX
             && !mem::replace(&mut state.awaits_leader, true);
         self.send_due(state);
-        // All tickets are filled before any thread is woken, so a caller that waits for many replies finds all of them.
+        // All tickets are filled before any thread is woken, so a caller that waits for many replies finds
+        // all of them.
         drop(callers);
         if awaits_leader {
             let queue = Arc::downgrade(self);
@@ -548,7 +557,8 @@ impl SessionState {
         let end = match response {
             Some(SessionResponse::Applied(reply)) => Some(Ok(reply)),
             Some(SessionResponse::Refused(ResponseDiscarded)) => Some(Err(CallError::ReplyDiscarded)),
-            // The servers have forgotten whether they have applied it. In a new session, it could be applied again.
+            // The servers have forgotten whether they have applied it. In a new session, it could be applied
+            // again.
             Some(SessionResponse::Refused(Expired | Acknowledged)) if command.is_in_doubt => {
                 Some(Err(CallError::UNDECIDED))
             }
@@ -604,8 +614,8 @@ impl SessionState {
     }
 }
 
-/// When this is dropped, it waits until the cluster has answered the requests that close its sessions. Without it, a process
-/// that exits right after its last call would leave its sessions open.
+/// When this is dropped, it waits until the cluster has answered the requests that close its sessions.
+/// Without it, a process that exits right after its last call would leave its sessions open.
 pub(super) struct CloseBarrier {
     /// Each of these requests holds a reference.
     token: Option<Arc<LatchGuard>>,

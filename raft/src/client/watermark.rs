@@ -1,5 +1,5 @@
-//! Tracks what a handle has seen of a state, so that its [sequential](Consistency::Sequential) reads do not return an
-//! older one.
+//! Tracks what a handle has seen of a state, so that its [sequential](Consistency::Sequential) reads do not
+//! return an older one.
 
 use crate::{consensus::LogIndex, env::sync::Mutex, node::Consistency};
 
@@ -9,14 +9,15 @@ pub(super) struct ReadWatermark(Mutex<Mark>);
 
 #[derive(Clone, Copy, Default)]
 struct Mark {
-    /// The state at this index of the log contains everything that the client has seen, except for results without an
-    /// index.
+    /// The state at this index of the log contains everything that the client has seen, except for results
+    /// without an index.
     index: u64,
     /// The number of results without an index, such as the replies to commands.
     unindexed: u64,
     /// The number of these results that the state at `index` contains too.
     covered: u64,
-    /// The [generation](super::connection::ClusterPin::generation) of the cluster to whose log `index` belongs.
+    /// The [generation](super::connection::ClusterPin::generation) of the cluster to whose log `index`
+    /// belongs.
     generation: u64,
 }
 
@@ -32,7 +33,8 @@ impl ReadWatermark {
     /// Begins a read from the cluster of this generation.
     pub(super) fn begin(&self, consistency: Consistency, generation: u64) -> OpenRead {
         let before = *self.0.lock();
-        // A restored cluster has a new log, which may never reach the indexes that the client has seen in the old one.
+        // A restored cluster has a new log, which may never reach the indexes that the client has seen in the
+        // old one.
         let is_indexed = before.covered == before.unindexed && before.generation == generation;
         let consistency = match consistency {
             Consistency::Sequential if is_indexed => Consistency::AtLeast(LogIndex(before.index)),

@@ -1,7 +1,8 @@
 //! Backups of the whole cluster.
 //!
-//! One server takes the backup. It finds a server with a current state of each group, has all of them copied at one
-//! instant, and then writes the copies one after the other. Groups that no server can copy are named as missing.
+//! One server takes the backup. It finds a server with a current state of each group, has all of them copied
+//! at one instant, and then writes the copies one after the other. Groups that no server can copy are named
+//! as missing.
 //!
 //! # The cut
 //! The states of all groups are copied as they were at one instant: a consistent cut.
@@ -10,10 +11,10 @@
 //! 2. Then one replica of each group copies its state, after a linearizable read.
 //! 3. The pause ends. The cut is used only if each copy ends exactly at the index from step 1.
 //!
-//! **Why this is consistent.** Take the instant between steps 1 and 2. Each copy contains only entries that were committed
-//! before it, by step 3, and all of them, by step 2. This is the double collect of Afek et al., "Atomic Snapshots of Shared
-//! Memory" (JACM 1993). The argument needs neither clocks nor the pause. So a server that is cut off, or whose pause has ended
-//! early, can only cause another attempt.
+//! **Why this is consistent.** Take the instant between steps 1 and 2. Each copy contains only entries that
+//! were committed before it, by step 3, and all of them, by step 2. This is the double collect of Afek et
+//! al., "Atomic Snapshots of Shared Memory" (JACM 1993). The argument needs neither clocks nor the pause. So
+//! a server that is cut off, or whose pause has ended early, can only cause another attempt.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -39,7 +40,8 @@ use crate::{
     util::backoff::Backoff,
 };
 
-/// How long a backup waits for a group that has no leader, and how long it tries to copy all groups at one instant.
+/// How long a backup waits for a group that has no leader, and how long it tries to copy all groups at one
+/// instant.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The shortest and the longest time between two attempts.
@@ -133,7 +135,8 @@ impl Backups {
 #[derive(Default)]
 struct Sources {
     found: BTreeMap<GroupId, ServerId>,
-    /// The groups that no server can copy now, each with the best reason. That is `Stopped` if no replica has answered.
+    /// The groups that no server can copy now, each with the best reason. That is `Stopped` if no replica has
+    /// answered.
     unavailable: BTreeMap<GroupId, RefusalReason>,
 }
 
@@ -216,13 +219,15 @@ impl Backups {
         placement.is_none_or(|placement| placement.replica_on(server).is_some())
     }
 
-    /// Makes one attempt to copy the groups that have a source, and those that were created since these were found.
+    /// Makes one attempt to copy the groups that have a source, and those that were created since these were
+    /// found.
     fn cut(&self, sources: &mut Sources, servers: &BTreeSet<ServerId>) -> Result<Cut, String> {
         let is_listed_exactly = |sources: &Sources| {
             self.all_groups().iter().eq(sources.found.keys()) && sources.unavailable.is_empty()
         };
         if sources.len() == 2 && sources.on(self.metadata.server).len() == 2 && is_listed_exactly(sources) {
-            // The main group alone needs no pause. After the copy, the metadata are current, and show whether it is still alone.
+            // The main group alone needs no pause. After the copy, the metadata are current, and show whether
+            // it is still alone.
             let (cut, _) = self.copy_states(sources)?;
             return is_listed_exactly(sources).then_some(cut).ok_or_else(|| "a group was created".to_owned());
         }
@@ -265,7 +270,8 @@ impl Backups {
         let mut groups = self.all_groups();
         sources.found.retain(|group, _| groups.remove(group));
         sources.unavailable.retain(|group, _| groups.remove(group));
-        // A new group that has no entry yet is left out. A program that starts it in the restored cluster creates it again.
+        // A new group that has no entry yet is left out. A program that starts it in the restored cluster
+        // creates it again.
         let has_no_entry = |group: &GroupId| {
             let is_asked =
                 |server: &ServerId| servers.contains(server) || !self.is_placed_on(*group, *server);
@@ -280,7 +286,8 @@ impl Backups {
             .map_or(Ok(()), |group| Err(format!("{} is new", self.metadata.describe(*group))))
     }
 
-    /// Says why a group refuses requests. A replica that hangs cannot tell, so its refusal would blame the other servers.
+    /// Says why a group refuses requests. A replica that hangs cannot tell, so its refusal would blame the
+    /// other servers.
     fn explain(&self, group: GroupId, reason: RefusalReason, status: &ClusterStatus) -> String {
         let reason = if reason == RefusalReason::Stopped { RefusalReason::NoLeader } else { reason };
         let name = Some(self.metadata.name_of(group));
@@ -351,8 +358,8 @@ impl Backups {
         blockers
     }
 
-    /// Has all replicas on this server hold new commands back for `time`, or ends that with a time of zero. Returns their
-    /// commit indexes after the earlier commands.
+    /// Has all replicas on this server hold new commands back for `time`, or ends that with a time of zero.
+    /// Returns their commit indexes after the earlier commands.
     pub(crate) async fn pause_replicas(&self, time: Duration) -> Vec<(GroupId, u64)> {
         let time = time.min(PAUSE_MAX);
         let replicas = self.replicas.all();
@@ -394,7 +401,8 @@ impl Backups {
         Ok(Exports(exports))
     }
 
-    /// Copies the states of these groups for another server. It gets their last indexes at once, and reads the states later.
+    /// Copies the states of these groups for another server. It gets their last indexes at once, and reads
+    /// the states later.
     pub(crate) fn write_exports(&self, groups: &[GroupId], output: &mut dyn Write) -> io::Result<()> {
         let exports = block_on(self.export(groups)).map_err(io::Error::other)?;
         exports.indexes().try_for_each(|(_, index)| output.write_all(&index.to_le_bytes()))?;

@@ -1,9 +1,10 @@
 //! Finds the servers of the cluster after their addresses have changed.
 //!
-//! New addresses cannot come from the log, because nothing is committed until a majority has found each other. So a server
-//! that misses another one asks at every address that it knows which server is there, and tells its own address. It knows
-//! the addresses that the program has given, those that it uses, and those that the servers which answered last time use. So it
-//! is enough that one of any two servers knows where the other is, or where a third one is that has found it.
+//! New addresses cannot come from the log, because nothing is committed until a majority has found each
+//! other. So a server that misses another one asks at every address that it knows which server is there, and
+//! tells its own address. It knows the addresses that the program has given, those that it uses, and those
+//! that the servers which answered last time use. So it is enough that one of any two servers knows where the
+//! other is, or where a third one is that has found it.
 //!
 //! Only servers of the same cluster answer, and each is believed only about its own address.
 
@@ -59,7 +60,8 @@ impl Discovery {
         }
     }
 
-    /// Returns whether this server has a leader, and is connected to all others at the addresses in the table.
+    /// Returns whether this server has a leader, and is connected to all others at the addresses in the
+    /// table.
     fn has_found_all(&self) -> bool {
         let Some(transport) = &self.peers.transport else { return true };
         let listed = self.metadata.listed_addresses();
@@ -70,8 +72,8 @@ impl Discovery {
     }
 }
 
-/// Asks which servers are at these addresses and at those that this server knows, and tells them that it is at `own`. Returns the
-/// addresses that they use, or `None` if this server was removed.
+/// Asks which servers are at these addresses and at those that this server knows, and tells them that it is
+/// at `own`. Returns the addresses that they use, or `None` if this server was removed.
 pub(crate) async fn discover(
     pool: &ConnectionPool,
     metadata: &MetadataCache,
@@ -90,7 +92,8 @@ pub(crate) async fn discover(
         if let Ok((server, addresses)) = response.and_then(rpc::Announce::decode)
             && server != metadata.server
         {
-            // The server may advertise another address than the one that was asked, which may be a load balancer's.
+            // The server may advertise another address than the one that was asked, which may be a load
+            // balancer's.
             metadata.on_announce(server, addresses.get(&server).unwrap_or(&address));
             hints.extend(addresses.into_values());
         }
@@ -99,8 +102,8 @@ pub(crate) async fn discover(
     (!was_removed.await).then_some(hints)
 }
 
-/// Records the address of another server, and responds with the identity of this one. A server that was removed hears no leader,
-/// so it learns that here.
+/// Records the address of another server, and responds with the identity of this one. A server that was
+/// removed hears no leader, so it learns that here.
 pub(crate) fn serve_announce(
     metadata: &MetadataCache,
     server: ServerId,

@@ -1,7 +1,8 @@
-//! Keeps the latest important log messages of a server for its reports, independently of the program's logger.
+//! Keeps the latest important log messages of a server for its reports, independently of the program's
+//! logger.
 //!
-//! It keeps warnings and errors. It also keeps messages at the level info that have a tag: `start`, `election`,
-//! `follow`, `membership`, or `resolved` if the reason for a warning has ended.
+//! It keeps warnings and errors. It also keeps messages at the level info that have a tag: `start`,
+//! `election`, `follow`, `membership`, or `resolved` if the reason for a warning has ended.
 
 use std::{collections::VecDeque, panic::AssertUnwindSafe, sync::Arc};
 
@@ -16,8 +17,8 @@ use crate::{
 /// The maximum number of events.
 const EVENTS_MAX: usize = 200;
 
-/// The events. All clones share them. Loggers must be unwind safe. This one is, because a panic does not change the
-/// list.
+/// The events. All clones share them. Loggers must be unwind safe. This one is, because a panic does not
+/// change the list.
 #[derive(Clone, Default)]
 pub(crate) struct EventLog(Arc<AssertUnwindSafe<Mutex<VecDeque<Event>>>>);
 
@@ -35,8 +36,8 @@ impl EventLog {
     fn record(&self, event: Event) {
         let mut events = self.0.lock();
         if events.len() >= EVENTS_MAX {
-            // Remove the oldest event of the most frequent kind. This way, a flood of warnings does not remove the
-            // election that has caused them.
+            // Remove the oldest event of the most frequent kind. This way, a flood of warnings does not
+            // remove the election that has caused them.
             let count = |kind: &str| events.iter().filter(|event| event.kind == kind).count();
             let oldest = (0..events.len()).rev().max_by_key(|position| count(&events[*position].kind));
             oldest.map(|position| events.remove(position));

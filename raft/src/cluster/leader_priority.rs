@@ -99,7 +99,8 @@ impl PriorityController {
         block_on_timeout(attempt, STOP_TIMEOUT);
     }
 
-    /// Returns the voters on other servers with a priority `above` this one, in the groups that this one leads.
+    /// Returns the voters on other servers with a priority `above` this one, in the groups that this one
+    /// leads.
     fn candidates(&self, above: u32) -> BTreeMap<ServerId, Vec<Candidate>> {
         let metadata = self.metadata.snapshot();
         let mut candidates = BTreeMap::<_, Vec<_>>::new();

@@ -42,8 +42,8 @@ impl Lifecycle {
         self.replicas.fail(&StopReason::Removed);
     }
 
-    /// Stores the addresses of the others whenever they change, and stops the server if one of its two groups has stopped. Returns
-    /// when the metadata say that it was removed.
+    /// Stores the addresses of the others whenever they change, and stops the server if one of its two groups
+    /// has stopped. Returns when the metadata say that it was removed.
     async fn update_directory(&mut self) {
         let mut has_failed = false;
         while !self.metadata.snapshot().members.was_removed(self.metadata.server) {

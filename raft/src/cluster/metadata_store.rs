@@ -62,8 +62,9 @@ impl MetadataStore {
         ticket.await.map(decode_replies)
     }
 
-    /// Like [`propose`](Self::propose), but blocks, and repeats the commands until their outcome is known. This is safe
-    /// for all commands that change the tables. Fails if the placement table refuses one of them.
+    /// Like [`propose`](Self::propose), but blocks, and repeats the commands until their outcome is known.
+    /// This is safe for all commands that change the tables. Fails if the placement table refuses one of
+    /// them.
     pub(crate) fn commit(
         &self,
         commands: &[MetadataCommand],
@@ -95,7 +96,8 @@ impl MetadataStore {
         retry(&self.replica, limit, attempt)
     }
 
-    /// Repeats `attempt` until it returns a value or fails. The error `InProgress` refuses the operation only after the grace period.
+    /// Repeats `attempt` until it returns a value or fails. The error `InProgress` refuses the operation only
+    /// after the grace period.
     pub(super) fn retry_with_grace<T>(
         &self,
         blocked_on: &BlockedOn,
@@ -144,8 +146,8 @@ impl MetadataStore {
         self.snapshot().groups.find(name)
     }
 
-    /// Returns the id of the server with this address or this id, such as `n3`. The id of a removed server is found too, so
-    /// that its removal can be repeated.
+    /// Returns the id of the server with this address or this id, such as `n3`. The id of a removed server is
+    /// found too, so that its removal can be repeated.
     pub(crate) fn server_named(&self, server: &str) -> Result<ServerId, AdminError> {
         // The table may still list another server at the address, which has moved.
         let addresses = self.addresses();
@@ -163,8 +165,8 @@ impl MetadataStore {
         refused(format!("no server {server} belongs to the cluster; its servers are {}", known.join(", ")))
     }
 
-    /// Fails if this server cannot begin an operation. The caller must not wait here, because another server may
-    /// know a leader.
+    /// Fails if this server cannot begin an operation. The caller must not wait here, because another server
+    /// may know a leader.
     pub(crate) fn require_leader(&self) -> Result<(), RefusalReason> {
         if self.replica.node.stop_reason().is_some() {
             return Err(RefusalReason::Stopped);
@@ -172,8 +174,8 @@ impl MetadataStore {
         if self.has_leader() { Ok(()) } else { Err(RefusalReason::NoLeader) }
     }
 
-    /// Looks up a group. Outdated metadata may name one that was removed and created again. They are used only if they
-    /// have no leader, so that the other groups stay available then.
+    /// Looks up a group. Outdated metadata may name one that was removed and created again. They are used
+    /// only if they have no leader, so that the other groups stay available then.
     pub(crate) async fn find_group(
         &self,
         name: &str,

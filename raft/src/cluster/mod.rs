@@ -72,7 +72,8 @@ const OPERATION_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 /// How long an operation waits for a server that is not healthy, but may only be starting.
 const GRACE_PERIOD: Duration = Duration::from_secs(5);
 
-/// Repeats `attempt` until it returns a result, `replica` stops, or `limit` is over. Passes the remaining time to it.
+/// Repeats `attempt` until it returns a result, `replica` stops, or `limit` is over. Passes the remaining
+/// time to it.
 fn retry<T>(
     replica: &Replica,
     limit: Duration,

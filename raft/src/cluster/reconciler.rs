@@ -35,7 +35,8 @@ pub(crate) async fn once(task: impl Future<Output = ()>) {
     std::future::pending::<()>().await;
 }
 
-/// Waits until `check` returns `Some`. This needs no waker, because the thread polls all loops in each [`INTERVAL`].
+/// Waits until `check` returns `Some`. This needs no waker, because the thread polls all loops in each
+/// [`INTERVAL`].
 pub(super) async fn when<T>(mut check: impl FnMut() -> Option<T>) -> T {
     poll_fn(|_| check().map_or(Poll::Pending, Poll::Ready)).await
 }
@@ -51,7 +52,8 @@ pub(super) async fn tick() {
     pause(INTERVAL / 2).await;
 }
 
-/// Runs the tasks of some groups until the next [`INTERVAL`]. Removes those that end, and returns their results.
+/// Runs the tasks of some groups until the next [`INTERVAL`]. Removes those that end, and returns their
+/// results.
 pub(super) async fn tick_with<F: Future + Unpin>(
     tasks: &mut BTreeMap<GroupId, F>,
 ) -> Vec<(GroupId, F::Output)> {

@@ -20,8 +20,9 @@ use crate::{
     util::backoff::Backoff,
 };
 
-/// The shortest and the longest pause before a server registers itself again. The pause is not shortened after a success,
-/// because two servers with copies of the same directory would replace each other's address all the time.
+/// The shortest and the longest pause before a server registers itself again. The pause is not shortened
+/// after a success, because two servers with copies of the same directory would replace each other's address
+/// all the time.
 const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(10));
 
 /// Registers the servers that join, and this one if it has moved.
@@ -80,7 +81,8 @@ impl Registrar {
         }
     }
 
-    /// Adds a server to the table of members, or updates its address. Returns the information with which it can start.
+    /// Adds a server to the table of members, or updates its address. Returns the information with which it
+    /// can start.
     async fn register(&self, new_member: NewMember) -> Result<MemberInfo, Rejection> {
         if !self.metadata.sync().await {
             return Err(RefusalReason::NoLeader.into());
@@ -113,8 +115,8 @@ impl Registrar {
                 "{other} is running at {address}: give each server its own address, and check `advertise`"
             )));
         }
-        // The other server has moved, and will register its new address in a moment. Until then, the table would take
-        // a new server at the old address for its successor.
+        // The other server has moved, and will register its new address in a moment. Until then, the table
+        // would take a new server at the old address for its successor.
         if known.is_none() { Err(RefusalReason::NoLeader.into()) } else { Ok(()) }
     }
 

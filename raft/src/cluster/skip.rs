@@ -1,8 +1,8 @@
-//! Skips a command at which the replicas of a group have failed. [`failure`](crate::replica::failure) explains the protocol, and
-//! why it is safe.
+//! Skips a command at which the replicas of a group have failed. [`failure`](crate::replica::failure)
+//! explains the protocol, and why it is safe.
 //!
-//! A halted replica is restarted when it may pass its command. A leader that is halted hands its leadership to
-//! a replica that has got further.
+//! A halted replica is restarted when it may pass its command. A leader that is halted hands its leadership
+//! to a replica that has got further.
 
 use std::{cmp::Ordering, collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -26,7 +26,8 @@ use crate::{
     util::backoff::Backoff,
 };
 
-/// The shortest and the longest pause before the other replicas of a halted one are asked again how far they have got.
+/// The shortest and the longest pause before the other replicas of a halted one are asked again how far they
+/// have got.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
 
 /// Skips commands, and helps the replicas on this server that are halted.
@@ -41,8 +42,9 @@ impl Skipper {
         Self { metadata: Arc::clone(metadata), replicas: Arc::clone(replicas), peers: Arc::clone(peers) }
     }
 
-    /// Skips the command at `index` of a group's log, and waits until the replica on this server has passed it. The skip fails
-    /// if a replica does not answer, or does not catch up, within the grace period. It may have been starting.
+    /// Skips the command at `index` of a group's log, and waits until the replica on this server has passed
+    /// it. The skip fails if a replica does not answer, or does not catch up, within the grace period. It may
+    /// have been starting.
     pub(super) fn skip(&self, group: GroupId, index: u64, blocked_on: &BlockedOn) -> Result<(), AdminError> {
         self.metadata.retry_with_grace(blocked_on, || {
             let placement = self.metadata.snapshot().groups.group(group).cloned();
@@ -67,8 +69,8 @@ impl Skipper {
         Ok(())
     }
 
-    /// Asks all replicas whether the command can be skipped, and for their promises if there is a `round`. Returns those that need
-    /// not promise. The error is `InProgress` if a later attempt may succeed.
+    /// Asks all replicas whether the command can be skipped, and for their promises if there is a `round`.
+    /// Returns those that need not promise. The error is `InProgress` if a later attempt may succeed.
     fn ask_replicas(
         &self,
         group: GroupId,
@@ -105,8 +107,8 @@ impl Skipper {
         }
     }
 
-    /// Says whether this server has certainly not applied the command at `index`. If so, and if there is a `round`, it durably
-    /// promises not to apply it before that round has ended. This may block.
+    /// Says whether this server has certainly not applied the command at `index`. If so, and if there is a
+    /// `round`, it durably promises not to apply it before that round has ended. This may block.
     pub(crate) fn promise_skip(
         &self,
         group: GroupId,
@@ -166,7 +168,8 @@ impl Skipper {
         }
     }
 
-    /// Restarts the replicas that are halted at a command that was skipped, or that they have promised to await.
+    /// Restarts the replicas that are halted at a command that was skipped, or that they have promised to
+    /// await.
     pub(crate) async fn restart_unblocked(&self) {
         let failures = &self.replicas.failures;
         let mut running = BTreeMap::new();
@@ -198,7 +201,8 @@ impl Skipper {
         }
     }
 
-    /// Ends the rounds that halted replicas wait for, and transfers their leadership. What fails is repeated by the next call.
+    /// Ends the rounds that halted replicas wait for, and transfers their leadership. What fails is repeated
+    /// by the next call.
     async fn try_to_unblock(&self) {
         for (group, failure) in self.replicas.failures.halted() {
             let promised = self.replicas.failures.skips.of(group).promises.remove(&failure.index);

@@ -1,16 +1,18 @@
 //! Versions of a state: makes all servers switch to a new version at the same entry of the log.
 //!
-//! During a rolling update, old and new programs run at the same time, and all of them must apply each command in the
-//! same way. So the servers do not switch to a new version of a [state](crate::Replicated::VERSION) when its program is
-//! started, but at an entry of the log. The leader writes that entry in two steps:
+//! During a rolling update, old and new programs run at the same time, and all of them must apply each
+//! command in the same way. So the servers do not switch to a new version of a
+//! [state](crate::Replicated::VERSION) when its program is started, but at an entry of the log. The leader
+//! writes that entry in two steps:
 //!
-//! 1. It **asks** all servers that have a replica, or will get one, which version their programs support. If one of
-//!    them supports only the old version, or does not answer, the leader tries again later. Until then, it is possible
-//!    to return to the old program on every server.
-//! 2. It writes the **entry**, at which every replica calls [`begin_version`](crate::Replicated::begin_version).
+//! 1. It **asks** all servers that have a replica, or will get one, which version their programs support. If
+//!    one of them supports only the old version, or does not answer, the leader tries again later. Until
+//!    then, it is possible to return to the old program on every server.
+//! 2. It writes the **entry**, at which every replica calls
+//!    [`begin_version`](crate::Replicated::begin_version).
 //!
-//! A server may still run an older program then, for example if it was rolled back after its answer. It stops at the
-//! entry, or at a later snapshot, before it applies anything of the new version.
+//! A server may still run an older program then, for example if it was rolled back after its answer. It stops
+//! at the entry, or at a later snapshot, before it applies anything of the new version.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -78,8 +80,8 @@ impl Upgrader {
         }
     }
 
-    /// Returns the groups that this server leads, and whose state its program supports in a later version than the active
-    /// one. Leaves out those that cannot begin a version because of a failure.
+    /// Returns the groups that this server leads, and whose state its program supports in a later version
+    /// than the active one. Leaves out those that cannot begin a version because of a failure.
     fn outdated_groups(&self) -> Vec<GroupId> {
         let mut outdated = self.replicas.versions.outdated();
         outdated.retain(|group| {
@@ -88,10 +90,11 @@ impl Upgrader {
         outdated
     }
 
-    /// Switches the outdated groups to the latest versions that all their servers support. Returns the reason if that is
-    /// not the latest version of this program for one of them.
+    /// Switches the outdated groups to the latest versions that all their servers support. Returns the reason
+    /// if that is not the latest version of this program for one of them.
     async fn upgrade(&self) -> Option<String> {
-        // A server that was just started may not have applied the command yet that has switched to the version.
+        // A server that was just started may not have applied the command yet that has switched to the
+        // version.
         if !self.metadata.sync().await {
             return Some("the metadata have no leader".to_owned());
         }
@@ -101,8 +104,8 @@ impl Upgrader {
         let mut agreed: BTreeMap<GroupId, u32> = groups.iter().copied().zip(known).collect();
         let mut servers: BTreeMap<ServerId, Vec<GroupId>> = BTreeMap::new();
         for group in groups {
-            // This includes servers that are joining, because they have already checked whether their programs are new
-            // enough.
+            // This includes servers that are joining, because they have already checked whether their
+            // programs are new enough.
             let desired = desired_members(&self.metadata.snapshot(), group).unwrap_or_default();
             for node in desired.all() {
                 servers.entry(ServerId::of(node)).or_default().push(group);
@@ -131,8 +134,8 @@ impl Upgrader {
         blocker
     }
 
-    /// Reports the versions and the priority of this program whenever the metadata have other ones. A new group begins with the
-    /// latest version that all its servers have reported.
+    /// Reports the versions and the priority of this program whenever the metadata have other ones. A new
+    /// group begins with the latest version that all its servers have reported.
     pub(crate) async fn report_program(&self) {
         let priority = self.metadata.priority;
         let node = self.metadata.server;
@@ -154,8 +157,8 @@ impl Upgrader {
     }
 }
 
-/// Checks whether a group can get a replica on `server`. The program there must support the version of the state
-/// that the replicas of the `members` need. If not, returns what to do.
+/// Checks whether a group can get a replica on `server`. The program there must support the version of the
+/// state that the replicas of the `members` need. If not, returns what to do.
 ///
 /// A server that does not respond is not refused, because it may only be down for a moment.
 pub(super) async fn check_version(

@@ -1,7 +1,8 @@
 //! The regular [comparisons](Comparison) of replicas, and the differences that they have found.
 //!
-//! A replica whose state has changed adds a `Digest` entry to the log after a while. Each server that has computed its digest there
-//! fetches those of the others, and remembers the result in memory. After a restart, its replicas are compared again.
+//! A replica whose state has changed adds a `Digest` entry to the log after a while. Each server that has
+//! computed its digest there fetches those of the others, and remembers the result in memory. After a
+//! restart, its replicas are compared again.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -93,7 +94,8 @@ impl Verifier {
         }
     }
 
-    /// Has a replica on this server add a `Digest` entry to the log, and returns its index or that of a later one.
+    /// Has a replica on this server add a `Digest` entry to the log, and returns its index or that of a later
+    /// one.
     pub(crate) async fn add_digest_entry(&self, group: GroupId) -> Result<u64, Rejection> {
         let replica = self.replicas.running(group).filter(|replica| replica.group != GroupId::METADATA);
         let replica = replica.ok_or_else(|| self.metadata.no_replica(group))?;

@@ -35,8 +35,8 @@ impl Workers {
         Ok(())
     }
 
-    /// Ends the threads, and waits for them, because a step keeps the log open. A step may hang with the disk, so this waits
-    /// at most `timeout` for each thread.
+    /// Ends the threads, and waits for them, because a step keeps the log open. A step may hang with the
+    /// disk, so this waits at most `timeout` for each thread.
     pub(crate) fn stop(&mut self, timeout: Duration) {
         self.running.clear();
         for end in self.ends.drain(..) {

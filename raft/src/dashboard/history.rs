@@ -10,8 +10,9 @@ const STEP: Duration = Duration::from_secs(5);
 /// The time that the points cover, in milliseconds.
 const HOUR_MS: u64 = 3_600_000;
 
-/// The end of a step on the clock of this server, in milliseconds since 1970. Then the commands and the queries per second, and the
-/// median and the 99th percentile of the duration of commands in milliseconds. Arrays keep the page small.
+/// The end of a step on the clock of this server, in milliseconds since 1970. Then the commands and the
+/// queries per second, and the median and the 99th percentile of the duration of commands in milliseconds.
+/// Arrays keep the page small.
 pub(super) type Point = (u64, [Option<f64>; 4]);
 
 /// The history of the whole cluster.

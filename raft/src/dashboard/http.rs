@@ -1,5 +1,5 @@
-//! The part of HTTP that the dashboard needs: requests without a body, and responses after which the connection is
-//! closed.
+//! The part of HTTP that the dashboard needs: requests without a body, and responses after which the
+//! connection is closed.
 
 use bytes::Bytes;
 
@@ -36,8 +36,8 @@ impl Response {
 
     pub(super) fn encode(self, is_head: bool) -> Bytes {
         let Self { status, content_type, headers, body } = self;
-        // These headers protect the page from other websites. Those can neither read it nor embed it as a frame or a
-        // script.
+        // These headers protect the page from other websites. Those can neither read it nor embed it as a
+        // frame or a script.
         let head = format!(
             "HTTP/1.1 {status}\r\nContent-Type: {content_type}\r\nContent-Length: {}\r\nConnection: close\r\n\
              Cache-Control: no-store\r\nX-Content-Type-Options: nosniff\r\nX-Frame-Options: DENY\r\n\

@@ -1,8 +1,8 @@
 //! Serves all browsers with a single thread.
 //!
-//! The thread never blocks on one connection. Each connection has a deadline, and the oldest is closed if there are too
-//! many. So slow or numerous callers only keep this thread busy and use little memory, and do not affect the rest of
-//! the server.
+//! The thread never blocks on one connection. Each connection has a deadline, and the oldest is closed if
+//! there are too many. So slow or numerous callers only keep this thread busy and use little memory, and do
+//! not affect the rest of the server.
 
 use std::{
     collections::BTreeMap,
@@ -79,8 +79,8 @@ impl HttpServer {
             if now >= next_tick {
                 next_tick = now + TICK;
                 self.connections.retain(|_, connection| connection.since.elapsed() < TIMEOUT);
-                // An earlier attempt may have failed because no file descriptor was free. The system does not report
-                // that connection again.
+                // An earlier attempt may have failed because no file descriptor was free. The system does not
+                // report that connection again.
                 self.accept();
                 pages.tick();
             }
@@ -127,8 +127,8 @@ impl HttpServer {
 }
 
 impl Connection {
-    /// Continues the connection. Returns when it has ended, or returns an error if it would have to block, or a signal has
-    /// interrupted it. The next call continues where this one has stopped.
+    /// Continues the connection. Returns when it has ended, or returns an error if it would have to block, or
+    /// a signal has interrupted it. The next call continues where this one has stopped.
     fn poll(&mut self, pages: &mut Pages) -> io::Result<()> {
         let mut piece = [0; 2 << 10];
         while self.response.is_none() {
@@ -149,8 +149,8 @@ impl Connection {
             rest.advance(length);
             self.since = Instant::now();
             if rest.is_empty() {
-                // If a socket is closed while it has unread data, the last bytes that were written can be lost. So
-                // close only the sending direction first.
+                // If a socket is closed while it has unread data, the last bytes that were written can be
+                // lost. So close only the sending direction first.
                 self.stream.shutdown(Shutdown::Write)?;
             }
         }

@@ -1,10 +1,12 @@
 //! The dashboard, a web page that shows the current state of a cluster. It requires the feature `dashboard`.
 //!
-//! [`ServerBuilder::dashboard`](crate::ServerBuilder::dashboard) describes the page. A separate thread serves it:
+//! [`ServerBuilder::dashboard`](crate::ServerBuilder::dashboard) describes the page. A separate thread serves
+//! it:
 //!
 //! - [`http_server`] handles the connections of the browsers, and [`http`] parses their requests.
 //! - [`pages`] selects the page for a request, and checks who may read it.
-//! - [`view`] has the data of the page, from the status that the server has last collected. [`history`] computes the plots.
+//! - [`view`] has the data of the page, from the status that the server has last collected. [`history`]
+//!   computes the plots.
 
 mod history;
 mod http;

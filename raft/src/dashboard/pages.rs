@@ -29,7 +29,8 @@ const PAGE: &str = include_str!("page.html");
 const STYLES: &str = include_str!("page.css");
 const SCRIPT: &str = concat!(include_str!("plots.js"), include_str!("page.js"));
 
-/// How long the contents of the page are reused. So they are not computed more often if several browsers show the page.
+/// How long the contents of the page are reused. So they are not computed more often if several browsers show
+/// the page.
 const FRESH: Duration = Duration::from_millis(900);
 
 /// Serves all pages.
@@ -105,9 +106,9 @@ impl Pages {
 
     /// Returns whether it is safe to show the page under this host name.
     ///
-    /// An attacker's website can make its own host name resolve to this server's address (DNS rebinding). The browser
-    /// then considers both as the same website, and lets the attacker's scripts read this page. This is not possible
-    /// with an IP address, or with a name that the attacker does not own.
+    /// An attacker's website can make its own host name resolve to this server's address (DNS rebinding). The
+    /// browser then considers both as the same website, and lets the attacker's scripts read this page. This
+    /// is not possible with an IP address, or with a name that the attacker does not own.
     fn is_own_name(&self, host: &str) -> bool {
         let name = name_of(host);
         let is_address = name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
@@ -141,8 +142,8 @@ fn json(body: Bytes) -> Response {
 }
 
 fn page() -> Response {
-    // The browser runs only scripts and styles that have this random number. So a script in a log message, for example,
-    // is shown as text.
+    // The browser runs only scripts and styles that have this random number. So a script in a log message,
+    // for example, is shown as text.
     let number = random_u64();
     let nonce = format!("{number:016x}");
     let page = PAGE.replace("{nonce}", &nonce).replace("{styles}", STYLES).replace("{script}", SCRIPT);

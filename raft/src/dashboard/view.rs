@@ -19,7 +19,8 @@ use crate::{
 /// The maximum number of events that are shown.
 const EVENTS_MAX: usize = 200;
 
-/// The maximum number of groups that are shown. Groups that need attention come first, followed by the busiest ones.
+/// The maximum number of groups that are shown. Groups that need attention come first, followed by the
+/// busiest ones.
 const GROUPS_MAX: usize = 100;
 
 /// If several servers report the same event within this time, it is shown once.
@@ -68,7 +69,8 @@ impl<'a> View<'a> {
     }
 }
 
-/// Removes the events from the statuses, and returns the latest ones. The same event from several servers is returned once.
+/// Removes the events from the statuses, and returns the latest ones. The same event from several servers is
+/// returned once.
 fn take_events<'a>(servers: impl Iterator<Item = &'a mut ServerStatus>) -> Vec<(Event, Vec<NodeId>)> {
     let mut all: Vec<_> = servers
         .flat_map(|ServerStatus { events, id, .. }| events.drain(..).map(|event| (event, *id)))

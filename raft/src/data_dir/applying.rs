@@ -1,17 +1,19 @@
 //! The file `applying`: what the replicas have done before the server was started.
 //!
-//! A replica that is stopped records how far it has applied its log. A state in memory forgets that, and if the next program
-//! fails at one of those commands, it must not be skipped.
+//! A replica that is stopped records how far it has applied its log. A state in memory forgets that, and if
+//! the next program fails at one of those commands, it must not be skipped.
 //!
-//! With this file, a server also finds the call to a state that ends the process again and again, for example by a stack
-//! overflow, or by a panic with `panic = "abort"`.
+//! With this file, a server also finds the call to a state that ends the process again and again, for example
+//! by a stack overflow, or by a panic with `panic = "abort"`.
 //!
-//! Such a call belongs to an entry that is in the log, so it is repeated while a replica applies the entries that it had at
-//! its start. Only during that time does a replica write its [`Marker`] into the file. It does not sync a marker, because the
-//! operating system keeps what a process has written. After a start that finds any marker, the markers name single calls.
+//! Such a call belongs to an entry that is in the log, so it is repeated while a replica applies the entries
+//! that it had at its start. Only during that time does a replica write its [`Marker`] into the file. It does
+//! not sync a marker, because the operating system keeps what a process has written. After a start that finds
+//! any marker, the markers name single calls.
 //!
-//! A call during which the process has ended is a **suspect** until it returns. One end is not enough to blame it, because the
-//! process may have been killed, or ended by a call of another group. After the second, the call is refused.
+//! A call during which the process has ended is a **suspect** until it returns. One end is not enough to
+//! blame it, because the process may have been killed, or ended by a call of another group. After the second,
+//! the call is refused.
 //!
 //! The file only helps. So errors and damaged records are ignored.
 
@@ -36,7 +38,8 @@ use crate::{
     util::{atomic_file, codec, resource_errors::is_damage},
 };
 
-/// The size of a record: a checksum, the length of the value, and the encoded group and its [`Record`], followed by zeros.
+/// The size of a record: a checksum, the length of the value, and the encoded group and its [`Record`],
+/// followed by zeros.
 const RECORD_BYTES: usize = 128;
 
 /// How many suspects fit into a record.
@@ -100,8 +103,8 @@ impl Record {
         if let Some(Marker::Call(call)) = self.marker.take() {
             self.suspects.insert(0, call);
         }
-        // The program may have been corrected, so a refused call gets another try. After an abort it must not get one, or the
-        // calls of two groups would take turns at ending the process.
+        // The program may have been corrected, so a refused call gets another try. After an abort it must not
+        // get one, or the calls of two groups would take turns at ending the process.
         self.suspects.truncate(if was_aborted { MAX_SUSPECTS } else { 1 });
     }
 }
@@ -112,7 +115,8 @@ impl ApplyingFile {
         let bytes = match atomic_file::read(&*files, &path) {
             Ok(bytes) => bytes,
             Err(error) if is_damage(&error) => {
-                // A page that cannot be read cannot be written in parts either, so only a new file can hold markers.
+                // A page that cannot be read cannot be written in parts either, so only a new file can hold
+                // markers.
                 let _removed = files.remove(&path);
                 Vec::new()
             }
@@ -155,15 +159,16 @@ impl ApplyingFile {
         }
     }
 
-    /// Frees the records of the groups that were removed. Their bytes can stay in the file until they are overwritten,
-    /// because the id of a group is never used again.
+    /// Frees the records of the groups that were removed. Their bytes can stay in the file until they are
+    /// overwritten, because the id of a group is never used again.
     pub(crate) fn forget(&self, was_removed: impl Fn(GroupId) -> bool) {
         let mut records = self.records.lock();
         let removed: Vec<_> = records.keys().copied().filter(|group| was_removed(*group)).collect();
         self.free.lock().extend(removed.iter().filter_map(|group| Some(records.remove(group)?.position)));
     }
 
-    /// Changes the record of a group. Only its replica calls this, so the writes of one record do not overtake each other.
+    /// Changes the record of a group. Only its replica calls this, so the writes of one record do not
+    /// overtake each other.
     fn write(&self, group: GroupId, syncs: bool, change: impl FnOnce(&mut Record)) -> io::Result<()> {
         let Record { position, applied, marker, suspects } = {
             let position =
@@ -223,8 +228,8 @@ mod tests {
     use super::*;
     use crate::env;
 
-    /// Starts a server with two groups, and applies ten entries in each. The process ends at the entry `ends_at` of the second
-    /// group. Returns the entry that was refused, if any.
+    /// Starts a server with two groups, and applies ten entries in each. The process ends at the entry
+    /// `ends_at` of the second group. Returns the entry that was refused, if any.
     fn run(directory: &Path, ends_at: Option<u64>) -> Option<u64> {
         let applying = Arc::new(ApplyingFile::open(env::file_system(), directory.join("applying")).unwrap());
         for group in [GroupId::MAIN, GroupId(u32::MAX)] {

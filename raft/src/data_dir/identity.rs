@@ -10,8 +10,8 @@ use crate::{
 /// The content of the file `identity`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct IdentityFile {
-    /// A random number that was chosen when the directory was first used. If a server has another number than before,
-    /// it has lost its data.
+    /// A random number that was chosen when the directory was first used. If a server has another number than
+    /// before, it has lost its data.
     pub(crate) dir_id: u64,
     /// When the directory was first used, in milliseconds since 1970.
     pub(crate) created_ms: u64,

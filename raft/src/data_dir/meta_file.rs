@@ -1,8 +1,9 @@
 //! The small files of a data directory.
 //!
-//! Each consists of two equal halves of whole pages, so that one damaged page loses nothing. A half contains a CRC-32 of
-//! its rest and the length of the value (4 bytes each, little-endian), an [encoded](codec) value, and zeros. The file is
-//! always replaced as a whole, so that after a crash it is either the old or the new one.
+//! Each consists of two equal halves of whole pages, so that one damaged page loses nothing. A half contains
+//! a CRC-32 of its rest and the length of the value (4 bytes each, little-endian), an [encoded](codec) value,
+//! and zeros. The file is always replaced as a whole, so that after a crash it is either the old or the new
+//! one.
 
 use std::{
     io,

@@ -38,7 +38,8 @@ pub(crate) use self::{
 };
 use crate::{env::sync_directories_above, error::ServerError, log::FileSystem};
 
-/// The directory that `mkfs` creates in the root of a new volume. It belongs to root, and a server leaves it alone.
+/// The directory that `mkfs` creates in the root of a new volume. It belongs to root, and a server leaves it
+/// alone.
 const LOST_AND_FOUND: &str = "lost+found";
 
 /// What a directory may contain before it has an identity. An earlier start or restore may have crashed.
@@ -49,7 +50,8 @@ fn create(files: &dyn FileSystem, path: &Path) -> io::Result<bool> {
     files.create_directories(path)?;
     let is_empty = files.list(path)?.iter().all(|name| name == Path::new(LOST_AND_FOUND));
     if is_empty {
-        // This fails if the directory belongs to another user, as a volume often does. Everything in it is still private.
+        // This fails if the directory belongs to another user, as a volume often does. Everything in it is
+        // still private.
         let _changed = files.make_private(path);
     }
     Ok(is_empty)
@@ -107,11 +109,12 @@ impl DataDir {
                 identity
             }
         };
-        // A restore that has not finished may have left this behind. Another one would take it for a permission to delete the log.
+        // A restore that has not finished may have left this behind. Another one would take it for a
+        // permission to delete the log.
         let _absent = files.remove(&path.join(restored::MARKER));
         if identity.stage == Stage::New {
-            // Sync the parent directories before the server makes any promise to the others. Otherwise the whole
-            // directory could disappear after a power failure.
+            // Sync the parent directories before the server makes any promise to the others. Otherwise the
+            // whole directory could disappear after a power failure.
             sync_directories_above(&*files, &path)
                 .map_err(|(path, source)| ServerError::Directory { path, source })?;
         }

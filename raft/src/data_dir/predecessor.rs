@@ -18,7 +18,8 @@ use crate::{
 pub(crate) struct Predecessor {
     /// The id of the old cluster.
     pub(crate) cluster: u64,
-    /// A node id above all in the restored metadata. A server that joined the old cluster after a backup may have had it.
+    /// A node id above all in the restored metadata. A server that joined the old cluster after a backup may
+    /// have had it.
     pub(crate) free_node: u64,
 }
 
@@ -39,14 +40,15 @@ pub(crate) fn metadata_command(entry: &Entry) -> Option<MetadataCommand> {
     codec::decode(command.payload()?).ok()
 }
 
-/// Returns the membership after `entry`, if that changes it. A node ignores a change that is not valid, and so does this.
+/// Returns the membership after `entry`, if that changes it. A node ignores a change that is not valid, and
+/// so does this.
 pub(crate) fn changed_membership(before: &Membership, entry: &Entry) -> Option<Membership> {
     let entry = Some(entry).filter(|entry| entry.kind() == EntryKind::ConfChange)?;
     before.after(&ConfChange::from_data(entry.data())?).ok()
 }
 
-/// Returns a snapshot of a group that has applied nothing. Without `metadata`, it begins with the initial state of the program. If
-/// entries follow, `system` must be the one with which they were first applied.
+/// Returns a snapshot of a group that has applied nothing. Without `metadata`, it begins with the initial
+/// state of the program. If entries follow, `system` must be the one with which they were first applied.
 pub(crate) fn initial_snapshot(system: SystemState, metadata: Option<&ClusterMetadata>) -> WriteSnapshotFn {
     let state = metadata.map(codec::encode).unwrap_or_default();
     Box::new(move |output| {

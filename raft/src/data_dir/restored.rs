@@ -1,20 +1,22 @@
-//! Creates a **restored cluster**, which continues with the state of an earlier cluster, its **predecessor**. This is
-//! used to restore a backup, and to recover a cluster that has lost its majority.
+//! Creates a **restored cluster**, which continues with the state of an earlier cluster, its **predecessor**.
+//! This is used to restore a backup, and to recover a cluster that has lost its majority.
 //!
-//! A restored cluster begins with one server, and the others join it with empty directories. This module creates the
-//! directory of that first server, without running it. Each group begins with a snapshot, which entries may follow, and
-//! has one replica. The last entries are commands that turn the replicated state of the predecessor into that of the
-//! restored cluster ([`ForceNewCluster`]).
+//! A restored cluster begins with one server, and the others join it with empty directories. This module
+//! creates the directory of that first server, without running it. Each group begins with a snapshot, which
+//! entries may follow, and has one replica. The last entries are commands that turn the replicated state of
+//! the predecessor into that of the restored cluster ([`ForceNewCluster`]).
 //!
-//! **The two clusters never mix.** The restored cluster has a new id. Its first server has a node id that the restored
-//! metadata have never used, so that its replicas cannot be mistaken for earlier ones. It stores the ids
-//! of its predecessors. If one of their servers connects, that server is told why it is refused.
+//! **The two clusters never mix.** The restored cluster has a new id. Its first server has a node id that the
+//! restored metadata have never used, so that its replicas cannot be mistaken for earlier ones. It stores the
+//! ids of its predecessors. If one of their servers connects, that server is told why it is refused.
 //!
-//! **No id of a group is used twice.** The predecessor may have created groups in entries that are lost, and clients may still use
-//! them. So the ids of new groups begin after a large gap, and so do the epochs of fencing tokens.
+//! **No id of a group is used twice.** The predecessor may have created groups in entries that are lost, and
+//! clients may still use them. So the ids of new groups begin after a large gap, and so do the epochs of
+//! fencing tokens.
 //!
-//! **After a crash, an incomplete directory cannot be started.** A server does not start on a log without the file
-//! `identity`, and that file is written last. The file `restoring` marks such a directory, so that the next attempt may clear it.
+//! **After a crash, an incomplete directory cannot be started.** A server does not start on a log without the
+//! file `identity`, and that file is written last. The file `restoring` marks such a directory, so that the
+//! next attempt may clear it.
 
 mod error;
 
@@ -60,11 +62,11 @@ struct NewReplica {
 }
 
 impl RestoredCluster {
-    /// Begins to create a restored cluster in the directory `path`, which must not exist, be empty, or be left from an
-    /// attempt that has not finished.
+    /// Begins to create a restored cluster in the directory `path`, which must not exist, be empty, or be
+    /// left from an attempt that has not finished.
     pub(crate) fn begin(path: &Path, predecessor: Predecessor) -> Result<Self, RecoveryError> {
-        // Most of the data are in snapshots, so small files suffice. When the server is started, it creates further
-        // files with the configured size.
+        // Most of the data are in snapshots, so small files suffice. When the server is started, it creates
+        // further files with the configured size.
         let options = DiskOptions { segment_bytes: 16 << 20, ..DiskOptions::default() };
         let lock = claim(&*file_system(), path).map_err(RecoveryError::io("write to", path))?;
         let lock = lock.ok_or_else(|| RecoveryError::NotEmpty(path.to_owned()))?;
@@ -72,7 +74,8 @@ impl RestoredCluster {
         Ok(Self { path: path.to_owned(), predecessor, log, groups: BTreeMap::new(), _lock: lock })
     }
 
-    /// Adds the only replica of a group, which begins with a snapshot. `write` writes the content of the snapshot.
+    /// Adds the only replica of a group, which begins with a snapshot. `write` writes the content of the
+    /// snapshot.
     pub(crate) fn add_group(
         &mut self,
         group: GroupId,
@@ -89,8 +92,8 @@ impl RestoredCluster {
         Ok(())
     }
 
-    /// Adds entries that follow the snapshot. Replaces changes of the membership with no-op entries, so that the group
-    /// keeps its only replica. The commands at the `skipped` indexes are replaced too.
+    /// Adds entries that follow the snapshot. Replaces changes of the membership with no-op entries, so that
+    /// the group keeps its only replica. The commands at the `skipped` indexes are replaced too.
     pub(crate) fn add_entries<'a>(
         &mut self,
         group: GroupId,
@@ -118,8 +121,8 @@ impl RestoredCluster {
         copy(&*file_system(), from, &to).map_err(RecoveryError::io("write to", &to))
     }
 
-    /// Appends the commands to each group that turn its state into that of the new cluster, and writes the file
-    /// `identity`. Groups that were not added are removed, except that the main group begins again.
+    /// Appends the commands to each group that turn its state into that of the new cluster, and writes the
+    /// file `identity`. Groups that were not added are removed, except that the main group begins again.
     pub(crate) fn finish(mut self) -> Result<MemberInfo, RecoveryError> {
         let IdentityFile { dir_id, created_ms: clock_ms, .. } = IdentityFile::new();
         let Predecessor { cluster: predecessor, free_node } = self.predecessor;
@@ -168,7 +171,8 @@ impl NewReplica {
     }
 }
 
-/// Locks and marks the directory, and deletes what an earlier attempt has written. Returns `None` if it has other data, or is in use.
+/// Locks and marks the directory, and deletes what an earlier attempt has written. Returns `None` if it has
+/// other data, or is in use.
 fn claim(files: &dyn FileSystem, path: &Path) -> io::Result<Option<Box<dyn Send + Sync>>> {
     if super::create(files, path)? {
         files.open(&path.join(MARKER), OpenMode::CreateNew)?;
@@ -194,8 +198,8 @@ fn claim(files: &dyn FileSystem, path: &Path) -> io::Result<Option<Box<dyn Send 
     Ok(Some(lock))
 }
 
-/// Copies a file, or a directory with its content. The data are durable when this returns, but not the name of the
-/// copy.
+/// Copies a file, or a directory with its content. The data are durable when this returns, but not the name
+/// of the copy.
 fn copy(files: &dyn FileSystem, from: &Path, to: &Path) -> io::Result<()> {
     const PIECE_BYTES: usize = 1 << 20;
     if let Ok(names) = files.list(from) {
@@ -209,7 +213,8 @@ fn copy(files: &dyn FileSystem, from: &Path, to: &Path) -> io::Result<()> {
     copy.sync_all()
 }
 
-/// Returns a write after which the log ends at `last`. Everything is committed, because the only replica is a majority.
+/// Returns a write after which the log ends at `last`. Everything is committed, because the only replica is a
+/// majority.
 fn ready_at(last: EntryId) -> Ready {
     let hard_state = HardState { term: last.term, commit: last.index, ..HardState::default() };
     Ready { hard_state: Some(hard_state), must_sync: true, ..Ready::default() }

@@ -47,7 +47,8 @@ impl Skips {
         self.groups.lock().get(&group).cloned().unwrap_or_default()
     }
 
-    /// Returns whether the command at `index` is skipped, or `None` if this server has promised to await the decision.
+    /// Returns whether the command at `index` is skipped, or `None` if this server has promised to await the
+    /// decision.
     pub(crate) fn is_skipped(&self, group: GroupId, index: u64) -> Option<bool> {
         if !self.is_used.load(Ordering::SeqCst) {
             return Some(false);
@@ -59,7 +60,8 @@ impl Skips {
         }
     }
 
-    /// Promises not to apply the command at `index` before this round has ended. The promise is durable when this returns.
+    /// Promises not to apply the command at `index` before this round has ended. The promise is durable when
+    /// this returns.
     pub(crate) fn promise(&self, group: GroupId, index: u64, round: u64) -> io::Result<()> {
         self.change(group, |known| {
             // A request of an earlier round may arrive late.
@@ -70,7 +72,8 @@ impl Skips {
 
     /// Records that all rounds before this one have ended, and which commands they have skipped.
     ///
-    /// A write that fails is not repeated. The file then still has the promises, and the metadata have the decisions.
+    /// A write that fails is not repeated. The file then still has the promises, and the metadata have the
+    /// decisions.
     pub(crate) fn learn(&self, group: GroupId, round: u64, skipped: &BTreeSet<u64>) {
         let known = self.of(group);
         if !skipped.is_subset(&known.skipped) || known.promises.values().any(|promised| *promised < round) {

@@ -1,4 +1,5 @@
-//! A client that authenticates like any other, and then sends arbitrary bytes. Tests use it to attack a server.
+//! A client that authenticates like any other, and then sends arbitrary bytes. Tests use it to attack a
+//! server.
 
 use std::{io, time::Duration};
 
@@ -31,7 +32,8 @@ pub enum Verdict {
     Forbidden(Role),
     /// It cannot decode the request, or accepts it from nobody.
     NotUnderstood,
-    /// It has passed the request on. This is the `Debug` form of the response, which may be a refusal for another reason.
+    /// It has passed the request on. This is the `Debug` form of the response, which may be a refusal for
+    /// another reason.
     Served(String),
 }
 
@@ -94,7 +96,8 @@ impl RawClient {
         self.send_unframed(&frame.repeat(count))
     }
 
-    /// Waits for the next response, and returns whether it is that of a command that was applied or of a read that has run.
+    /// Waits for the next response, and returns whether it is that of a command that was applied or of a read
+    /// that has run.
     ///
     /// # Errors
     /// The same as [`receive`](Self::receive).

@@ -45,7 +45,8 @@ pub(crate) struct ForceNewCluster {
     pub(crate) dir_id: u64,
     /// The time of the command in milliseconds since 1970. The epochs of new groups begin with it.
     pub(crate) clock_ms: u64,
-    /// The groups that continue, as ranges of ids, each with its first and its last id. All other groups are removed.
+    /// The groups that continue, as ranges of ids, each with its first and its last id. All other groups are
+    /// removed.
     pub(crate) groups: Vec<(GroupId, GroupId)>,
 }
 

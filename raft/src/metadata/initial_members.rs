@@ -23,8 +23,8 @@ pub(crate) struct InitialMember {
 /// All servers with which a cluster begins. They determine the id of the cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct InitialMembers {
-    /// The node id of the first member. It is 1, except in a restored cluster, whose server must not be mistaken for one
-    /// of the old cluster.
+    /// The node id of the first member. It is 1, except in a restored cluster, whose server must not be
+    /// mistaken for one of the old cluster.
     first_node: u64,
     /// Sorted by their addresses.
     members: Vec<InitialMember>,
@@ -67,7 +67,8 @@ impl InitialMembers {
         Membership::of_voters(self.nodes().map(|(node, _)| node.node_id()))
     }
 
-    /// Returns the epoch with which the main group's fencing tokens begin: the time at which the cluster was created.
+    /// Returns the epoch with which the main group's fencing tokens begin: the time at which the cluster was
+    /// created.
     pub(crate) fn epoch(&self) -> u64 {
         self.members.iter().map(|member| member.created_ms).max().unwrap_or_default()
     }
@@ -90,7 +91,8 @@ pub(crate) struct MemberInfo {
     pub(crate) initial_members: InitialMembers,
     /// The current addresses of the servers, by their node ids.
     pub(crate) addresses: BTreeMap<ServerId, String>,
-    /// The commands of the main group that were skipped before this server joined. Its replica starts before it has the metadata.
+    /// The commands of the main group that were skipped before this server joined. Its replica starts before
+    /// it has the metadata.
     pub(crate) skipped: BTreeSet<u64>,
 }
 

@@ -1,5 +1,5 @@
-//! The table of a cluster's servers. It gives each server a node id that is never used again, and contains its address
-//! and its role: a server is a voter, or a learner that only serves reads.
+//! The table of a cluster's servers. It gives each server a node id that is never used again, and contains
+//! its address and its role: a server is a voter, or a learner that only serves reads.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,14 +18,16 @@ pub(crate) struct MemberTable {
     next: u64,
     /// The servers by their node ids.
     members: BTreeMap<ServerId, Member>,
-    /// The node ids of the removed servers by their directory ids. If such a server returns, the others answer that it was removed.
+    /// The node ids of the removed servers by their directory ids. If such a server returns, the others
+    /// answer that it was removed.
     removed: BTreeMap<u64, ServerId>,
 }
 
 /// A server in the table.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Member {
-    /// The address that it has registered last. Empty if it has none, or if another server has registered it since.
+    /// The address that it has registered last. Empty if it has none, or if another server has registered it
+    /// since.
     pub(crate) address: String,
     /// The directory id: the random number that identifies its data directory.
     pub(crate) dir_id: u64,
@@ -38,7 +40,8 @@ pub(crate) struct Member {
     pub(crate) is_lost: bool,
     /// The server that leaves when this one has joined.
     pub(crate) replaces: Option<ServerId>,
-    /// The latest versions that its program has reported to support, by the names of the states' types. Version 1 is left out.
+    /// The latest versions that its program has reported to support, by the names of the states' types.
+    /// Version 1 is left out.
     pub(crate) versions: BTreeMap<String, u32>,
     /// Its [priority](crate::ServerBuilder::priority) as a leader.
     pub(crate) priority: u32,
@@ -65,33 +68,36 @@ pub(crate) struct NewMember {
     pub(crate) dir_id: u64,
     /// If another server is listed at the address, its data are lost, and it is to be removed.
     pub(crate) takes_over: bool,
-    /// Whether it joins as a learner. A server that takes the place of another one gets the role of that one instead.
+    /// Whether it joins as a learner. A server that takes the place of another one gets the role of that one
+    /// instead.
     pub(crate) is_learner: bool,
 }
 
 /// A command that changes the table. Repeating a command has no effect.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum MemberChange {
-    /// Adds a server with a new node id. If its directory id is already listed, updates its address, since the server may have
-    /// moved.
+    /// Adds a server with a new node id. If its directory id is already listed, updates its address, since
+    /// the server may have moved.
     Register(NewMember),
-    /// Notes that this node has the role of this [generation](Member::generation), and begins to remove the one that it
-    /// replaces.
+    /// Notes that this node has the role of this [generation](Member::generation), and begins to remove the
+    /// one that it replaces.
     MarkConverged { node: ServerId, generation: u64 },
-    /// Begins to remove this node from the cluster, if these are still the `voters`. They were checked to be able to continue
-    /// without the node, and another removal may have been committed since. Its replicas avoid the servers that are `down`.
+    /// Begins to remove this node from the cluster, if these are still the `voters`. They were checked to be
+    /// able to continue without the node, and another removal may have been committed since. Its replicas
+    /// avoid the servers that are `down`.
     Decommission { node: ServerId, voters: BTreeSet<ServerId>, down: BTreeSet<ServerId> },
     /// Deletes this node from the table, after it was removed from Raft's membership.
     Remove(ServerId),
     /// Begins to remove this node, unless it has joined meanwhile.
     CancelJoin(ServerId),
-    /// Lets the node `new`, if it is still joining, receive the replicas of `old`, and take its place and its role when it
-    /// has caught up.
+    /// Lets the node `new`, if it is still joining, receive the replicas of `old`, and take its place and its
+    /// role when it has caught up.
     Replace { old: ServerId, new: ServerId },
-    /// Begins to make this learner a voter, if it still has the role of this generation. So a copy of the command that
-    /// arrives late does not undo a later change.
+    /// Begins to make this learner a voter, if it still has the role of this generation. So a copy of the
+    /// command that arrives late does not undo a later change.
     Promote { node: ServerId, generation: u64 },
-    /// Like [`Promote`](Self::Promote), but makes a voter a learner. The other fields are those of [`Decommission`](Self::Decommission).
+    /// Like [`Promote`](Self::Promote), but makes a voter a learner. The other fields are those of
+    /// [`Decommission`](Self::Decommission).
     Demote { node: ServerId, generation: u64, voters: BTreeSet<ServerId>, down: BTreeSet<ServerId> },
     /// Records the [versions](Member::versions) that the program of this node supports, and its priority.
     ReportProgram { node: ServerId, versions: BTreeMap<String, u32>, priority: u32 },
@@ -196,7 +202,8 @@ impl MemberTable {
         self.matching(Member::is_voter).collect()
     }
 
-    /// Returns the servers that should be learners for good, including those that are joining or being demoted.
+    /// Returns the servers that should be learners for good, including those that are joining or being
+    /// demoted.
     pub(crate) fn learners(&self) -> impl Iterator<Item = ServerId> {
         self.matching(|member| member.is_learner && member.state != MemberState::Leaving)
     }
@@ -266,8 +273,8 @@ impl MemberTable {
         }
     }
 
-    /// Prepares the table for a restored cluster, whose only server has this node id and this directory id. Marks the servers of
-    /// the old cluster as removed.
+    /// Prepares the table for a restored cluster, whose only server has this node id and this directory id.
+    /// Marks the servers of the old cluster as removed.
     pub(super) fn force_new_cluster(&mut self, node: ServerId, dir_id: u64) {
         let gone = std::mem::take(&mut self.members);
         self.removed.extend(gone.into_iter().map(|(node, member)| (member.dir_id, node)));
@@ -302,8 +309,8 @@ impl MemberTable {
             is_learner = old.is_learner;
             old.address.clear();
         }
-        // A server that is listed at the address has moved too, and will register its new one. If this were refused,
-        // servers that swap their addresses would wait for each other.
+        // A server that is listed at the address has moved too, and will register its new one. If this were
+        // refused, servers that swap their addresses would wait for each other.
         for other in self.members.values_mut().filter(|other| other.address == address) {
             other.address.clear();
         }

@@ -1,15 +1,18 @@
 //! The placement table: which groups exist, and which servers have their replicas.
 //!
-//! Each group gets an id that is never used again, even if a group is removed and created again with the same name. So a
-//! server that was down meanwhile cannot mistake the data of the old group for those of the new one.
+//! Each group gets an id that is never used again, even if a group is removed and created again with the same
+//! name. So a server that was down meanwhile cannot mistake the data of the old group for those of the new
+//! one.
 //!
 //! Moving a replica only changes the desired members. Until the group's leader reports that it has
-//! [finished](GroupChange::MarkConverged), the replicas that are being removed stay in the table ([`Placement::leaving`]),
-//! because the group may still need them. A server deletes its replica when the table no longer lists it.
+//! [finished](GroupChange::MarkConverged), the replicas that are being removed stay in the table
+//! ([`Placement::leaving`]), because the group may still need them. A server deletes its replica when the
+//! table no longer lists it.
 //!
-//! When a server joins or leaves the cluster, [`PlacementTable::adapt`] moves all replicas away from servers that leave,
-//! and gives new replicas to groups that have too few. While a server is joining, these replicas are learners. After that, each group
-//! gives its replica a vote when that has caught up, independently of the other groups.
+//! When a server joins or leaves the cluster, [`PlacementTable::adapt`] moves all replicas away from servers
+//! that leave, and gives new replicas to groups that have too few. While a server is joining, these replicas
+//! are learners. After that, each group gives its replica a vote when that has caught up, independently of
+//! the other groups.
 //!
 //! A server that is a read replica has a learner of every group, and never a voter.
 
@@ -35,7 +38,8 @@ use crate::{
 pub(crate) struct PlacementTable {
     /// The id of the group that was created last. Ids are never used again.
     last: u32,
-    /// The epoch of that group's fencing tokens. Each new group gets a greater epoch than all groups before it.
+    /// The epoch of that group's fencing tokens. Each new group gets a greater epoch than all groups before
+    /// it.
     epoch: u64,
     /// The maps that grow with the groups are persistent, so that a copy of the table is cheap.
     groups: RedBlackTreeMapSync<GroupId, Placement>,
@@ -58,17 +62,20 @@ struct StoredTable {
     groups: BTreeMap<GroupId, Placement>,
 }
 
-/// A command that changes the placement table. Repeating a command has no effect. Servers are given by their node ids.
+/// A command that changes the placement table. Repeating a command has no effect. Servers are given by their
+/// node ids.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum GroupChange {
-    /// Creates a group, unless one with this name exists. If `servers` is empty, the placement table chooses the servers.
-    /// The group begins with the latest version of `state_type` that all its servers have reported.
+    /// Creates a group, unless one with this name exists. If `servers` is empty, the placement table chooses
+    /// the servers. The group begins with the latest version of `state_type` that all its servers have
+    /// reported.
     Create { name: String, servers: Vec<ServerId>, clock_ms: u64, state_type: String },
     /// Removes the group with this id.
     Remove(GroupId),
     /// Moves a replica from `old` to `new`.
     Replace { group: GroupId, old: ServerId, new: ServerId },
-    /// Reports that the group has the desired members of this [generation](Placement::generation). Its leader sends this.
+    /// Reports that the group has the desired members of this [generation](Placement::generation). Its leader
+    /// sends this.
     MarkConverged { group: GroupId, generation: u64 },
     /// Skips a command, unless the round or the members of the group have changed.
     Skip(Skip),
@@ -81,7 +88,8 @@ pub(crate) enum GroupChange {
 pub(crate) struct Skip {
     pub(crate) group: GroupId,
     pub(crate) index: u64,
-    /// The round in which all replicas of this [generation](Placement::generation) have promised, except those that have `left`.
+    /// The round in which all replicas of this [generation](Placement::generation) have promised, except
+    /// those that have `left`.
     pub(crate) round: u64,
     pub(crate) generation: u64,
     /// Replicas that were being removed, and are no longer members.
@@ -118,8 +126,8 @@ pub(crate) struct PlacementTargets {
     pub(crate) learners: BTreeSet<ServerId>,
 }
 
-/// Returns the default number of replicas of a group. More than five replicas only make a group slower, and an even
-/// number tolerates no more failures than the odd number below it.
+/// Returns the default number of replicas of a group. More than five replicas only make a group slower, and
+/// an even number tolerates no more failures than the odd number below it.
 const fn replicas_for(servers: usize) -> usize {
     match servers {
         0..=2 => servers,
@@ -128,8 +136,8 @@ const fn replicas_for(servers: usize) -> usize {
     }
 }
 
-/// The number of ids that are skipped when a restored cluster continues with this state. It must
-/// be greater than the number of groups that were created after this state, because clients may still know their ids.
+/// The number of ids that are skipped when a restored cluster continues with this state. It must be greater
+/// than the number of groups that were created after this state, because clients may still know their ids.
 const RESTORE_GAP: u32 = 1 << 20;
 
 impl PlacementTable {
@@ -160,8 +168,8 @@ impl PlacementTable {
         self.names.get(name).copied()
     }
 
-    /// Returns whether the group was created and removed again. Returns `false` for a group that this server does not
-    /// know yet.
+    /// Returns whether the group was created and removed again. Returns `false` for a group that this server
+    /// does not know yet.
     pub(crate) fn was_removed(&self, group: GroupId) -> bool {
         (1..=self.last).contains(&group.0) && !self.groups.contains_key(&group)
     }
@@ -180,21 +188,22 @@ impl PlacementTable {
         self.converging.iter().filter_map(|group| Some((*group, self.groups.get(group)?)))
     }
 
-    /// Returns whether a group has a replica on the server, or needs one there until its members have changed.
+    /// Returns whether a group has a replica on the server, or needs one there until its members have
+    /// changed.
     pub(crate) fn has_replicas_on(&self, server: ServerId) -> bool {
         self.loads.contains_key(&server)
     }
 
-    /// Describes the groups that have replicas on the server, or need them until their members have changed. `None` if
-    /// there are none.
+    /// Describes the groups that have replicas on the server, or need them until their members have changed.
+    /// `None` if there are none.
     pub(crate) fn removal_blocker(&self, server: ServerId) -> Option<String> {
         let count = self.loads.get(&server)?;
         let (_, first) = self.groups().find(|(_, placement)| placement.replica_on(server).is_some())?;
         Some(format!("{server} still has replicas ({count}). {}", first.describe_move()))
     }
 
-    /// Applies a command. Returns the reply, and the group that has changed. `version_on` returns what a server has reported
-    /// for a type of state.
+    /// Applies a command. Returns the reply, and the group that has changed. `version_on` returns what a
+    /// server has reported for a type of state.
     pub(crate) fn apply(
         &mut self,
         change: GroupChange,
@@ -286,9 +295,9 @@ impl PlacementTable {
         reply
     }
 
-    /// Adapts the groups to a change of the cluster's members. Moves voters away from all servers that are not
-    /// voters, and adds replicas to groups that have too few. Servers that are `down` get a replica only if there is no
-    /// other choice. Returns the groups that have changed.
+    /// Adapts the groups to a change of the cluster's members. Moves voters away from all servers that are
+    /// not voters, and adds replicas to groups that have too few. Servers that are `down` get a replica only
+    /// if there is no other choice. Returns the groups that have changed.
     pub(crate) fn adapt(&mut self, servers: &PlacementTargets, down: &BTreeSet<ServerId>) -> Vec<GroupId> {
         let PlacementTargets { voters, joining, learners } = servers;
         let mut changed = Vec::new();
@@ -337,8 +346,8 @@ impl PlacementTable {
         before
     }
 
-    /// Adds voters until the group has enough. Prefers servers that are not `down`, then those that have the state already,
-    /// and then those with the fewest replicas.
+    /// Adds voters until the group has enough. Prefers servers that are not `down`, then those that have the
+    /// state already, and then those with the fewest replicas.
     fn fill(&self, placement: &mut Placement, servers: &BTreeSet<ServerId>, down: &BTreeSet<ServerId>) {
         while placement.members.len() < placement.replica_count(servers.len()) {
             let free = servers.iter().copied().filter(|server| !placement.has_voter_on(*server));
@@ -351,7 +360,8 @@ impl PlacementTable {
         }
     }
 
-    /// Removes a placement so that it can be changed, and updates the fields that are computed from the placements.
+    /// Removes a placement so that it can be changed, and updates the fields that are computed from the
+    /// placements.
     fn take(&mut self, group: GroupId) -> Option<Placement> {
         let placement = self.groups.get(&group)?.clone();
         self.groups.remove_mut(&group);

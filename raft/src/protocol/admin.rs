@@ -15,19 +15,21 @@ pub(crate) enum AdminRequest {
     Groups { after: GroupId },
     /// Returns the `ServerId` of the server with this address or this id, such as `n3`.
     FindServer(String),
-    /// Has the replica add an entry to the log at which all replicas compute their digests. Returns its index.
+    /// Has the replica add an entry to the log at which all replicas compute their digests. Returns its
+    /// index.
     Digest(GroupId),
     /// Begins a backup of the whole cluster. Answered by [`Chunk`](super::Response::Chunk)s.
     Backup,
     /// Begins an operation, or asks for its progress. Answered by [`Done`](super::Response::Done) or
-    /// [`InProgress`](super::Response::InProgress). The caller chooses a random `id` for each operation, so that the server can
-    /// distinguish it from an earlier one of the same kind.
+    /// [`InProgress`](super::Response::InProgress). The caller chooses a random `id` for each operation, so
+    /// that the server can distinguish it from an earlier one of the same kind.
     Execute { id: u64, command: AdminCommand },
 }
 
 /// An operation on the cluster. It is safe to repeat each of them.
 ///
-/// Servers and groups are given by their ids, because another one could get the same address or name before a repetition.
+/// Servers and groups are given by their ids, because another one could get the same address or name before a
+/// repetition.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum AdminCommand {
     RemoveServer(ServerId),

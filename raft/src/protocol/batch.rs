@@ -17,16 +17,18 @@ pub(crate) const BATCH_BYTES: usize = 64 << 10;
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub(crate) struct Batch<T>(pub(crate) Vec<T>);
 
-/// Returns whether a client sends the requests that are `waiting` now, or waits for more of them or for the next response.
-/// `bytes` is the size of the first one.
+/// Returns whether a client sends the requests that are `waiting` now, or waits for more of them or for the
+/// next response. `bytes` is the size of the first one.
 ///
-/// They are sent when they add a quarter to those `in_flight`. So a lone request never waits, and batches grow with the load,
-/// without a timer or a further thread. This is like Nagle's algorithm (RFC 896), which keeps only one packet in flight.
+/// They are sent when they add a quarter to those `in_flight`. So a lone request never waits, and batches
+/// grow with the load, without a timer or a further thread. This is like Nagle's algorithm (RFC 896), which
+/// keeps only one packet in flight.
 pub(crate) const fn is_batch_due(waiting: usize, bytes: usize, in_flight: usize) -> bool {
     4 * waiting >= in_flight || waiting >= BATCH_MAX || waiting * bytes >= BATCH_BYTES
 }
 
-/// Returns how many of the first items with these sizes form a batch of at most `max_bytes`. The first one always does.
+/// Returns how many of the first items with these sizes form a batch of at most `max_bytes`. The first one
+/// always does.
 pub(crate) fn batch_len(sizes: impl Iterator<Item = usize>, max_bytes: usize) -> usize {
     let mut total = 0;
     let fits = |(position, size): &(usize, usize)| {
@@ -36,7 +38,8 @@ pub(crate) fn batch_len(sizes: impl Iterator<Item = usize>, max_bytes: usize) ->
     sizes.take(BATCH_MAX).enumerate().take_while(fits).count()
 }
 
-/// A `Vec` would decode a message of empty commands first, for which it needs 32 times the size of the message.
+/// A `Vec` would decode a message of empty commands first, for which it needs 32 times the size of the
+/// message.
 impl<'de, T: Deserialize<'de>> Deserialize<'de> for Batch<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         deserializer.deserialize_seq(BatchVisitor(PhantomData))

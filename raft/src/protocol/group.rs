@@ -11,16 +11,16 @@ use crate::{group::GroupId, node::Consistency, sessions::SessionResponse};
 /// A request to a group.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum GroupRequest {
-    /// Proposes [`SessionCommand`](crate::sessions::SessionCommand)s, each as its own entry of the log. Answered by
-    /// [`Applied`](super::Response::Applied).
+    /// Proposes [`SessionCommand`](crate::sessions::SessionCommand)s, each as its own entry of the log.
+    /// Answered by [`Applied`](super::Response::Applied).
     Propose(Batch<Bytes>),
     /// Reads the state. Answered by [`Read`](super::Response::Read). See
     /// [`Group::with_background_reads`](crate::Group::with_background_reads) for `in_background`.
     Read { reads: Batch<Read>, consistency: Consistency, in_background: bool },
     /// Asks where the group runs. Every member of the cluster responds at once, with a [`Topology`].
     Topology,
-    /// Like `Topology`, but a replica responds only when a quorum has confirmed a leader, or after two seconds. So during an
-    /// election, the client learns the result as soon as there is one.
+    /// Like `Topology`, but a replica responds only when a quorum has confirmed a leader, or after two
+    /// seconds. So during an election, the client learns the result as soon as there is one.
     AwaitLeader,
 }
 
@@ -29,8 +29,8 @@ pub(crate) enum GroupRequest {
 pub(crate) enum Read {
     /// Returns the reply to a read-only command.
     Query(Bytes),
-    /// Like `Query`, but waits until the reply differs from `seen`, at most for [`Read::WATCH_TIMEOUT`]. In a batch with
-    /// other reads, it does not wait.
+    /// Like `Query`, but waits until the reply differs from `seen`, at most for [`Read::WATCH_TIMEOUT`]. In a
+    /// batch with other reads, it does not wait.
     Watch { command: Bytes, seen: Bytes },
     /// Returns the whole state.
     State,
@@ -51,8 +51,8 @@ pub(crate) enum ReadResult {
     Failed(String),
 }
 
-/// The responses to the commands of a batch, in their order. The outcome of a command is unknown if it has `None`, or if the
-/// list ends before it.
+/// The responses to the commands of a batch, in their order. The outcome of a command is unknown if it has
+/// `None`, or if the list ends before it.
 pub(crate) type Replies = Vec<Option<SessionResponse>>;
 
 /// Returns the bytes of the user's data in a response.
@@ -65,8 +65,8 @@ pub(crate) fn reply_size(response: Option<&SessionResponse>) -> usize {
 pub(crate) struct Topology {
     /// The addresses of all servers of the cluster.
     pub(crate) members: Vec<String>,
-    /// Whether `members` is at least as new as the start of the responding server. Otherwise it is what that server knew
-    /// when it was stopped.
+    /// Whether `members` is at least as new as the start of the responding server. Otherwise it is what that
+    /// server knew when it was stopped.
     pub(crate) has_synced: bool,
     /// The addresses of the servers with a replica of the group.
     pub(crate) replicas: Vec<String>,
@@ -91,8 +91,8 @@ impl GroupRequest {
 }
 
 impl Read {
-    /// How long a watch waits for a change. After that the client asks again, so that a leader confirms that the server is
-    /// not cut off from the others.
+    /// How long a watch waits for a change. After that the client asks again, so that a leader confirms that
+    /// the server is not cut off from the others.
     pub(crate) const WATCH_TIMEOUT: Duration = Duration::from_secs(2);
 
     /// Returns the bytes of the user's data.

@@ -1,6 +1,8 @@
-//! The requests that clients and other servers send to a server, and its responses: see `docs/wire-format.md`.
+//! The requests that clients and other servers send to a server, and its responses: see
+//! `docs/wire-format.md`.
 //!
-//! This module contains only data, and the table of [permissions]. The values are [encoded](codec) with postcard, so add new variants at the end.
+//! This module contains only data, and the table of [permissions]. The values are [encoded](codec) with
+//! postcard, so add new variants at the end.
 
 mod admin;
 mod batch;
@@ -26,15 +28,17 @@ use crate::{group::GroupId, node::RefusalReason, transport::tcp::Role, util::cod
 /// A request to a server. The first two are those of clients.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
-    /// A request to a group, which may be the main group. A server without a replica forwards commands and reads.
+    /// A request to a group, which may be the main group. A server without a replica forwards commands and
+    /// reads.
     Group {
         group: GroupId,
         request: GroupRequest,
     },
     /// Looks up the group with this name. Answered by [`Response::Group`].
     ///
-    /// If there is none, the response is [`Response::NoGroup`], and the caller asks another server or waits until the group
-    /// is created. With `must_exist`, only a server with a leader responds, and the request fails in that case.
+    /// If there is none, the response is [`Response::NoGroup`], and the caller asks another server or waits
+    /// until the group is created. With `must_exist`, only a server with a leader responds, and the request
+    /// fails in that case.
     FindGroup {
         name: String,
         must_exist: bool,
@@ -48,8 +52,8 @@ pub(crate) enum Request {
 pub(crate) enum Response {
     /// The responses to a batch of commands, after those in [`Partial`](Self::Partial) responses.
     Applied(Replies),
-    /// The results of the first reads of a batch, at least one. The client sends the others again. The state contained no
-    /// command after `index`.
+    /// The results of the first reads of a batch, at least one. The client sends the others again. The state
+    /// contained no command after `index`.
     Read {
         results: Vec<ReadResult>,
         index: u64,
@@ -71,22 +75,26 @@ pub(crate) enum Response {
     /// No group with this name exists, as far as the server knows.
     NoGroup,
     Done,
-    /// The result is not ready yet. The caller must repeat the request. The text says what the server waits for, or is empty.
+    /// The result is not ready yet. The caller must repeat the request. The text says what the server waits
+    /// for, or is empty.
     InProgress(String),
     Group(GroupId),
-    /// The addresses of the servers have changed to these. A server sends this by itself, with the id [`NOTICE_ID`], on each
-    /// connection on which it has received a [request to a group](Request::Group).
+    /// The addresses of the servers have changed to these. A server sends this by itself, with the id
+    /// [`NOTICE_ID`], on each connection on which it has received a [request to a group](Request::Group).
     Members(Vec<String>),
-    /// The next responses to a batch of commands, if all of them are too large for one message. More follow with the same id.
+    /// The next responses to a batch of commands, if all of them are too large for one message. More follow
+    /// with the same id.
     Partial(Replies),
     /// The server runs no replica of the group, and cannot forward the request to one.
     NoReplica,
     GroupRemoved,
     /// The request needs this role, and the caller has a weaker one.
     Forbidden(Role),
-    /// The value that an [`AdminRequest`] or a [`PeerRequest`] returns, as JSON. Releases ignore each other's unknown fields.
+    /// The value that an [`AdminRequest`] or a [`PeerRequest`] returns, as JSON. Releases ignore each other's
+    /// unknown fields.
     Value(Bytes),
-    /// The next part of a download. More responses follow with the same id, up to [`Done`](Self::Done) or [`Failed`](Self::Failed).
+    /// The next part of a download. More responses follow with the same id, up to [`Done`](Self::Done) or
+    /// [`Failed`](Self::Failed).
     Chunk(Bytes),
     /// Consecutive entries, each encoded by [`wire::encode_entry`](crate::consensus::wire::encode_entry).
     Entries(Vec<Bytes>),
@@ -128,8 +136,8 @@ impl From<Rejection> for Response {
 /// The id of a response that belongs to no request.
 pub(crate) const NOTICE_ID: u64 = u64::MAX;
 
-/// The number of bytes of the id with which each request and its response begin. The client chooses the ids, and the
-/// server may respond in any order.
+/// The number of bytes of the id with which each request and its response begin. The client chooses the ids,
+/// and the server may respond in any order.
 pub(crate) const ID_BYTES: usize = 8;
 
 /// Returns the body of a frame with a request or a response.

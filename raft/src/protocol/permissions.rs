@@ -2,9 +2,9 @@
 //!
 //! The kind of a request is the role that it needs. Only a proposal may need more.
 //!
-//! A server checks each request before anything else sees it, and before it forwards it. A proposal is checked down to the
-//! command that the replicas would apply, with the same decoders as theirs. What cannot be decoded is refused, because a
-//! server with a later release might take it for a command of the library.
+//! A server checks each request before anything else sees it, and before it forwards it. A proposal is
+//! checked down to the command that the replicas would apply, with the same decoders as theirs. What cannot
+//! be decoded is refused, because a server with a later release might take it for a command of the library.
 
 use bytes::Bytes;
 
@@ -59,7 +59,8 @@ fn of_group_request(group: GroupId, request: &GroupRequest) -> Option<Role> {
 fn of_session_command(command: &Bytes) -> Option<Role> {
     Some(match SessionCommand::decode(command).ok()? {
         SessionCommand::Plain(command) | SessionCommand::Apply { command, .. } => of_payload(&command)?,
-        // A client cannot use the session of another, because the id contains 64 random bits that it cannot guess.
+        // A client cannot use the session of another, because the id contains 64 random bits that it cannot
+        // guess.
         SessionCommand::Open { .. } | SessionCommand::Close(_) => Client,
         SessionCommand::AdvanceTime => Server,
     })

@@ -25,8 +25,9 @@ use crate::{
 const PORTION_ENTRIES: usize = 10_000;
 
 impl RecoveryPlan {
-    /// Creates the directory `into` for the first server of a new cluster, which continues with the state of the old
-    /// one. The directory must be empty, or not exist. The directories of the surviving servers are not changed.
+    /// Creates the directory `into` for the first server of a new cluster, which continues with the state of
+    /// the old one. The directory must be empty, or not exist. The directories of the surviving servers are
+    /// not changed.
     ///
     /// Calls `on_progress` with the number of completed groups and the number of all groups.
     ///
@@ -34,8 +35,9 @@ impl RecoveryPlan {
     /// [`join`](crate::ServerBuilder::join).
     ///
     /// # Errors
-    /// Returns [`RecoveryError::LossNotAccepted`], and creates nothing, if the plan [has a loss](Self::has_loss) that
-    /// was not [accepted](Self::accept_loss). After another [`RecoveryError`], you can try again with the same directory.
+    /// Returns [`RecoveryError::LossNotAccepted`], and creates nothing, if the plan [has a
+    /// loss](Self::has_loss) that was not [accepted](Self::accept_loss). After another [`RecoveryError`], you
+    /// can try again with the same directory.
     pub fn execute(
         &self,
         into: impl AsRef<Path>,
@@ -104,11 +106,11 @@ impl RecoveryPlan {
         Ok(())
     }
 
-    /// Returns the ids of the no-op entries that take the place of the lost ones. `with_state` is the replica whose state
-    /// on disk is copied.
+    /// Returns the ids of the no-op entries that take the place of the lost ones. `with_state` is the replica
+    /// whose state on disk is copied.
     ///
-    /// A state on disk may already contain lost entries. A server does not start with a state that is ahead of its log,
-    /// or would pass over the commands that end the old cluster.
+    /// A state on disk may already contain lost entries. A server does not start with a state that is ahead
+    /// of its log, or would pass over the commands that end the old cluster.
     fn padding(plan: &GroupPlan, with_state: Option<&GroupDataReport>) -> impl Iterator<Item = EntryId> {
         let part = with_state.and_then(|held| held.parts.last());
         let EntryId { index, term } = plan.last;
@@ -139,8 +141,8 @@ impl Survivor {
         let files = file_system();
         let directory = &report.directory;
         let names = files.list(directory).map_err(RecoveryError::io("read", directory))?;
-        // Do not create the lock file if it is missing, because these directories must not be changed. A running server
-        // has created it.
+        // Do not create the lock file if it is missing, because these directories must not be changed. A
+        // running server has created it.
         let is_there = names.contains(&PathBuf::from("lock"));
         let lock = match is_there.then(|| files.lock(&directory.join("lock"))).transpose() {
             Ok(lock) => lock,

@@ -40,8 +40,8 @@ pub(super) struct DataDirReport {
     /// The id of the log.
     pub(super) log: Option<u64>,
     pub(super) groups: BTreeMap<GroupId, GroupDataReport>,
-    /// A description of damage that the server cannot repair, and that affects all groups. The server does not start, but
-    /// a recovery still uses everything that can be read.
+    /// A description of damage that the server cannot repair, and that affects all groups. The server does
+    /// not start, but a recovery still uses everything that can be read.
     pub(super) damage: Option<String>,
 }
 
@@ -81,8 +81,8 @@ pub(super) struct GroupDataReport {
 pub(super) struct UsableSnapshot {
     /// Its last entry.
     pub(super) last: EntryId,
-    /// Whether it is the state with which the program starts. It counts as the state after entry 1, because the first
-    /// leader of a group begins with a no-op entry.
+    /// Whether it is the state with which the program starts. It counts as the state after entry 1, because
+    /// the first leader of a group begins with a no-op entry.
     pub(super) is_initial: bool,
     /// `None` if the log no longer knows it.
     pub(super) membership: Option<Membership>,
@@ -90,8 +90,9 @@ pub(super) struct UsableSnapshot {
     pub(super) metadata: Option<ClusterMetadata>,
 }
 
-/// Returns why a server would not start with this directory although its log can be opened, for example because its file
-/// `identity` is lost. `incarnation` is the [id of that log](crate::log::LogReport::incarnation), which this does not read.
+/// Returns why a server would not start with this directory although its log can be opened, for example
+/// because its file `identity` is lost. `incarnation` is the [id of that
+/// log](crate::log::LogReport::incarnation), which this does not read.
 ///
 /// Returns `None` if there is no such damage, or if the directory does not belong to a member of a cluster.
 #[must_use]
@@ -108,8 +109,8 @@ fn describe(error: &OpenError) -> String {
 impl DataDirReport {
     /// Examines the directory of a stopped server, without changing it.
     ///
-    /// This reads and verifies all entries and snapshots, and continues after any damage. Damage is not an error, but part
-    /// of the report.
+    /// This reads and verifies all entries and snapshots, and continues after any damage. Damage is not an
+    /// error, but part of the report.
     pub(super) fn of(directory: &Path) -> Result<Self, RecoveryError> {
         // The path must stay valid if the working directory changes before a plan is executed.
         let directory = fs::canonicalize(directory).map_err(RecoveryError::io("read", directory))?;
@@ -202,7 +203,8 @@ impl GroupDataReport {
         let state = report.state_name(group);
         let is_there = |name: &str| states.iter().any(|found| *found == Path::new(name));
         let is_complete = is_there(&state) && !is_there(&format!("{state}.unfinished"));
-        // Only the user's program can tell which entries a state contains. The end of the log is the only known limit.
+        // Only the user's program can tell which entries a state contains. The end of the log is the only
+        // known limit.
         report.has_state = is_complete && report.is_end_known;
         let current = report.current_snapshot();
         let intact = log.intact_snapshots(group)?;
@@ -266,8 +268,8 @@ impl GroupDataReport {
         LogIndex(self.parts.iter().map(|part| part.commit).max().unwrap_or_default())
     }
 
-    /// Returns whether the replica has lost entries that it had acknowledged. This is the case after its disk was
-    /// restored from a copy, until the cluster has sent these entries again.
+    /// Returns whether the replica has lost entries that it had acknowledged. This is the case after its disk
+    /// was restored from a copy, until the cluster has sent these entries again.
     pub(super) fn has_lost_entries(&self) -> bool {
         self.parts.last().is_some_and(|part| part.has_lost_entries)
     }

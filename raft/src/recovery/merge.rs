@@ -1,4 +1,5 @@
-//! Puts the log of one group together from what all survivors have of it. `docs/design.md` contains the proof.
+//! Puts the log of one group together from what all survivors have of it. `docs/design.md` contains the
+//! proof.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -14,7 +15,8 @@ use crate::{
 /// The replicas of one group, each with the index of its report.
 pub(super) type Replicas<'a> = [(usize, &'a GroupDataReport)];
 
-/// As much of the most up-to-date log as can be read: a snapshot, and the entries that follow it without a hole.
+/// As much of the most up-to-date log as can be read: a snapshot, and the entries that follow it without a
+/// hole.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct MergedLog {
     pub(super) snapshot: UsableSnapshot,
@@ -26,7 +28,8 @@ pub(super) struct MergedLog {
     pub(super) committed: u64,
     /// The last index of the most up-to-date log, including what cannot be read.
     pub(super) end: u64,
-    /// The entries after the snapshot that change the membership or the metadata, including those after a hole.
+    /// The entries after the snapshot that change the membership or the metadata, including those after a
+    /// hole.
     changes: BTreeMap<u64, Entry>,
 }
 
@@ -40,7 +43,8 @@ pub(super) struct EntryRange {
     pub(super) last: EntryId,
 }
 
-/// A part of a survivor's log, or a snapshot. A snapshot counts as a log that has only the id of its last entry.
+/// A part of a survivor's log, or a snapshot. A snapshot counts as a log that has only the id of its last
+/// entry.
 struct Source<'a> {
     from: usize,
     replica: &'a GroupDataReport,
@@ -84,7 +88,8 @@ impl MergedLog {
         })
     }
 
-    /// Returns a log that keeps nothing of these replicas, and has only the initial state. `from` is any readable report.
+    /// Returns a log that keeps nothing of these replicas, and has only the initial state. `from` is any
+    /// readable report.
     pub(super) fn initial(from: usize, replicas: &Replicas<'_>, membership: Membership) -> Self {
         let end =
             replicas.iter().filter_map(|(_, held)| held.last()).map(|last| last.index.0).fold(1, u64::max);
@@ -125,8 +130,8 @@ impl MergedLog {
     }
 }
 
-/// Chooses the most up-to-date log, and records in each source how far it is equal to that. Returns the index of its
-/// report, the highest index that is known to be committed, and the last index.
+/// Chooses the most up-to-date log, and records in each source how far it is equal to that. Returns the index
+/// of its report, the highest index that is known to be committed, and the last index.
 fn choose(sources: &mut [Source<'_>]) -> Option<(usize, u64, u64)> {
     // Among equals, `max_by_key` returns the last one. Prefer the first.
     let all = (0..sources.len()).rev();
@@ -151,7 +156,8 @@ fn choose(sources: &mut [Source<'_>]) -> Option<(usize, u64, u64)> {
     Some((sources[most_committed].from, committed, longest))
 }
 
-/// Finds out how far each source is equal to the log `chosen` up to `end`, directly or by way of other sources.
+/// Finds out how far each source is equal to the log `chosen` up to `end`, directly or by way of other
+/// sources.
 fn prove(sources: &mut [Source<'_>], chosen: usize, end: u64) {
     for source in sources.iter_mut() {
         source.proved = 0;

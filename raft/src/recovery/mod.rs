@@ -1,6 +1,6 @@
-//! Backups, and the recovery of a cluster from the directories of its surviving servers. Both lead to a new cluster that
-//! continues with the state of the old one. The guide's page on recovery (`docs/guide/recovery.md`) explains each step, with
-//! the command `quorate`.
+//! Backups, and the recovery of a cluster from the directories of its surviving servers. Both lead to a new
+//! cluster that continues with the state of the old one. The guide's page on recovery
+//! (`docs/guide/recovery.md`) explains each step, with the command `quorate`.
 //!
 //! # Backups
 //! A backup is a tar file with the whole state. `docs/backup-format.md` specifies its format.
@@ -24,9 +24,10 @@
 //! ```
 //!
 //! # After a lost majority, or damage that the servers cannot repair
-//! A cluster needs a majority of its voters to elect a leader. If a majority has lost its data for good, the surviving
-//! servers can never elect one again, even if one of them has all the data. In this case, a new cluster is created from
-//! the data of the survivors. It starts with one server, and the others join it with empty directories.
+//! A cluster needs a majority of its voters to elect a leader. If a majority has lost its data for good, the
+//! surviving servers can never elect one again, even if one of them has all the data. In this case, a new
+//! cluster is created from the data of the survivors. It starts with one server, and the others join it with
+//! empty directories.
 //!
 //! ```no_run
 //! use quorate::recovery::RecoveryPlan;
@@ -41,14 +42,16 @@
 //! # }
 //! ```
 //!
-//! After that, start a server with the directory `data/new`, and the others with [`join`](crate::ServerBuilder::join).
+//! After that, start a server with the directory `data/new`, and the others with
+//! [`join`](crate::ServerBuilder::join).
 //!
 //! ## Which data is used
 //! Each group has its own log, and these steps are taken for each:
 //!
-//! 1. The most up-to-date log is chosen, as in an election (§5.4.1). Damaged entries count, because their indexes and
-//!    terms are known. It must have the latest entry that **any** survivor knows to be committed.
-//! 2. Its holes are filled from the other survivors, with entries and snapshots that are proved to belong to it.
+//! 1. The most up-to-date log is chosen, as in an election (§5.4.1). Damaged entries count, because their
+//!    indexes and terms are known. It must have the latest entry that **any** survivor knows to be committed.
+//! 2. Its holes are filled from the other survivors, with entries and snapshots that are proved to belong to
+//!    it.
 //! 3. It ends before the first hole that cannot be filled. The rest is lost, which needs [the operator's
 //!    consent](RecoveryPlan::accept_loss).
 //!

@@ -16,11 +16,12 @@ use crate::{
     metadata::{ClusterMetadata, ServerId},
 };
 
-/// A plan for recovering a cluster: how far each group can be read, what is lost, and what cannot be known. The
-/// `Display` implementation prints what each directory has, then how each group continues, and then warnings.
+/// A plan for recovering a cluster: how far each group can be read, what is lost, and what cannot be known.
+/// The `Display` implementation prints what each directory has, then how each group continues, and then
+/// warnings.
 ///
-/// Creating a plan changes nothing. [`execute`](Self::execute) creates the directory of the new cluster's first
-/// server.
+/// Creating a plan changes nothing. [`execute`](Self::execute) creates the directory of the new cluster's
+/// first server.
 #[derive(Clone, Debug)]
 pub struct RecoveryPlan {
     pub(super) reports: Vec<DataDirReport>,
@@ -45,13 +46,15 @@ pub struct GroupPlan {
     pub name: String,
     /// The last entry that is kept.
     pub last: EntryId,
-    /// The highest index that any survivor knows to be committed. If it is after `last`, committed entries are lost.
+    /// The highest index that any survivor knows to be committed. If it is after `last`, committed entries
+    /// are lost.
     pub committed: LogIndex,
-    /// The last index of the most up-to-date log. If it is after `last`, no survivor has an intact copy of the next
-    /// entry, and all entries from there on are lost. Those after `committed` may have been committed too.
+    /// The last index of the most up-to-date log. If it is after `last`, no survivor has an intact copy of
+    /// the next entry, and all entries from there on are lost. Those after `committed` may have been
+    /// committed too.
     pub end: LogIndex,
-    /// The servers that may have committed entries after `end`, of which the survivors know nothing. It is empty if
-    /// they are no majority.
+    /// The servers that may have committed entries after `end`, of which the survivors know nothing. It is
+    /// empty if they are no majority.
     pub missing: Vec<NodeId>,
     /// Those of `missing` that have survived, but whose logs cannot be read to the end.
     pub unreadable: Vec<NodeId>,
@@ -63,14 +66,14 @@ pub struct GroupPlan {
 }
 
 impl RecoveryPlan {
-    /// Creates a plan from the directories of **all** surviving servers of a cluster, including the damaged ones. A damaged
-    /// server may have the only intact copy of an entry. The servers must be stopped.
+    /// Creates a plan from the directories of **all** surviving servers of a cluster, including the damaged
+    /// ones. A damaged server may have the only intact copy of an entry. The servers must be stopped.
     ///
     /// This reads and verifies all entries and snapshots, and continues after any damage.
     ///
     /// # Errors
-    /// Returns a [`RecoveryError`] if a directory does not belong to a member of a cluster or may not be read, if the
-    /// directories do not belong together, or if none contains the metadata or the main group.
+    /// Returns a [`RecoveryError`] if a directory does not belong to a member of a cluster or may not be
+    /// read, if the directories do not belong together, or if none contains the metadata or the main group.
     pub fn of(directories: impl IntoIterator<Item = impl AsRef<Path>>) -> Result<Self, RecoveryError> {
         let reports = directories.into_iter().map(|directory| DataDirReport::of(directory.as_ref()));
         Self::of_reports(reports.collect::<Result<_, _>>()?)
@@ -80,7 +83,8 @@ impl RecoveryPlan {
         let server = check(&reports)?.clone();
         check_histories(&reports)?;
         let own = Survivors::of(GroupId::METADATA, &reports, &ClusterMetadata::default());
-        // The metadata begin with the initial members, which each server knows. So their loss need not cost the main group.
+        // The metadata begin with the initial members, which each server knows. So their loss need not cost
+        // the main group.
         let log = own.merge().or_else(|reason| {
             let from = reports.iter().position(|report| report.groups.contains_key(&GroupId::MAIN));
             let initial = |from| MergedLog::initial(from, &own.replicas, server.initial_members.membership());
@@ -114,8 +118,8 @@ impl RecoveryPlan {
 
     /// Returns how each group continues. The first one has the metadata.
     ///
-    /// A group that cannot be recovered is not among them. If a program starts a group with the same name, that group is
-    /// empty, and so is a main group that is lost.
+    /// A group that cannot be recovered is not among them. If a program starts a group with the same name,
+    /// that group is empty, and so is a main group that is lost.
     #[must_use]
     pub fn groups(&self) -> &[GroupPlan] {
         &self.groups
@@ -137,8 +141,9 @@ impl RecoveryPlan {
         self
     }
 
-    /// Returns whether the survivors that can start are a majority of every group. Try to start them as they are before
-    /// a recovery: they repair each other (`docs/guide/recovery.md`) if they can, and the cluster stays the same.
+    /// Returns whether the survivors that can start are a majority of every group. Try to start them as they
+    /// are before a recovery: they repair each other (`docs/guide/recovery.md`) if they can, and the cluster
+    /// stays the same.
     #[must_use]
     pub fn has_majority(&self) -> bool {
         self.lost.is_empty() && self.groups.iter().all(|group| group.has_majority)
@@ -146,8 +151,8 @@ impl RecoveryPlan {
 }
 
 impl GroupPlan {
-    /// Returns whether entries are lost that a survivor had: they are damaged wherever they are, or follow such an
-    /// entry, or may have been in the part of a log that is [unreadable](Self::unreadable).
+    /// Returns whether entries are lost that a survivor had: they are damaged wherever they are, or follow
+    /// such an entry, or may have been in the part of a log that is [unreadable](Self::unreadable).
     #[must_use]
     pub fn has_loss(&self) -> bool {
         self.end > self.last.index || !self.unreadable.is_empty()
@@ -276,7 +281,8 @@ impl<'a> Survivors<'a> {
         GroupPlan { group, name, last, committed, end, missing, unreadable, log, skipped, has_majority }
     }
 
-    /// Returns whether this replica has survived with all its promises, and without damage that is beyond repair.
+    /// Returns whether this replica has survived with all its promises, and without damage that is beyond
+    /// repair.
     fn can_start(&self, replica: NodeId) -> bool {
         self.replicas.iter().any(|(from, held)| {
             let is_damaged = self.reports[*from].damage.is_some() || held.damage.is_some();

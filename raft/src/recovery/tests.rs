@@ -69,7 +69,8 @@ impl GroupDataReport {
     }
 }
 
-/// Returns the report of server `node`, with the data of the metadata, of the main group, and then of "orders".
+/// Returns the report of server `node`, with the data of the metadata, of the main group, and then of
+/// "orders".
 fn report(node: u64, groups: impl IntoIterator<Item = GroupDataReport>) -> DataDirReport {
     let groups = groups.into_iter().map(|held| GroupDataReport { replica: Some(NodeId(node)), ..held });
     let initial_members = example(3, "orders").0;

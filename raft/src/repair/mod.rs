@@ -1,11 +1,12 @@
-//! Repairs damaged entries and snapshots with the copies on other servers. `docs/design.md` explains why this is safe.
+//! Repairs damaged entries and snapshots with the copies on other servers. `docs/design.md` explains why this
+//! is safe.
 //!
-//! The idea is that of "Protocol-Aware Recovery for Consensus-Based Storage" (Alagappan et al., FAST 2018), but no leader
-//! is needed. The [log](crate::log) knows the index and the term of each damaged entry. Any server with an entry of
-//! that index and term has the same entry (§5.3).
+//! The idea is that of "Protocol-Aware Recovery for Consensus-Based Storage" (Alagappan et al., FAST 2018),
+//! but no leader is needed. The [log](crate::log) knows the index and the term of each damaged entry. Any
+//! server with an entry of that index and term has the same entry (§5.3).
 //!
-//! A replica whose log is damaged does not start, so it neither votes nor acknowledges anything. A replica that is
-//! already running goes on, because the indexes and terms of its log are in memory.
+//! A replica whose log is damaged does not start, so it neither votes nor acknowledges anything. A replica
+//! that is already running goes on, because the indexes and terms of its log are in memory.
 //!
 //! | module | what |
 //! |---|---|
@@ -80,8 +81,8 @@ pub(crate) enum RepairState {
     NeedsSnapshot {
         /// The entry that it must contain.
         index: LogIndex,
-        /// Another server, and the last damaged entry that its state contains. A node that cannot apply this entry needs
-        /// a copy of that state.
+        /// Another server, and the last damaged entry that its state contains. A node that cannot apply this
+        /// entry needs a copy of that state.
         in_other_state: Option<(NodeId, u64)>,
     },
 }
@@ -90,7 +91,8 @@ pub(crate) enum RepairState {
 pub(crate) struct Repairer {
     /// The index and the term of each entry that the last round would have discarded.
     discardable: BTreeMap<GroupId, (u64, u64)>,
-    /// The voters before the first damaged entry, which has this index. Finding them needs all earlier entries.
+    /// The voters before the first damaged entry, which has this index. Finding them needs all earlier
+    /// entries.
     voter_sets: BTreeMap<GroupId, (u64, VoterSet)>,
     /// The groups whose last round has ended with an error.
     failed: BTreeSet<GroupId>,
@@ -130,7 +132,8 @@ impl Repairer {
                 self.failed.remove(&group);
             }
             let progress = progress.unwrap_or_else(|error| {
-                // At the first failure, the other server has probably changed its log since it answered. That needs no warning.
+                // At the first failure, the other server has probably changed its log since it answered. That
+                // needs no warning.
                 if self.failed.insert(group) {
                     return RepairState::Underway;
                 }
@@ -184,8 +187,8 @@ impl Repairer {
                     );
                     continue;
                 }
-                // The first answers only prove that no leader can commit the entry any more. The second ones prove that
-                // none has done so.
+                // The first answers only prove that no leader can commit the entry any more. The second ones
+                // prove that none has done so.
                 Step::Discard(index, term, _) if discardable != Some((index, term)) => {
                     self.discardable.insert(group, (index, term));
                     return Ok(RepairState::Underway);
@@ -248,7 +251,8 @@ impl Repairer {
         Ok(format!("{} {}", describe_entries(first, last.0), if first == last.0 { "was" } else { "were" }))
     }
 
-    /// Stores `copy` as the snapshot. If it ends before the log begins, `fetch` returns entries in between, from an index on.
+    /// Stores `copy` as the snapshot. If it ends before the log begins, `fetch` returns entries in between,
+    /// from an index on.
     fn store_snapshot(
         &self,
         log: &DiskLog,
@@ -277,8 +281,8 @@ impl Repairer {
         Ok(format!("a snapshot up to entry {} was", last.index))
     }
 
-    /// Replaces a damaged snapshot with the one before it, or else with the initial state. Returns `false` if neither this
-    /// log nor another one has the entries that follow one of these.
+    /// Replaces a damaged snapshot with the one before it, or else with the initial state. Returns `false` if
+    /// neither this log nor another one has the entries that follow one of these.
     fn revert_snapshot(
         &self,
         log: &DiskLog,

@@ -41,12 +41,13 @@ pub(super) enum DiscardReason {
     Replaced(NodeId),
     /// A majority of the voters does not have the entry.
     Minority,
-    /// It is damaged and unconfirmed on each server that has it. This is no proof: it may have been committed.
+    /// It is damaged and unconfirmed on each server that has it. This is no proof: it may have been
+    /// committed.
     Unconfirmed,
 }
 
-/// Returns a step that needs only one other server, or none. Returns `None` if the replica is not running, and the
-/// answers of all voters must decide.
+/// Returns a step that needs only one other server, or none. Returns `None` if the replica is not running,
+/// and the answers of all voters must decide.
 pub(super) fn copy_step(own: &LogSummary, others: &Summaries, is_running: bool) -> Option<Step> {
     if let Some(fetch) = fetch_entries(own, others) {
         return Some(fetch);
@@ -69,8 +70,9 @@ pub(super) fn copy_step(own: &LogSummary, others: &Summaries, is_running: bool) 
     }
     let index = first.first;
     let term = own.term(first.first)?;
-    // The last entry of that log is from a later leader, so the log is the beginning of that leader's (§5.3). That leader
-    // had every entry which an earlier one commits (§5.4.3), and only earlier ones can count this server's copy.
+    // The last entry of that log is from a later leader, so the log is the beginning of that leader's (§5.3).
+    // That leader had every entry which an earlier one commits (§5.4.3), and only earlier ones can count this
+    // server's copy.
     let has_replaced = |log: &LogSummary| {
         log.last_term() > own.last_term() && index > log.base && !log.contains(index, term)
     };
@@ -92,8 +94,8 @@ fn fetch_state(least: u64, others: &Summaries) -> Option<Step> {
     from.map(|(from, _)| Step::FetchSnapshot { from: *from, least })
 }
 
-/// Decides on the damaged snapshot of a replica that is not running. Any state helps that reaches the beginning of the log,
-/// by itself or with the entries that follow it on its server.
+/// Decides on the damaged snapshot of a replica that is not running. Any state helps that reaches the
+/// beginning of the log, by itself or with the entries that follow it on its server.
 fn replace_snapshot(own: &LogSummary, others: &Summaries) -> Step {
     let reaches_log = |ReplicaSummary { log, state, .. }: &ReplicaSummary| {
         let is_intact = log.damaged.iter().all(|run| run.last <= *state || run.first > own.base);
@@ -125,7 +127,8 @@ fn fetch_entries(own: &LogSummary, others: &Summaries) -> Option<Step> {
     })
 }
 
-/// Decides on the first damaged entry of a replica that is not running, of which no server that has answered has a copy.
+/// Decides on the first damaged entry of a replica that is not running, of which no server that has answered
+/// has a copy.
 pub(super) fn quorum_step(
     group: GroupId,
     own: &LogSummary,
@@ -164,7 +167,8 @@ pub(super) fn quorum_step(
     if voter_set.nodes.is_empty() || others.values().any(may_commit) {
         return wait(". It waits for the next leader".to_owned());
     }
-    // A server that has lost entries, or that has another replica now, does not know what the voter has acknowledged.
+    // A server that has lost entries, or that has another replica now, does not know what the voter has
+    // acknowledged.
     let never_had = |node: NodeId| {
         others.get(&group.server_of(node)).is_some_and(|ReplicaSummary { log, .. }| {
             !log.has_lost_entries
@@ -172,7 +176,8 @@ pub(super) fn quorum_step(
                 && !log.contains(index, term)
         })
     };
-    // A holder that has finished its write may have acknowledged the entry, and no power failure explains its damage.
+    // A holder that has finished its write may have acknowledged the entry, and no power failure explains its
+    // damage.
     let is_torn = |log: &LogSummary| {
         log.damaged.iter().any(|run| run.is_unconfirmed && (run.first..=run.last).contains(&index))
     };

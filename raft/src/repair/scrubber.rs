@@ -44,7 +44,8 @@ impl Scrubber {
         Self { bytes_per_second, interval, since: Instant::now(), pass: None }
     }
 
-    /// Reads as much as the time since the last step allows, up to a second's worth. Returns the number of bytes.
+    /// Reads as much as the time since the last step allows, up to a second's worth. Returns the number of
+    /// bytes.
     pub(crate) fn step(&mut self, log: &DiskLog) -> u64 {
         let now = Instant::now();
         let mut bytes = 0;
@@ -76,7 +77,8 @@ impl Scrubber {
 }
 
 impl Pass {
-    /// Reads the next part of a segment. Returns its size, or `None` after the last segment. After an error, the next pass tries again.
+    /// Reads the next part of a segment. Returns its size, or `None` after the last segment. After an error,
+    /// the next pass tries again.
     fn read_segment(&mut self, log: &DiskLog) -> Option<u64> {
         let mut check = self.segment.take().or_else(|| log.begin_check_in(self.segments.clone()).ok()?)?;
         self.segments = check.sequence() + 1..=*self.segments.end();

@@ -14,10 +14,12 @@ const PORTION_BYTES: usize = 1 << 20;
 /// The voters before an entry.
 #[derive(Default)]
 pub(super) struct VoterSet {
-    /// The voters after all earlier entries. A leader that has committed the entry has counted these, or those before the
-    /// last change. Each majority of these overlaps with each majority of those (thesis §4.1).
+    /// The voters after all earlier entries. A leader that has committed the entry has counted these, or
+    /// those before the last change. Each majority of these overlaps with each majority of those (thesis
+    /// §4.1).
     pub(super) voters: JointConfig,
-    /// The nodes that have been voters since the last entry that is known to be committed. Any of them may lead.
+    /// The nodes that have been voters since the last entry that is known to be committed. Any of them may
+    /// lead.
     pub(super) nodes: BTreeSet<NodeId>,
 }
 

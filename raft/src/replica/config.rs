@@ -2,11 +2,12 @@
 
 use crate::{consensus::Config, node::Options};
 
-/// The settings of a group's replica. [`GroupBuilder::configure`](crate::server::GroupBuilder::configure) changes them.
+/// The settings of a group's replica. [`GroupBuilder::configure`](crate::server::GroupBuilder::configure)
+/// changes them.
 ///
-/// The defaults are the settings of the server's own state, except that a group keeps less of its log, because there
-/// may be thousands of groups: 64 KiB in memory ([`Config::max_log_bytes_in_memory`]), and 8 MiB on disk until a
-/// snapshot replaces it ([`Options::compact_after_bytes`]).
+/// The defaults are the settings of the server's own state, except that a group keeps less of its log,
+/// because there may be thousands of groups: 64 KiB in memory ([`Config::max_log_bytes_in_memory`]), and 8
+/// MiB on disk until a snapshot replaces it ([`Options::compact_after_bytes`]).
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct GroupConfig {

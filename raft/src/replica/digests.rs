@@ -1,7 +1,8 @@
 //! Computes the digests of the replicas on a server, and decides when their groups are due for a
 //! [comparison](crate::admin::Comparison).
 //!
-//! The thread of a state machine only takes a view of the state, as it does for a snapshot. Another thread hashes it.
+//! The thread of a state machine only takes a view of the state, as it does for a snapshot. Another thread
+//! hashes it.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -21,8 +22,8 @@ use crate::{
     util::{blocking_pool::BlockingPool, millis},
 };
 
-/// The maximum number of digests that a server computes at the same time, and that one replica does. Each may hold a copy of a
-/// state, and a replica that catches up may meet many `Digest` entries at once.
+/// The maximum number of digests that a server computes at the same time, and that one replica does. Each may
+/// hold a copy of a state, and a replica that catches up may meet many `Digest` entries at once.
 const COMPUTING_MAX: (usize, usize) = (32, 2);
 
 /// The number of digests that a replica keeps for the others, which may be behind.
@@ -31,14 +32,16 @@ const KEPT: usize = 4;
 /// The number of threads that compute digests, unless these take long.
 const THREADS: usize = 2;
 
-/// After a digest, the server begins no comparison for this many times as long as the digest has taken. So large states
-/// are hashed rarely, and each server that begins comparisons costs a replica at most 0.5 % of one processor.
+/// After a digest, the server begins no comparison for this many times as long as the digest has taken. So
+/// large states are hashed rarely, and each server that begins comparisons costs a replica at most 0.5 % of
+/// one processor.
 const PAUSE_FACTOR: u32 = 200;
 
 /// The pause is no longer than this, so that one digest that has hung does not end all comparisons for days.
 const PAUSE_MAX: Duration = Duration::from_secs(3_600);
 
-/// A comparison that has found a difference, or has left this server out, is repeated after this many intervals.
+/// A comparison that has found a difference, or has left this server out, is repeated after this many
+/// intervals.
 const REPEAT_INTERVALS: u32 = 5;
 
 const NO_DIGEST: &str = "its state supplies no digest";
@@ -112,8 +115,8 @@ impl Digests {
         }
     }
 
-    /// Takes the group that has been due for longest. A group that this server does not lead waits for one more
-    /// interval, because its leader usually compares it first.
+    /// Takes the group that has been due for longest. A group that this server does not lead waits for one
+    /// more interval, because its leader usually compares it first.
     pub(crate) fn take_due(&self, leads: impl Fn(GroupId) -> bool) -> Option<GroupId> {
         let interval = self.interval?;
         let now = self.after(Duration::ZERO);

@@ -1,46 +1,52 @@
-//! What a replica does when the user's state fails, and why it is safe to skip the command at which it has failed.
+//! What a replica does when the user's state fails, and why it is safe to skip the command at which it has
+//! failed.
 //!
 //! # A replica halts
-//! If a [method](Method) of the state panics or returns an error, the state may be half changed. The replica then **halts**: it
-//! no longer applies commands, answers reads, commits its state or makes snapshots. It still stores the log and votes.
+//! If a [method](Method) of the state panics or returns an error, the state may be half changed. The replica
+//! then **halts**: it no longer applies commands, answers reads, commits its state or makes snapshots. It
+//! still stores the log and votes.
 //!
-//! A halt is not stored. After a restart the replica makes the call again, so a corrected program simply continues.
+//! A halt is not stored. After a restart the replica makes the call again, so a corrected program simply
+//! continues.
 //!
 //! # Skipping a command
-//! The [placement](crate::metadata::Placement) of each group has a list of skipped indexes, and the number of a **round**.
+//! The [placement](crate::metadata::Placement) of each group has a list of skipped indexes, and the number of
+//! a **round**.
 //!
-//! 1. A server asks every replica in the placement for a **promise**: "I have not applied the command at this index, and I do not
-//!    apply it before I know that this round has ended." The promise is durable. A replica gives it only if it has failed at that
-//!    command, or if its log does not reach that far.
-//! 2. The server commits the [skip](crate::metadata::Skip) to the metadata. They accept it only if the round and the replicas are
-//!    still the same, and then the round ends.
-//! 3. Each server that sees the end of the round stores the list, and forgets its promise, in one write. It restarts its replica
-//!    if that is halted at a command that it may now pass.
+//! 1. A server asks every replica in the placement for a **promise**: "I have not applied the command at this
+//!    index, and I do not apply it before I know that this round has ended." The promise is durable. A
+//!    replica gives it only if it has failed at that command, or if its log does not reach that far.
+//! 2. The server commits the [skip](crate::metadata::Skip) to the metadata. They accept it only if the round
+//!    and the replicas are still the same, and then the round ends.
+//! 3. Each server that sees the end of the round stores the list, and forgets its promise, in one write. It
+//!    restarts its replica if that is halted at a command that it may now pass.
 //!
-//! A replica that halts because of its promise, for example after a restart with a corrected program, has the round ended without a
-//! skip. So an interrupted skip blocks nothing.
+//! A replica that halts because of its promise, for example after a restart with a corrected program, has the
+//! round ended without a skip. So an interrupted skip blocks nothing.
 //!
 //! # Why no replica applies a skipped command
-//! The metadata order the skip, the end of the round, and all changes of the placement. Take a skip that they have accepted.
+//! The metadata order the skip, the end of the round, and all changes of the placement. Take a skip that they
+//! have accepted.
 //!
-//! - A replica that was in the placement then has promised. It had not applied the command before. It stores the promise first
-//!   and checks that afterwards, so it has not applied it meanwhile. It keeps the promise until it sees a later round, and those
-//!   metadata contain the skip.
-//! - A replica that is added later starts only when its server has seen the entry that adds it, which follows the skip. The replica
-//!   of the main group starts earlier, so a server gets that list when it joins.
+//! - A replica that was in the placement then has promised. It had not applied the command before. It stores
+//!   the promise first and checks that afterwards, so it has not applied it meanwhile. It keeps the promise
+//!   until it sees a later round, and those metadata contain the skip.
+//! - A replica that is added later starts only when its server has seen the entry that adds it, which follows
+//!   the skip. The replica of the main group starts earlier, so a server gets that list when it joins.
 //! - A snapshot comes from another replica, for which the same holds.
-//! - A replica that is being removed need not promise if it is no longer a member of the Raft group. It can neither lead nor confirm
-//!   a read, and the skip takes it out of the placement for good.
+//! - A replica that is being removed need not promise if it is no longer a member of the Raft group. It can
+//!   neither lead nor confirm a read, and the skip takes it out of the placement for good.
 //!
 //! # What is not covered
-//! A new program may fail at a command that an earlier one has applied and acknowledged. A replica refuses to promise then, but a
-//! state in memory knows how far it had got only as of its last orderly stop. If all replicas that had applied the command were
-//! killed or removed, it can be skipped. A replica that was removed may also show the command to local reads until its server
-//! learns of that.
+//! A new program may fail at a command that an earlier one has applied and acknowledged. A replica refuses to
+//! promise then, but a state in memory knows how far it had got only as of its last orderly stop. If all
+//! replicas that had applied the command were killed or removed, it can be skipped. A replica that was
+//! removed may also show the command to local reads until its server learns of that.
 //!
-//! A database must keep nothing of a commit that returns an error. Otherwise its replica promises although it has the command,
-//! and only a comparison of the digests finds that. The same goes for a directory that is replaced by a copy from before a skip, and
-//! started with a corrected program: its replica of the main group has neither the promise nor the list.
+//! A database must keep nothing of a commit that returns an error. Otherwise its replica promises although it
+//! has the command, and only a comparison of the digests finds that. The same goes for a directory that is
+//! replaced by a copy from before a skip, and started with a corrected program: its replica of the main group
+//! has neither the promise nor the list.
 
 use std::{
     any::Any,
@@ -87,7 +93,8 @@ pub(super) struct ApplyGuard {
     applied: u64,
     /// The last method that has changed the state for this entry, unless that is committed.
     uncommitted: Option<Method>,
-    /// The method whose call or commit has begun and not succeeded, and the cause if the call was not even made.
+    /// The method whose call or commit has begun and not succeeded, and the cause if the call was not even
+    /// made.
     current: Option<(Method, Option<FailureCause>)>,
     /// `None` when the replica has applied the entries that it had at its start.
     detector: Option<Box<CrashLoopDetector>>,
@@ -148,7 +155,8 @@ impl ApplyGuard {
         self.uncommitted = None;
     }
 
-    /// Returns whether the command at `index` is skipped. Fails if the replica has promised not to apply it yet.
+    /// Returns whether the command at `index` is skipped. Fails if the replica has promised not to apply it
+    /// yet.
     pub(super) fn is_skipped(&mut self, index: LogIndex) -> Result<bool, DatabaseError> {
         self.failures.skips.is_skipped(self.group, index.0).ok_or_else(|| {
             self.current = Some((Method::Apply, Some(FailureCause::Promise)));
@@ -181,7 +189,8 @@ impl ApplyGuard {
         self.uncommitted.is_some()
     }
 
-    /// Commits the changes. A database may find only now that they are wrong, so a failure is that of the last call.
+    /// Commits the changes. A database may find only now that they are wrong, so a failure is that of the
+    /// last call.
     pub(super) fn commit<T>(
         &mut self,
         commit: impl FnOnce() -> Result<T, DatabaseError>,
@@ -190,7 +199,8 @@ impl ApplyGuard {
         commit().inspect(|_| self.current = None)
     }
 
-    /// Halts the replica after an error or a panic. Returns `false` if no call to the user's state was the cause.
+    /// Halts the replica after an error or a panic. Returns `false` if no call to the user's state was the
+    /// cause.
     pub(super) fn halt(
         &mut self,
         failed: &Result<DatabaseError, Box<dyn Any + Send>>,

@@ -1,9 +1,10 @@
 //! The state machine of every group: the sessions, the epoch and the version, around a [`UserState`].
 //!
 //! # States on disk
-//! Each commit of a database stores a [`Record`] with the library's data, so that a crash cannot separate them from the user's.
-//! The table of sessions may have many megabytes, so most records have only the commands since the previous commit, without their
-//! payloads, and their replies. After a restart, these are applied to the last complete table, by the same code as the first time.
+//! Each commit of a database stores a [`Record`] with the library's data, so that a crash cannot separate
+//! them from the user's. The table of sessions may have many megabytes, so most records have only the
+//! commands since the previous commit, without their payloads, and their replies. After a restart, these are
+//! applied to the last complete table, by the same code as the first time.
 
 use std::{
     io::{self, BufRead as _, BufReader, Read},
@@ -68,7 +69,8 @@ pub(super) struct GroupState {
     pub(super) digests: Arc<Digests>,
     /// Whether this batch may have changed the user's state since its last digest.
     pub(super) is_changed: bool,
-    /// The end of the log when the replica was started. The others have long forgotten their digests for these entries.
+    /// The end of the log when the replica was started. The others have long forgotten their digests for
+    /// these entries.
     pub(super) last_at_start: LogIndex,
     /// Whether the current entry asks for a digest.
     pub(super) is_digest_due: bool,
@@ -135,7 +137,8 @@ impl ReplicaMachine {
         if self.state.guard.halt(&failed, || (self.state.state_type.show)(data)) {
             return Err("the replica has halted".into());
         }
-        // The library itself has failed, or the program is too old. No operator can decide what it should have done.
+        // The library itself has failed, or the program is too old. No operator can decide what it should
+        // have done.
         Err(failed.unwrap_or_else(|payload| resume_unwind(payload)))
     }
 
@@ -143,7 +146,8 @@ impl ReplicaMachine {
         let index = id.index;
         let (command, timestamp) = match SessionCommand::decode_with_timestamp(bytes) {
             Ok(decoded) => decoded,
-            // Servers with a newer release apply the command. If this one ignored it, its state would differ from theirs.
+            // Servers with a newer release apply the command. If this one ignored it, its state would differ
+            // from theirs.
             Err(error @ FormatError::UnknownFormat(_)) => return Err(UnknownCommand::new(error).into()),
             Err(FormatError::Damaged) => {
                 return Ok(SessionResponse::Refused(SessionRefusal::NotUnderstood));
@@ -158,8 +162,8 @@ impl ReplicaMachine {
         }
         let commits_each = self.state.user.database().is_some_and(|database| database.commits_each());
         if commits_each && command.payload().is_some() && self.state.guard.has_called() {
-            // The database may roll the command back, but not the time. If the process ends after this commit, the entry is applied
-            // again, and finds that no more time has passed.
+            // The database may roll the command back, but not the time. If the process ends after this
+            // commit, the entry is applied again, and finds that no more time has passed.
             self.record((index, stamp(SessionCommand::AdvanceTime.encode(), timestamp), None));
             self.commit()?;
         }
@@ -193,11 +197,13 @@ impl ReplicaMachine {
         Ok(response)
     }
 
-    /// Migrates a group that begins with a later version than 1 at its first entry, so that no read sees version 1.
+    /// Migrates a group that begins with a later version than 1 at its first entry, so that no read sees
+    /// version 1.
     fn begin_group(&mut self, first: EntryId) -> Result<(), DatabaseError> {
         if self.state.system.migrated < self.state.system.version {
             self.state.notify_and_migrate()?;
-            // A recovered log begins with the initial state at this entry, which must not replace the record of the migration.
+            // A recovered log begins with the initial state at this entry, which must not replace the record
+            // of the migration.
             self.applied = first;
             self.commit()?;
         }

@@ -1,10 +1,11 @@
-//! The cluster's metadata as this server has applied them, for all its threads. Passes the addresses in them to the
-//! transport.
+//! The cluster's metadata as this server has applied them, for all its threads. Passes the addresses in them
+//! to the transport.
 //!
-//! The **address book** has one address for each server. It begins with those in the file `identity`, and the latest news wins:
-//! what a server [says about itself](MetadataCache::on_announce), or a change in the table of members. A new address can be committed
-//! only after a majority has found each other, so the book must not wait for the log. And the table is news only once it is
-//! [current](MetadataCache::has_synced), because a server that starts applies old entries again.
+//! The **address book** has one address for each server. It begins with those in the file `identity`, and the
+//! latest news wins: what a server [says about itself](MetadataCache::on_announce), or a change in the table
+//! of members. A new address can be committed only after a majority has found each other, so the book must
+//! not wait for the log. And the table is news only once it is [current](MetadataCache::has_synced), because
+//! a server that starts applies old entries again.
 
 use std::{
     any::Any,
@@ -76,12 +77,13 @@ pub(crate) struct MetadataCache {
     metadata: Mutex<Arc<ClusterMetadata>>,
     /// The groups whose placement has changed since the reconciler last asked.
     changed: Mutex<BTreeSet<GroupId>>,
-    /// Whether the metadata have been up to date at least once since the server was started. Before that, they may be
-    /// those of the new cluster, whose servers may all have been replaced.
+    /// Whether the metadata have been up to date at least once since the server was started. Before that,
+    /// they may be those of the new cluster, whose servers may all have been replaced.
     has_synced: AtomicBool,
     /// An address is empty if another server has taken it. No other lock is taken while this one is held.
     book: Mutex<BTreeMap<ServerId, String>>,
-    /// The servers that have told this one their addresses since its start. Locked while the book and the transport are changed.
+    /// The servers that have told this one their addresses since its start. Locked while the book and the
+    /// transport are changed.
     announced: Mutex<BTreeSet<ServerId>>,
     /// `None` for a server that is alone and does not listen for others.
     peers: Option<Arc<dyn PeerAddresses>>,
@@ -157,7 +159,8 @@ impl MetadataCache {
     /// Returns the replica of the group that must run on this server, if there is one.
     pub(crate) fn spec(&self, group: GroupId) -> Option<ReplicaSpec> {
         let metadata = self.snapshot();
-        // These two start before the metadata list a server that joins, and at every start, because the server needs their status.
+        // These two start before the metadata list a server that joins, and at every start, because the
+        // server needs their status.
         if !group.is_named() {
             let has_left = self.has_synced() && metadata.groups.last_replica_on(group, self.server).is_some();
             let initial_members = self.initial_members.membership();
@@ -225,8 +228,8 @@ impl MetadataCache {
         let _changing = self.announced.lock();
         for (node, member) in members.iter() {
             let has_moved = before.get(node).is_none_or(|before| before.address != member.address);
-            // An empty address only says that the server has left its old one. If it is older than the book after all, the
-            // reconciler discovers the servers again.
+            // An empty address only says that the server has left its old one. If it is older than the book
+            // after all, the reconciler discovers the servers again.
             if has_moved && self.has_synced() && (member.is_lost || !member.address.is_empty()) {
                 self.set_address(node, &member.address);
             } else if has_moved && !self.book.lock().contains_key(&node) {
@@ -248,7 +251,8 @@ impl MetadataCache {
 
     /// Records that `node` has said that its address is `address`. Ignores nodes that are not members.
     ///
-    /// A wrong address only delays messages, because the handshake checks the identity of the server that answers there.
+    /// A wrong address only delays messages, because the handshake checks the identity of the server that
+    /// answers there.
     pub(crate) fn on_announce(&self, node: ServerId, address: &str) {
         // With this lock, the transport cannot get the address after it was told to refuse the node.
         let mut announced = self.announced.lock();
@@ -276,8 +280,8 @@ impl MetadataCache {
         self.set_peer(node, address);
     }
 
-    /// Passes an address to the transport, unless it is empty. The first server of a restored cluster may have no address
-    /// in the table yet, but may have announced one to the transport, which must stay.
+    /// Passes an address to the transport, unless it is empty. The first server of a restored cluster may
+    /// have no address in the table yet, but may have announced one to the transport, which must stay.
     fn set_peer(&self, node: ServerId, address: &str) {
         if let Some(peers) = &self.peers
             && !address.is_empty()
@@ -286,8 +290,8 @@ impl MetadataCache {
         }
     }
 
-    /// Records that this server has applied everything that was committed at some moment after its start. So the table is newer
-    /// than the file `identity`.
+    /// Records that this server has applied everything that was committed at some moment after its start. So
+    /// the table is newer than the file `identity`.
     pub(crate) fn mark_synced(&self) {
         let announced = self.announced.lock();
         if self.has_synced.swap(true, Ordering::Relaxed) {
@@ -297,8 +301,8 @@ impl MetadataCache {
         for (node, address) in
             self.listed_addresses().into_iter().filter(|(node, _)| !announced.contains(node))
         {
-            // If both are equal, the table contains no news. But a server that has moved may have told the transport its
-            // new address already, which must stay.
+            // If both are equal, the table contains no news. But a server that has moved may have told the
+            // transport its new address already, which must stay.
             let is_taken = announced.iter().any(|other| book.get(other) == Some(&address));
             if book.get(&node) != Some(&address) {
                 self.set_address(node, if is_taken { "" } else { &address });
@@ -362,7 +366,8 @@ mod tests {
         }
     }
 
-    /// Starts the cache of the first of two servers. The second began at `b:1`, and was last seen at `stored`.
+    /// Starts the cache of the first of two servers. The second began at `b:1`, and was last seen at
+    /// `stored`.
     fn start(stored: &str) -> (MetadataCache, Arc<Addresses>) {
         let member =
             |(address, dir_id): (&str, u64)| InitialMember { address: address.into(), dir_id, created_ms: 0 };
@@ -378,8 +383,8 @@ mod tests {
         cache.apply(MetadataCommand::Members(MemberChange::Register(moved)));
     }
 
-    /// Regression test: after two servers had moved one after the other, both started with their old tables, and never
-    /// found each other again.
+    /// Regression test: after two servers had moved one after the other, both started with their old tables,
+    /// and never found each other again.
     #[test]
     fn stored_address_is_used_until_the_table_has_caught_up() {
         let (cache, peers) = start("b:2");
@@ -391,8 +396,8 @@ mod tests {
         assert_eq!(peers.of_second(), "b:3", "nothing is newer than what is current");
     }
 
-    /// Regression test: the table replaced the new address by the old one, so the server that had moved got no responses
-    /// any more.
+    /// Regression test: the table replaced the new address by the old one, so the server that had moved got
+    /// no responses any more.
     #[test]
     fn announced_address_is_kept_until_the_table_has_a_newer_one() {
         let (cache, peers) = start("b:1");
@@ -402,8 +407,9 @@ mod tests {
         assert_eq!(peers.of_second(), "b:2");
     }
 
-    /// Regression test: a server joined one that had just continued as a new cluster, and took over the table in which that
-    /// one had no address yet. It did not answer any more, so the address could not be committed either.
+    /// Regression test: a server joined one that had just continued as a new cluster, and took over the table
+    /// in which that one had no address yet. It did not answer any more, so the address could not be
+    /// committed either.
     #[test]
     fn an_address_that_a_server_has_announced_stays_if_the_table_has_none() {
         let (cache, peers) = start("b:1");
@@ -433,8 +439,8 @@ mod tests {
         assert_eq!(peers.of_second(), "b:3");
     }
 
-    /// A server starts with the table of the new cluster. Clients that used it lost their connection to a cluster whose
-    /// initial members had all been replaced.
+    /// A server starts with the table of the new cluster. Clients that used it lost their connection to a
+    /// cluster whose initial members had all been replaced.
     #[test]
     fn clients_get_the_stored_addresses_until_the_table_is_current() {
         let (cache, _) = start("b:2");

@@ -1,5 +1,5 @@
-//! The replicas on a server. The types of the user end here: the modules above this one see commands and replies only as
-//! bytes, and so are compiled once, and not again for each type of state.
+//! The replicas on a server. The types of the user end here: the modules above this one see commands and
+//! replies only as bytes, and so are compiled once, and not again for each type of state.
 
 mod config;
 mod digests;
@@ -102,8 +102,8 @@ impl Replica {
         self.node.propose(command)
     }
 
-    /// Returns whether a command was introduced in a later version of the state than the active one. The commands are decoded
-    /// only during an update.
+    /// Returns whether a command was introduced in a later version of the state than the active one. The
+    /// commands are decoded only during an update.
     fn is_version_pending(&self, commands: &[Bytes]) -> bool {
         let is_outdated = self.known_version() > 1 && self.state_version() < self.known_version();
         // A node that has stopped refuses the command with a better reason.
@@ -115,8 +115,8 @@ impl Replica {
                 .any(|command| (self.state_type.introduced_in)(&command) > self.state_version())
     }
 
-    /// Waits until the replica has applied everything that was committed before this call (thesis §6.4), or has
-    /// passed over it if it is halted.
+    /// Waits until the replica has applied everything that was committed before this call (thesis §6.4), or
+    /// has passed over it if it is halted.
     pub(crate) fn read_barrier(&self) -> Ticket<()> {
         self.node.query_at(ReplicaQuery(Box::new(|_, _| {})), Consistency::Linearizable)
     }
@@ -127,8 +127,9 @@ impl Replica {
         self.node.query_at(ReplicaQuery(Box::new(|_, _| {})), Consistency::AtLeast(commit))
     }
 
-    /// Reads the state until `check` returns `Some`. The first read has this consistency, and it is repeated whenever the
-    /// state has changed. Returns `None` after `limit`. Calls `on_waiting` if the first read has found nothing.
+    /// Reads the state until `check` returns `Some`. The first read has this consistency, and it is repeated
+    /// whenever the state has changed. Returns `None` after `limit`. Calls `on_waiting` if the first read has
+    /// found nothing.
     pub(crate) async fn wait_until<T: Send + 'static>(
         &self,
         mut options: ReadOptions,
@@ -150,7 +151,8 @@ impl Replica {
                     return end;
                 }
             }
-            // The state of a replica never goes back, so later reads see at least what the first one has seen.
+            // The state of a replica never goes back, so later reads see at least what the first one has
+            // seen.
             options.consistency = Consistency::Local;
             match until(&mut end, change.wait()).await {
                 Some(Outcome::Applied(())) => {}
@@ -160,8 +162,8 @@ impl Replica {
         }
     }
 
-    /// Serves a read for a caller in this process. Returns the result, and an index of the log after which the state
-    /// contained no command.
+    /// Serves a read for a caller in this process. Returns the result, and an index of the log after which
+    /// the state contained no command.
     pub(crate) async fn serve(&self, read: Read, options: ReadOptions) -> Outcome<(ReadResult, u64)> {
         let is_watch = matches!(read, Read::Watch { .. });
         let evaluate = self.evaluator(read, usize::MAX);
@@ -179,7 +181,8 @@ impl Replica {
         })
     }
 
-    /// Returns the function that answers a read from a state. It gives up on a value of much more than `max_bytes`.
+    /// Returns the function that answers a read from a state. It gives up on a value of much more than
+    /// `max_bytes`.
     pub(crate) fn evaluator(&self, read: Read, max_bytes: usize) -> impl Fn(&dyn Any) -> ReadResult + use<> {
         let StateType { query, encode, .. } = self.state_type;
         move |state| match &read {

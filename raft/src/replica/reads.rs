@@ -1,10 +1,11 @@
-//! Runs reads on the state of a replica: on the thread of its state machine, or in the background on a view of the state.
+//! Runs reads on the state of a replica: on the thread of its state machine, or in the background on a view
+//! of the state.
 //!
-//! A read in the background is as consistent as any other. It first waits until the state is current enough, and its
-//! view is taken after that, so the view contains at least as much.
+//! A read in the background is as consistent as any other. It first waits until the state is current enough,
+//! and its view is taken after that, so the view contains at least as much.
 //!
-//! A view may be expensive: it is a clone of the state, or a connection to a database. So a read that has to wait for a
-//! thread takes its view only when it has got one.
+//! A view may be expensive: it is a clone of the state, or a connection to a database. So a read that has to
+//! wait for a thread takes its view only when it has got one.
 
 use std::{
     any::Any,
@@ -28,14 +29,15 @@ use crate::{
 /// The maximum number of reads that a server runs in the background at the same time.
 const READ_THREADS_MAX: usize = 16;
 
-/// The maximum number of reads that run in the background or wait for a thread. Further ones are refused, and repeated
-/// by their clients.
+/// The maximum number of reads that run in the background or wait for a thread. Further ones are refused, and
+/// repeated by their clients.
 const BACKGROUND_READS_MAX: usize = 16_384;
 
 /// The time for which a thread waits for another read before it ends.
 const KEEP_ALIVE: Duration = Duration::from_millis(500);
 
-/// The time for which a thread waits for a view. A state machine that hangs must not keep the threads from other groups.
+/// The time for which a thread waits for a view. A state machine that hangs must not keep the threads from
+/// other groups.
 const VIEW_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How a read is served.
@@ -148,7 +150,8 @@ fn take_view(state: &dyn UserState) -> View {
     view.map_err(|error| ReadFailure::Database(format!("the database cannot be read: {error}")))
 }
 
-/// Has the state machine take a view, and waits for it. Returns `None` if the state machine is busy or has stopped.
+/// Has the state machine take a view, and waits for it. Returns `None` if the state machine is busy or has
+/// stopped.
 fn fetch_view(node: &Handle<ReplicaMachine>) -> Option<View> {
     let (completion, view) = Completion::ticket();
     let query = ReplicaQuery(Box::new(|state, _| {
@@ -156,8 +159,8 @@ fn fetch_view(node: &Handle<ReplicaMachine>) -> Option<View> {
             completion.complete(Outcome::Applied(take_view(state)));
         }
     }));
-    // The state was current enough when the read began to wait, and it never goes back. So this overtakes the commands that wait.
-    // Behind them, it might time out again and again.
+    // The state was current enough when the read began to wait, and it never goes back. So this overtakes the
+    // commands that wait. Behind them, it might time out again and again.
     let _answered = node.query_at(query, Consistency::AtLeast(LogIndex::ZERO));
     view.wait(VIEW_TIMEOUT).ok()?.applied()
 }

@@ -216,7 +216,8 @@ impl ReplicaSlot {
         }
     }
 
-    /// Waits for the end of a closed slot's replica. Unless it `waits`, one that has not ended counts as hung.
+    /// Waits for the end of a closed slot's replica. Unless it `waits`, one that has not ended counts as
+    /// hung.
     ///
     /// # Errors
     /// [`StopReason`] if the replica had already stopped by itself, or hangs.

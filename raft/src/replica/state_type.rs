@@ -1,4 +1,5 @@
-//! What a server does with a user's state outside its state machine, as functions that do not show the state's type.
+//! What a server does with a user's state outside its state machine, as functions that do not show the
+//! state's type.
 
 use std::{
     any::{Any, TypeId, type_name},
@@ -27,7 +28,8 @@ pub(super) struct StateType {
     pub(super) version: u32,
     /// Returns the version that has introduced an encoded command, as far as this program knows it.
     pub(super) introduced_in: fn(&[u8]) -> u32,
-    /// Returns the state's reply to an encoded read-only command. The number is the limit of [`typed::encode_within`].
+    /// Returns the state's reply to an encoded read-only command. The number is the limit of
+    /// [`typed::encode_within`].
     pub(super) query: fn(&dyn Any, &[u8], usize) -> ReadResult,
     /// Encodes the whole state, with such a limit too.
     pub(super) encode: fn(&dyn Any, usize) -> ReadResult,

@@ -1,16 +1,18 @@
-//! The versions of the states on this server. They are not stored: a replica finds them in its snapshot and its log.
-//! `cluster/upgrade.rs` explains how the servers agree on a new version.
+//! The versions of the states on this server. They are not stored: a replica finds them in its snapshot and
+//! its log. `cluster/upgrade.rs` explains how the servers agree on a new version.
 
 use std::collections::BTreeMap;
 
 use super::state_type::StateType;
 use crate::{env::sync::Mutex, error::ServerError, group::GroupId, protocol::VersionSupport};
 
-/// The versions of the states on this server. Groups that have always had version 1 are not listed, and cost nothing.
+/// The versions of the states on this server. Groups that have always had version 1 are not listed, and cost
+/// nothing.
 #[derive(Default)]
 pub(crate) struct Versions {
     groups: Mutex<BTreeMap<GroupId, Version>>,
-    /// The latest versions that the program supports, by the names of the states' types. Version 1 is left out.
+    /// The latest versions that the program supports, by the names of the states' types. Version 1 is left
+    /// out.
     pub(crate) types: Mutex<BTreeMap<String, u32>>,
 }
 
@@ -38,8 +40,8 @@ impl Versions {
         groups.iter().map(|group| self.of(*group).support).collect()
     }
 
-    /// Records that the program supports the group's state up to version `known`. The other servers ask for this before
-    /// the group gets a replica here.
+    /// Records that the program supports the group's state up to version `known`. The other servers ask for
+    /// this before the group gets a replica here.
     pub(crate) fn register(&self, group: GroupId, known: u32) {
         if known > 1 {
             self.groups.lock().entry(group).or_insert(FIRST).support.known = known;
@@ -81,8 +83,8 @@ impl Versions {
         outdated.map(|(group, _)| *group).collect()
     }
 
-    /// Removes a group that no longer has a replica on this server. The program supports its state up to version
-    /// `known`, if it still uses the group.
+    /// Removes a group that no longer has a replica on this server. The program supports its state up to
+    /// version `known`, if it still uses the group.
     pub(crate) fn forget(&self, group: GroupId, known: Option<u32>) {
         self.groups.lock().remove(&group);
         self.register(group, known.unwrap_or(1));

@@ -1,12 +1,13 @@
 //! Reads that wait until the state has changed.
 //!
-//! Such a read first checks the state of a replica. If the state does not satisfy it, the read registers in the
-//! replica's [`Watchers`]. This happens on the thread of the state machine, so that it cannot miss a change. After the
-//! next batch of commands, the replica notifies all readers, and each of them checks the state again.
+//! Such a read first checks the state of a replica. If the state does not satisfy it, the read registers in
+//! the replica's [`Watchers`]. This happens on the thread of the state machine, so that it cannot miss a
+//! change. After the next batch of commands, the replica notifies all readers, and each of them checks the
+//! state again.
 //!
-//! This is cheap even if the state changes all the time and has many readers. However many commands are applied, a
-//! reader checks the state only once in a few milliseconds, and all readers together do so at most fifty thousand times
-//! a second.
+//! This is cheap even if the state changes all the time and has many readers. However many commands are
+//! applied, a reader checks the state only once in a few milliseconds, and all readers together do so at most
+//! fifty thousand times a second.
 
 use std::time::Duration;
 
@@ -16,8 +17,8 @@ use crate::{
     task::{Sleep, sleep},
 };
 
-/// The time between two checks of a reader grows by this for each waiting reader. With ten thousand readers, each of them checks the state five times a
-/// second.
+/// The time between two checks of a reader grows by this for each waiting reader. With ten thousand readers,
+/// each of them checks the state five times a second.
 const DELAY_PER_READER: Duration = Duration::from_micros(20);
 
 /// The minimum time between two checks of the same reader.
@@ -78,7 +79,8 @@ impl Watchers {
         let now = Instant::now();
         let turn = self.last_turn.map_or(now, |last| last.max(now)) + DELAY_PER_READER * readers;
         self.last_turn = Some(turn);
-        // Notify all readers before waking any of them, so that a thread that serves many readers is woken only once.
+        // Notify all readers before waking any of them, so that a thread that serves many readers is woken
+        // only once.
         let notify = |reader: Completion<Duration>| reader.fill(Outcome::Applied(turn - now));
         drop(waiting.drain(..).map(notify).collect::<Vec<_>>());
     }

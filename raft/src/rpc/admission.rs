@@ -8,11 +8,12 @@
 //! of a greedy client stays here, and a modest client waits for at most one window and one request of each
 //! other connection.
 //!
-//! **Memory.** Each connection has an [`Account`] with the bytes of its requests and of its unsent replies, and one counter has
-//! the total. No request is read while that is above half of the limit, so that there is room for replies. Above the limit,
-//! a read is refused as busy. A command cannot be refused when it is in the log, so its reply is dropped, and the client
-//! fetches the one that the session has stored. The size of the new message does not matter, so that a message of any size
-//! passes any limit. Each connection has [`GUARANTEED_BYTES`] besides, so one with only small messages never waits for memory.
+//! **Memory.** Each connection has an [`Account`] with the bytes of its requests and of its unsent replies,
+//! and one counter has the total. No request is read while that is above half of the limit, so that there is
+//! room for replies. Above the limit, a read is refused as busy. A command cannot be refused when it is in
+//! the log, so its reply is dropped, and the client fetches the one that the session has stored. The size of
+//! the new message does not matter, so that a message of any size passes any limit. Each connection has
+//! [`GUARANTEED_BYTES`] besides, so one with only small messages never waits for memory.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -32,7 +33,8 @@ use crate::{
 /// The bytes of each connection that do not count for the total.
 const GUARANTEED_BYTES: usize = 16 << 10;
 
-/// No request of a connection is read while it holds more bytes than this. Above twice as many, its reads are refused.
+/// No request of a connection is read while it holds more bytes than this. Above twice as many, its reads are
+/// refused.
 const CONNECTION_BYTES_MAX: usize = 16 << 20;
 
 /// A reply of up to this size is not charged, because the window limits the number of replies.
@@ -131,8 +133,8 @@ struct Waiting<T> {
     since: u64,
 }
 
-/// The place of a request in its window, and its bytes. A replica or another server keeps this for as long as it has the
-/// request, even if the connection is closed.
+/// The place of a request in its window, and its bytes. A replica or another server keeps this for as long as
+/// it has the request, even if the connection is closed.
 pub(crate) struct Permit {
     _place: Charge,
     pub(super) window: Arc<Window>,
@@ -268,7 +270,8 @@ impl<T> Lanes<T> {
         lane.queue.push_back(Waiting { request, count, bytes, since: self.ticks });
     }
 
-    /// Takes the next request that may begin. If there is none, that changes only when a request of this connection ends.
+    /// Takes the next request that may begin. If there is none, that changes only when a request of this
+    /// connection ends.
     pub(super) fn begin(&mut self) -> Option<(T, Arc<Permit>)> {
         let turn = self.backlogged.iter().position(|id| self.may_begin(*id))?;
         self.backlogged.rotate_left(turn);
@@ -329,7 +332,8 @@ impl<T> Lanes<T> {
 }
 
 impl Permit {
-    /// Returns whether a read may run: it is not cancelled, and its connection has no more replies than it can take.
+    /// Returns whether a read may run: it is not cancelled, and its connection has no more replies than it
+    /// can take.
     pub(super) fn begin_read(&self) -> bool {
         if !*self.has_begun.get_or_init(|| true) {
             return false;
@@ -365,7 +369,8 @@ impl Permit {
         fits
     }
 
-    /// The bytes of the request itself do not count. If they alone exceeded the limit, it could never be answered.
+    /// The bytes of the request itself do not count. If they alone exceeded the limit, it could never be
+    /// answered.
     fn has_room(&self) -> bool {
         self.control.bytes.load(Ordering::Relaxed).saturating_sub(self.request.amount)
             <= self.control.max_bytes

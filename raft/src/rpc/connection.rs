@@ -31,8 +31,8 @@ const STEPS_PER_TURN: usize = 8;
 /// They also have it after the step in which this time has passed.
 const TURN_TIME: Duration = Duration::from_millis(1);
 
-/// The number of ticks without pongs for a client that only waits for changes. There may be thousands of such clients, and
-/// they expect the response to take a while.
+/// The number of ticks without pongs for a client that only waits for changes. There may be thousands of such
+/// clients, and they expect the response to take a while.
 const QUIET_TICKS: u32 = 4;
 
 /// The connection is closed if the client reads nothing of a response for this time.
@@ -41,16 +41,19 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The connection is closed if no byte of an incomplete request arrives for this time.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The connection is closed if it is idle for this time. The client opens a new one when it has another request.
+/// The connection is closed if it is idle for this time. The client opens a new one when it has another
+/// request.
 const IDLE_MAX: Duration = Duration::from_secs(600);
 
 /// A buffer of up to this size is kept for later requests.
 const KEPT_BYTES: usize = 64 << 10;
 
-/// Responses are encrypted in pieces of this size, so that a large one is not in memory twice, and delays no other connection.
+/// Responses are encrypted in pieces of this size, so that a large one is not in memory twice, and delays no
+/// other connection.
 const PIECE_BYTES: usize = 60 << 10;
 
-/// A connection that needs longer than this for a message may be closed if the connections hold too much memory.
+/// A connection that needs longer than this for a message may be closed if the connections hold too much
+/// memory.
 const SLOW_AFTER: Duration = Duration::from_secs(1);
 
 /// The connection of one client.
@@ -82,7 +85,8 @@ pub(super) struct Connection {
     waited_ticks: u32,
     /// Whether a pong must be sent.
     is_pong_due: bool,
-    /// Whether the client has sent a request to a group. It need not ask for the topology again on a new connection.
+    /// Whether the client has sent a request to a group. It need not ask for the topology again on a new
+    /// connection.
     follows_members: bool,
     /// Replaces [`WRITE_TIMEOUT`] if the connection is used for a [download](super::downloads).
     download_timeout: Option<Duration>,
@@ -131,7 +135,8 @@ impl Connection {
         }
     }
 
-    /// Returns whether the client waits for no response, or only for changes. It may have begun to send a request.
+    /// Returns whether the client waits for no response, or only for changes. It may have begun to send a
+    /// request.
     pub(super) fn is_idle(&self) -> bool {
         self.requests.is_idle() && !self.is_sending()
     }
@@ -140,9 +145,9 @@ impl Connection {
         self.responses.is_some() || self.writing.unsent_bytes() > 0
     }
 
-    /// If the client is slow to send a request or to read its responses, returns how many of the bytes that the
-    /// connection holds it has yet to transfer, and whether it has transferred any lately. Downloads do not count,
-    /// because they are few, and hold one chunk each.
+    /// If the client is slow to send a request or to read its responses, returns how many of the bytes that
+    /// the connection holds it has yet to transfer, and whether it has transferred any lately. Downloads do
+    /// not count, because they are few, and hold one chunk each.
     pub(super) fn lag(&self, now: Instant) -> Option<(usize, bool)> {
         let is_old = |since: Instant| now - since >= SLOW_AFTER;
         let (done, is_moving) = match (&self.responses, &self.admitted) {
@@ -159,12 +164,14 @@ impl Connection {
         Some((account.held().saturating_sub(done), is_moving))
     }
 
-    /// Decides whether the client gets a pong in this tick. Returns whether the connection must [run](Self::run).
+    /// Decides whether the client gets a pong in this tick. Returns whether the connection must
+    /// [run](Self::run).
     ///
-    /// It must also if a response is stalled. The socket reports room only when a large part of its buffer is free, which
-    /// on a slow link may take longer than [`WRITE_TIMEOUT`].
+    /// It must also if a response is stalled. The socket reports room only when a large part of its buffer is
+    /// free, which on a slow link may take longer than [`WRITE_TIMEOUT`].
     pub(super) fn tick(&mut self) -> bool {
-        // If the rest of a request does not arrive, the link is dead in that direction, and the client must notice.
+        // If the rest of a request does not arrive, the link is dead in that direction, and the client must
+        // notice.
         let is_receiving = mem::take(&mut self.has_received) && self.is_incomplete;
         if is_receiving || self.is_throttled || (!self.requests.is_empty() && !self.is_incomplete) {
             self.waited_ticks = self.waited_ticks.saturating_add(1);
@@ -213,7 +220,8 @@ impl Connection {
             if !self.send()? {
                 return Ok(Next::Wait);
             }
-            // Requests that would only wait are read slowly, so that the thread has time for those that can begin.
+            // Requests that would only wait are read slowly, so that the thread has time for those that can
+            // begin.
             if (has_read && self.requests.lanes.has_backlog()) || (step > 0 && begin.elapsed() > TURN_TIME) {
                 break;
             }
@@ -244,14 +252,16 @@ impl Connection {
         self.requests.has_room() && !self.is_throttled
     }
 
-    /// Passes on the complete requests that have arrived, as long as there is room. Returns whether there were any.
+    /// Passes on the complete requests that have arrived, as long as there is room. Returns whether there
+    /// were any.
     fn take_requests(&mut self, shared: &Shared) -> Result<bool, FrameError> {
         let mut taken = 0;
         self.is_throttled = false;
         while self.requests.has_room()
             && let Some(size) = frame::size_of_first(&self.reading.data[taken..], shared.max_bytes)?
         {
-            // The whole request is charged before it is read. Otherwise parts of requests could use up the memory.
+            // The whole request is charged before it is read. Otherwise parts of requests could use up the
+            // memory.
             let (charge, since) = self.admitted.take().unzip();
             let Some(charge) = charge.or_else(|| self.requests.admit(size, &shared.control)) else {
                 self.is_throttled = true;
@@ -296,7 +306,8 @@ impl Connection {
         if let Request::Admin(AdminRequest::Backup) | Request::Peer(PeerRequest::State { .. }) = request {
             self.download_timeout = Some(IDLE_MAX);
         } else if let Request::Peer(PeerRequest::Export(_)) = request {
-            // A server that takes a backup begins its downloads at the same time, and reads them one after the other.
+            // A server that takes a backup begins its downloads at the same time, and reads them one after
+            // the other.
             self.download_timeout = Some(Duration::MAX);
         }
         shared.service.serve(request)

@@ -1,7 +1,8 @@
 //! Downloads, for data that do not fit into one message: backups, and copies of states.
 //!
-//! A download is one request with many responses. A thread writes the data, and the connection takes the next chunk when it
-//! has sent the last one. So TCP controls the speed, and closing the connection cancels the download.
+//! A download is one request with many responses. A thread writes the data, and the connection takes the next
+//! chunk when it has sent the last one. So TCP controls the speed, and closing the connection cancels the
+//! download.
 
 use std::{
     io::{self, Write},
@@ -21,8 +22,8 @@ use crate::{
     task::BoxFuture,
 };
 
-/// The maximum number of concurrent downloads of a server. Each of them may keep a whole state in memory, as it was
-/// when the download began.
+/// The maximum number of concurrent downloads of a server. Each of them may keep a whole state in memory, as
+/// it was when the download began.
 const DOWNLOADS_MAX: usize = 16;
 
 /// The maximum size of a chunk, unless messages must be even smaller.
@@ -41,8 +42,8 @@ struct ChunkWriter {
 }
 
 impl Downloads {
-    /// Starts a download whose chunks have at most `max_bytes`. `write` produces the data on a thread of its own. If it fails or
-    /// panics, the caller gets the error.
+    /// Starts a download whose chunks have at most `max_bytes`. `write` produces the data on a thread of its
+    /// own. If it fails or panics, the caller gets the error.
     pub(super) fn begin(
         &self,
         max_bytes: usize,

@@ -33,27 +33,29 @@ use crate::{
 /// The maximum number of bytes in a response besides the user's data.
 pub(super) const HEAD_BYTES: usize = 64;
 
-/// A read is refused if the state machine has not begun it after this time, so that the client can try another server.
-/// This one may be cut off, or its state machine may hang. A read that has begun has no timeout. On the leader, the time
-/// in which the commands before the read are being applied does not count.
+/// A read is refused if the state machine has not begun it after this time, so that the client can try
+/// another server. This one may be cut off, or its state machine may hang. A read that has begun has no
+/// timeout. On the leader, the time in which the commands before the read are being applied does not count.
 const READ_START_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A read that needs a leader is refused after this time already if the replica knows none. So the reads leave a leader that
-/// is cut off when it steps down, which is about when the others elect the next one.
+/// A read that needs a leader is refused after this time already if the replica knows none. So the reads
+/// leave a leader that is cut off when it steps down, which is about when the others elect the next one.
 const NO_LEADER_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// A read that has begun behind others of its connection is refused as busy if the state machine gets to it only after this time.
-/// Otherwise a window of slow reads could keep the reads of all other connections until their timeouts.
+/// A read that has begun behind others of its connection is refused as busy if the state machine gets to it
+/// only after this time. Otherwise a window of slow reads could keep the reads of all other connections until
+/// their timeouts.
 const BACKLOG_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The reads of a batch run one after the other without a break. After this time, the rest is left for the next request.
+/// The reads of a batch run one after the other without a break. After this time, the rest is left for the
+/// next request.
 const BATCH_TIME: Duration = Duration::from_millis(5);
 
 /// The longest time for which a server holds back its response to [`GroupRequest::AwaitLeader`].
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Serves a request to a group. `max_bytes` is the size of the largest response that the client accepts. There is no
-/// `forwarder` for a request that was forwarded already.
+/// Serves a request to a group. `max_bytes` is the size of the largest response that the client accepts.
+/// There is no `forwarder` for a request that was forwarded already.
 pub(super) fn serve(
     replicas: &Arc<Replicas>,
     group: GroupId,
@@ -195,8 +197,8 @@ impl PendingRead {
     }
 }
 
-/// Cancels a read that has not begun in time, and is ready then. This needs no timer, because the connection polls its
-/// requests in each tick.
+/// Cancels a read that has not begun in time, and is ready then. This needs no timer, because the connection
+/// polls its requests in each tick.
 fn cancel_if_late(replica: &Replica, consistency: Consistency, permit: &Permit) -> impl Future<Output = ()> {
     let needs_leader = matches!(consistency, Consistency::Linearizable | Consistency::Lease);
     let begun = Instant::now();
@@ -210,7 +212,8 @@ fn cancel_if_late(replica: &Replica, consistency: Consistency, permit: &Permit) 
             let core = replica.node.status().core;
             let applied = replica.node.last_applied();
             let Some(leader) = core.leader else { return true };
-            // Expensive commands are as slow on every other server. If the leader gave up too, no read would ever be answered.
+            // Expensive commands are as slow on every other server. If the leader gave up too, no read would
+            // ever be answered.
             let backlog = *backlog.get_or_insert(core.hard_state.commit);
             if leader == core.id && applied_before < applied.min(backlog) {
                 since = Instant::now();
@@ -270,7 +273,8 @@ fn forward(forwarder: Arc<Forwarder>, group: GroupId, request: GroupRequest, max
 
 /// Returns a ticket for the response that `convert` makes of a result.
 ///
-/// The thread that produces the result charges it. The connection may take it much later, if its client does not read.
+/// The thread that produces the result charges it. The connection may take it much later, if its client does
+/// not read.
 fn charged<T: 'static>(
     ticket: Ticket<T>,
     convert: fn(T) -> Response,
@@ -290,7 +294,8 @@ fn charged<T: 'static>(
     charged
 }
 
-/// Charges the user's data in a response. Leaves out what does not fit into a message, or into the memory for clients.
+/// Charges the user's data in a response. Leaves out what does not fit into a message, or into the memory for
+/// clients.
 fn charge(mut response: Response, permit: &Permit, max: usize) -> Response {
     match &mut response {
         Response::Applied(replies) => {

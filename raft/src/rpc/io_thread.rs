@@ -197,7 +197,8 @@ impl IoThread {
         event!(self.shared.conditions, "client_refused", "closed the connection of a new client: {why}");
     }
 
-    /// Serves a connection as far as possible without blocking. Returns whether there is more to do immediately.
+    /// Serves a connection as far as possible without blocking. Returns whether there is more to do
+    /// immediately.
     fn serve(&mut self, number: usize, buffer: &mut [u8]) -> bool {
         let Some(connection) = self.connections.get_mut(&number) else { return false };
         let run = || connection.run(&self.shared, buffer);
@@ -222,16 +223,17 @@ impl IoThread {
         false
     }
 
-    /// Closes the connection that was idle for longest, to make room for a new one. Returns `false` if all clients are
-    /// waiting for responses.
+    /// Closes the connection that was idle for longest, to make room for a new one. Returns `false` if all
+    /// clients are waiting for responses.
     fn close_most_idle(&mut self) -> bool {
         let idle = self.connections.iter().filter(|(_, connection)| connection.is_idle());
         let longest = idle.min_by_key(|(_, connection)| connection.last_used).map(|(number, _)| *number);
         longest.and_then(|number| self.connections.remove(&number)).is_some()
     }
 
-    /// Closes a busy connection to make room for an operator or a server, which must be served however many clients there are.
-    /// Returns whether there was one with a weaker role, or one that uses more than its guaranteed bytes.
+    /// Closes a busy connection to make room for an operator or a server, which must be served however many
+    /// clients there are. Returns whether there was one with a weaker role, or one that uses more than its
+    /// guaranteed bytes.
     fn evict_for(&mut self, role: Role) -> bool {
         let rank = |(number, connection): (&usize, &Connection)| {
             let account = &connection.requests.account;
@@ -246,10 +248,11 @@ impl IoThread {
         first.and_then(|(.., number)| self.connections.remove(&number)).is_some()
     }
 
-    /// Closes slow connections while all connections hold so much memory that no request is read. Returns whether they do.
+    /// Closes slow connections while all connections hold so much memory that no request is read. Returns
+    /// whether they do.
     ///
-    /// Those go first that are furthest from the end of their transfers. The last one stays if it moves at all. Otherwise
-    /// clients on slow links could displace each other for ever.
+    /// Those go first that are furthest from the end of their transfers. The last one stays if it moves at
+    /// all. Otherwise clients on slow links could displace each other for ever.
     fn reclaim(&mut self, now: Instant) -> bool {
         let mut shortage = self.shared.control.excess();
         if shortage == 0 {

@@ -1,21 +1,24 @@
 //! Serves the requests of clients and of other servers.
 //!
-//! A few [I/O threads](io_thread) serve all connections. When such a thread wakes up, it processes the requests of many
-//! clients, so that they reach the node together, and it sends all responses that are ready. With one thread for each
-//! connection, a thread would have to wake up for each request, and again for each response.
+//! A few [I/O threads](io_thread) serve all connections. When such a thread wakes up, it processes the
+//! requests of many clients, so that they reach the node together, and it sends all responses that are ready.
+//! With one thread for each connection, a thread would have to wake up for each request, and again for each
+//! response.
 //!
-//! While it receives a large request or owes a response, the thread sends a **pong** four times a second, which shows the
-//! client that the server is alive. It needs neither the state machine nor the main loop for that. The client does not
-//! ask with a ping, because the ping would have to wait behind the requests.
+//! While it receives a large request or owes a response, the thread sends a **pong** four times a second,
+//! which shows the client that the server is alive. It needs neither the state machine nor the main loop for
+//! that. The client does not ask with a ping, because the ping would have to wait behind the requests.
 //!
 //! The resources that a client can use are limited:
 //!
-//! - Requests wait for their turn and for memory: see [`admission`]. A request has a maximum size, and its bytes must not stop
-//!   for more than a minute.
-//! - Nothing is read or begun for a connection while responses wait to be sent. If its client reads nothing, it is closed
-//!   after ten seconds, or after one second if the connections hold too much memory. A [download](downloads) may wait longer.
-//! - Connections that are idle for ten minutes are closed. If there are too many connections, the one that was idle for
-//!   longest is closed. Clients do not notice this, because they open a new connection for their next request.
+//! - Requests wait for their turn and for memory: see [`admission`]. A request has a maximum size, and its
+//!   bytes must not stop for more than a minute.
+//! - Nothing is read or begun for a connection while responses wait to be sent. If its client reads nothing,
+//!   it is closed after ten seconds, or after one second if the connections hold too much memory. A
+//!   [download](downloads) may wait longer.
+//! - Connections that are idle for ten minutes are closed. If there are too many connections, the one that
+//!   was idle for longest is closed. Clients do not notice this, because they open a new connection for their
+//!   next request.
 
 mod admission;
 mod connection;
@@ -75,8 +78,8 @@ struct Shared {
 }
 
 impl RpcServer {
-    /// Starts the threads, which end when this is dropped. Together they serve at most `max_connections`, and accept
-    /// requests of at most `max_bytes`.
+    /// Starts the threads, which end when this is dropped. Together they serve at most `max_connections`, and
+    /// accept requests of at most `max_bytes`.
     pub(crate) fn start(
         service: Arc<dyn Service>,
         control: Arc<AdmissionControl>,

@@ -1,7 +1,7 @@
 //! The requests of one connection that are in progress.
 //!
-//! A request is [charged](super::admission) before it is read, and its response until it is sent. In between, it
-//! waits for its turn in a lane. Each response is sent as soon as it is ready, so a slow request delays no
+//! A request is [charged](super::admission) before it is read, and its response until it is sent. In between,
+//! it waits for its turn in a lane. Each response is sent as soon as it is ready, so a slow request delays no
 //! other one.
 
 use std::{
@@ -39,7 +39,8 @@ pub(crate) trait Service: Send + Sync {
     /// Responds to a request, either immediately or later. Never blocks.
     fn serve(&self, request: Request) -> NextStep;
 
-    /// See [`ClientAcceptor`](crate::node::internals::ClientAcceptor). A server without a cluster has no predecessors.
+    /// See [`ClientAcceptor`](crate::node::internals::ClientAcceptor). A server without a cluster has no
+    /// predecessors.
     fn knows_predecessors(&self) -> bool {
         true
     }
@@ -82,7 +83,8 @@ impl NextStep {
         }
     }
 
-    /// Serves a [control](RequestKind::Control) request. The future must not begin its work until it is polled.
+    /// Serves a [control](RequestKind::Control) request. The future must not begin its work until it is
+    /// polled.
     pub(super) fn later(response: impl Future<Output = Response> + Send + 'static) -> Self {
         Self::queued((GroupId::METADATA, RequestKind::Control), 1, |_| async { Self::Ready(response.await) })
     }
@@ -198,8 +200,8 @@ impl Requests {
         self.woken.push_back(number);
     }
 
-    /// Has the requests in flight polled again, so that reads can check their timeouts without a timer. Returns
-    /// whether there is anything to [poll](Self::poll).
+    /// Has the requests in flight polled again, so that reads can check their timeouts without a timer.
+    /// Returns whether there is anything to [poll](Self::poll).
     pub(super) fn tick(&mut self) -> bool {
         self.lanes.tick();
         if self.woken.is_empty() {
@@ -210,9 +212,11 @@ impl Requests {
         !self.is_empty() || !self.output.0.is_empty()
     }
 
-    /// Begins some requests whose turn it is, and continues some that were woken. Returns whether there were any.
+    /// Begins some requests whose turn it is, and continues some that were woken. Returns whether there were
+    /// any.
     pub(super) fn poll(&mut self) -> bool {
-        // One large reply fills the output. If replies came first, the replica would get no work until all of them are sent.
+        // One large reply fills the output. If replies came first, the replica would get no work until all of
+        // them are sent.
         self.poll_tasks(Self::begin_next) | self.poll_tasks(|requests| requests.woken.pop_front())
     }
 

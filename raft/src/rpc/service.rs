@@ -1,5 +1,5 @@
-//! Dispatches the requests to a server that belongs to a cluster. [`RpcService`] decides where a request runs, and
-//! [`Dispatcher`] answers those that go to controllers, except downloads.
+//! Dispatches the requests to a server that belongs to a cluster. [`RpcService`] decides where a request
+//! runs, and [`Dispatcher`] answers those that go to controllers, except downloads.
 
 use std::{
     io::{self, Write},
@@ -68,7 +68,8 @@ impl Service for RpcService {
         // The log is taken only on the thread that reads it, because its last user closes it.
         let source = || RepairSource::new(Arc::clone(&self.replicas));
         match (request, self.dispatcher.get().cloned()) {
-            // A server that has not started may be waiting for its repair, and the others may need its data for theirs.
+            // A server that has not started may be waiting for its repair, and the others may need its data
+            // for theirs.
             (Request::Peer(PeerRequest::Announce { server, address }), _) => NextStep::Ready(
                 rpc::Announce::encode(serve_announce(&self.replicas.metadata, server, &address)),
             ),

@@ -9,9 +9,9 @@ use crate::{
 
 /// The requests of one I/O thread that were woken.
 ///
-/// The thread polls the node's tickets as futures. Their waker adds the request to this list, and wakes the thread. The
-/// node calls the wakers of a batch one after the other. So usually the first of them wakes the thread, which then finds
-/// all others in the list.
+/// The thread polls the node's tickets as futures. Their waker adds the request to this list, and wakes the
+/// thread. The node calls the wakers of a batch one after the other. So usually the first of them wakes the
+/// thread, which then finds all others in the list.
 pub(super) struct Wakeups {
     /// The number of each request's connection, and its own number there.
     requests: Mutex<Vec<(usize, u64)>>,

@@ -36,7 +36,8 @@ impl Window {
         width.saturating_sub(self.in_flight.load(Ordering::Relaxed))
     }
 
-    /// Records that the group has served `count` more. Refusals say nothing about the cost, and must not count.
+    /// Records that the group has served `count` more. Refusals say nothing about the cost, and must not
+    /// count.
     pub(super) fn on_served(&self, count: usize) {
         let mut served = self.served.lock();
         *served = Some((served.map_or(0.0, decay) + count as f64, Instant::now()));

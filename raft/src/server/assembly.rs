@@ -35,7 +35,8 @@ use crate::{
 /// The default for the maximum number of clients, if the process may open enough files.
 const CLIENTS_MAX: usize = 16_384;
 
-/// How long a server that stops waits for each thread of the watchdog, and for the other threads that use the disk.
+/// How long a server that stops waits for each thread of the watchdog, and for the other threads that use the
+/// disk.
 const WATCHDOG_STOP_TIMEOUT: Duration = Duration::from_secs(2);
 const DISK_STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -135,8 +136,8 @@ impl StartingServer {
 
         let names = Arc::clone(&replicas.metadata);
         let mut repairer = Repairer::new(conditions.clone(), Box::new(move |group| names.describe(group)));
-        // The main group comes first, so that a program that is too old or cannot open its state takes no part
-        // in the cluster.
+        // The main group comes first, so that a program that is too old or cannot open its state takes no
+        // part in the cluster.
         self.start_group(&replicas, &pool, GroupId::MAIN, &mut repairer)?;
         let replica = self.start_group(&replicas, &pool, GroupId::METADATA, &mut repairer)?;
         // So the server knows its groups and the other servers as soon as it has started.
@@ -292,10 +293,12 @@ impl StartingServer {
         })
     }
 
-    /// Listens for the other servers. If the file `incarnations` is damaged or in a bad block, begins a new one.
+    /// Listens for the other servers. If the file `incarnations` is damaged or in a bad block, begins a new
+    /// one.
     ///
-    /// The server can do without this file. It shows whether another server has lost its data, but such a server never
-    /// comes back with its old node id, because it has lost that too: both are in its file `identity`.
+    /// The server can do without this file. It shows whether another server has lost its data, but such a
+    /// server never comes back with its old node id, because it has lost that too: both are in its file
+    /// `identity`.
     fn listen(&self, address: &str, conditions: &Conditions) -> Result<TcpTransport, ServerError> {
         let cluster = self.info.cluster();
         let node = self.info.node.node_id();

@@ -20,8 +20,8 @@ use crate::{
     typed::State,
 };
 
-/// Configures a server. [`Server::open`] returns one with defaults that suit most programs, and [`start`](Self::start)
-/// runs the server.
+/// Configures a server. [`Server::open`] returns one with defaults that suit most programs, and
+/// [`start`](Self::start) runs the server.
 #[must_use = "call `start` to run the server"]
 pub struct ServerBuilder<R> {
     pub(super) settings: Settings,
@@ -62,43 +62,45 @@ pub struct ServerConfig {
     pub disk: DiskOptions,
     /// The options of the network. The server chooses itself where it keeps the files for it.
     pub tcp: TcpOptions,
-    /// The maximum number of connected clients. If another client connects, the server closes the connection that was
-    /// idle for longest. Default: the number of files that the process may open (`ulimit -n`), less those that the node
-    /// needs, and at most 16,384.
+    /// The maximum number of connected clients. If another client connects, the server closes the connection
+    /// that was idle for longest. Default: the number of files that the process may open (`ulimit -n`), less
+    /// those that the node needs, and at most 16,384.
     pub max_clients: Option<usize>,
-    /// The limit (`docs/guide/limits.md`) for the memory that the connections of clients use together, in bytes. Above
-    /// half of it, no further requests are read, so that there is room for replies. Default: 256 MiB.
+    /// The limit (`docs/guide/limits.md`) for the memory that the connections of clients use together, in
+    /// bytes. Above half of it, no further requests are read, so that there is room for replies. Default: 256
+    /// MiB.
     ///
-    /// If this is too small, clients with large messages wait for each other. If it is too large, clients that do not read
-    /// their replies can use that much memory.
+    /// If this is too small, clients with large messages wait for each other. If it is too large, clients
+    /// that do not read their replies can use that much memory.
     pub max_client_bytes: usize,
     /// The maximum number of commands that this server has passed from clients to a group, and that are not
-    /// applied yet. Within this cap, it passes a 32nd of it, plus as many as the group has applied in the last
-    /// half second. Each connection may always have one request. Default: 2,048.
+    /// applied yet. Within this cap, it passes a 32nd of it, plus as many as the group has applied in the
+    /// last half second. Each connection may always have one request. Default: 2,048.
     ///
     /// 0 means 1, and more than half of the main group's [`Options::max_pending_requests`] means that half. A
     /// named group with a smaller one may refuse the requests of all clients as busy while some are greedy.
     ///
-    /// If this is too small, busy clients are slow: the group commits at most this many commands at a time. If
-    /// it is too large, expensive commands that follow many cheap ones delay the other clients for long
+    /// If this is too small, busy clients are slow: the group commits at most this many commands at a time.
+    /// If it is too large, expensive commands that follow many cheap ones delay the other clients for long
     /// (`docs/guide/limits.md`).
     pub max_client_commands: usize,
-    /// The leader cancels the join of a server that has not answered for this time, and removes it. The server must then
-    /// be started with an empty directory. Default: 3 minutes.
+    /// The leader cancels the join of a server that has not answered for this time, and removes it. The
+    /// server must then be started with an empty directory. Default: 3 minutes.
     ///
-    /// If this is too small, a new server whose machine is rebooted before it has caught up must begin again. If it is
-    /// too large, a server that is lost stays listed for longer, which delays nothing else.
+    /// If this is too small, a new server whose machine is rebooted before it has caught up must begin again.
+    /// If it is too large, a server that is lost stays listed for longer, which delays nothing else.
     pub join_timeout: Duration,
-    /// The time after a command at which the replicas of its group are compared (`docs/guide/state_machines.md`). With `None`,
-    /// this server begins no comparisons. Default: 10 seconds.
+    /// The time after a command at which the replicas of its group are compared
+    /// (`docs/guide/state_machines.md`). With `None`, this server begins no comparisons. Default: 10 seconds.
     ///
-    /// The server waits longer if digests take long, so that they need only a small part of its processor time. If this is
-    /// too large, a difference is found late, and more commands may have caused it.
+    /// The server waits longer if digests take long, so that they need only a small part of its processor
+    /// time. If this is too large, a difference is found late, and more commands may have caused it.
     pub verify_interval: Option<Duration>,
     /// The pause between two passes of the scrubber (`docs/guide/recovery.md`), which reads all entries and
     /// snapshots from the disk. With `None`, there is no scrubber. Default: 1 minute.
     ///
-    /// If this is too large, the other copies of an entry may be damaged too before the first one is repaired.
+    /// If this is too large, the other copies of an entry may be damaged too before the first one is
+    /// repaired.
     pub scrub_interval: Option<Duration>,
     /// How fast the scrubber reads, in bytes per second. Default: 4 MiB.
     ///
@@ -161,8 +163,8 @@ impl<R: State> ServerBuilder<R> {
         Self { settings, state: PhantomData }
     }
 
-    /// Sets the address (`host:port`) at which the server listens for other servers and for clients. Without it, they
-    /// cannot reach this server.
+    /// Sets the address (`host:port`) at which the server listens for other servers and for clients. Without
+    /// it, they cannot reach this server.
     ///
     /// Without a [secret](Self::secret_file), only loopback addresses are allowed, such as `127.0.0.1:7000`.
     pub fn listen(mut self, address: impl Into<String>) -> Self {
@@ -170,17 +172,17 @@ impl<R: State> ServerBuilder<R> {
         self
     }
 
-    /// Sets the address at which other servers and clients reach this server, if it differs from the one at which it
-    /// [listens](Self::listen). This is the case in many containers, and for a server that listens on all addresses of
-    /// its machine (`0.0.0.0:7000`).
+    /// Sets the address at which other servers and clients reach this server, if it differs from the one at
+    /// which it [listens](Self::listen). This is the case in many containers, and for a server that listens
+    /// on all addresses of its machine (`0.0.0.0:7000`).
     pub fn advertise(mut self, address: impl Into<String>) -> Self {
         self.settings.advertise = Some(address.into());
         self
     }
 
-    /// Reads the cluster's secret from a file. All servers have the same one, which nobody else may know. See [`Secret`]
-    /// for how to create it, and those of admins and clients. The server reads the file again every second, so that you
-    /// can change the secret (`docs/guide/security.md`) without a restart.
+    /// Reads the cluster's secret from a file. All servers have the same one, which nobody else may know. See
+    /// [`Secret`] for how to create it, and those of admins and clients. The server reads the file again
+    /// every second, so that you can change the secret (`docs/guide/security.md`) without a restart.
     ///
     /// # Errors
     /// [`SecretError`] if the file cannot be read, or does not contain a secret.
@@ -194,39 +196,42 @@ impl<R: State> ServerBuilder<R> {
         self
     }
 
-    /// Uses TLS certificates instead of a secret, by which servers and clients prove that they belong to the cluster.
-    /// The certificates of servers need the DNS name [`Tls::SERVER`](crate::transport::tcp::Tls::SERVER).
+    /// Uses TLS certificates instead of a secret, by which servers and clients prove that they belong to the
+    /// cluster. The certificates of servers need the DNS name
+    /// [`Tls::SERVER`](crate::transport::tcp::Tls::SERVER).
     #[cfg(feature = "tls")]
     pub fn tls(mut self, tls: crate::transport::tcp::Tls) -> Self {
         self.settings.config.tcp.tls = Some(tls.for_servers());
         self
     }
 
-    /// Allows the server to listen without a secret at an address that other machines can reach. **Everyone who can
-    /// reach the address can then read and change all data.** Use this only in a network that nobody else can reach.
+    /// Allows the server to listen without a secret at an address that other machines can reach. **Everyone
+    /// who can reach the address can then read and change all data.** Use this only in a network that nobody
+    /// else can reach.
     pub fn insecure(mut self) -> Self {
         self.settings.config.tcp.insecure = true;
         self
     }
 
-    /// Creates a cluster of the servers at these addresses. This server must be one of them, and all of them must be
-    /// given the same list. They can be started at different times: `start` waits until all of them are running.
+    /// Creates a cluster of the servers at these addresses. This server must be one of them, and all of them
+    /// must be given the same list. They can be started at different times: `start` waits until all of them
+    /// are running.
     ///
-    /// Without this and without [`join`](Self::join), a new server creates a cluster with itself as the only member. You
-    /// can add others later.
+    /// Without this and without [`join`](Self::join), a new server creates a cluster with itself as the only
+    /// member. You can add others later.
     ///
-    /// A server that belongs to a cluster already only looks for its members at these addresses, in case they have
-    /// moved (`docs/guide/membership.md`). The list never adds or removes a member.
+    /// A server that belongs to a cluster already only looks for its members at these addresses, in case they
+    /// have moved (`docs/guide/membership.md`). The list never adds or removes a member.
     pub fn cluster<A: Into<String>>(mut self, addresses: impl IntoIterator<Item = A>) -> Self {
         self.settings.mode = BootstrapMode::Create(addresses.into_iter().map(Into::into).collect());
         self
     }
 
-    /// Joins the cluster to which the server at `member` belongs. You can call this several times to name several
-    /// members. At least one of them must be running.
+    /// Joins the cluster to which the server at `member` belongs. You can call this several times to name
+    /// several members. At least one of them must be running.
     ///
-    /// A server that belongs to a cluster already only looks for its members at these addresses, in case they have
-    /// moved (`docs/guide/membership.md`).
+    /// A server that belongs to a cluster already only looks for its members at these addresses, in case they
+    /// have moved (`docs/guide/membership.md`).
     pub fn join(mut self, member: impl Into<String>) -> Self {
         match &mut self.settings.mode {
             BootstrapMode::Join(members) => members.push(member.into()),
@@ -241,32 +246,32 @@ impl<R: State> ServerBuilder<R> {
     /// copy of every group, and has no vote. It never creates a cluster, so it needs [`join`](Self::join).
     /// With [`cluster`](Self::cluster), it joins the servers in that list.
     ///
-    /// This has an effect only when the server is started for the first time. From then on the cluster stores its role,
-    /// which [`promote`](crate::Admin::promote) and [`demote`](crate::Admin::demote) change. A server that takes over from another
-    /// one gets the role of that one.
+    /// This has an effect only when the server is started for the first time. From then on the cluster stores
+    /// its role, which [`promote`](crate::Admin::promote) and [`demote`](crate::Admin::demote) change. A
+    /// server that takes over from another one gets the role of that one.
     pub fn learner(mut self) -> Self {
         self.settings.is_learner = true;
         self
     }
 
-    /// Sets how much this server is preferred as a leader, for example because it is near the clients. It may be
-    /// different at each start. Default: 0.
+    /// Sets how much this server is preferred as a leader, for example because it is near the clients. It may
+    /// be different at each start. Default: 0.
     ///
-    /// The leader of each group transfers its leadership (thesis §3.10) to a voter with a higher priority, when that
-    /// has been healthy and current for 5 seconds. The time doubles with each attempt, up to 320 seconds. Unlike
-    /// [`Config::priority`], this has no effect on votes.
+    /// The leader of each group transfers its leadership (thesis §3.10) to a voter with a higher priority,
+    /// when that has been healthy and current for 5 seconds. The time doubles with each attempt, up to 320
+    /// seconds. Unlike [`Config::priority`], this has no effect on votes.
     pub fn priority(mut self, priority: u32) -> Self {
         self.settings.priority = priority;
         self
     }
 
-    /// Lets this server replace an earlier one at the same address. If the directory of this server is new, but the
-    /// cluster already lists a server at its address, the data of that server are lost. This server then joins under a
-    /// new id, and the old one is removed.
+    /// Lets this server replace an earlier one at the same address. If the directory of this server is new,
+    /// but the cluster already lists a server at its address, the data of that server are lost. This server
+    /// then joins under a new id, and the old one is removed.
     ///
-    /// This server gets the data from the others, so a majority of the cluster's servers must be running with their
-    /// data. If the old directory is damaged beyond repair (`docs/guide/recovery.md`), move it aside first,
-    /// and do not delete it.
+    /// This server gets the data from the others, so a majority of the cluster's servers must be running with
+    /// their data. If the old directory is damaged beyond repair (`docs/guide/recovery.md`), move it aside
+    /// first, and do not delete it.
     pub fn take_over(mut self) -> Self {
         self.settings.takes_over = true;
         self
@@ -278,9 +283,9 @@ impl<R: State> ServerBuilder<R> {
         self
     }
 
-    /// Sets the logger for the messages of the server: see [`logging`](crate::logging). By default, the server prints
-    /// warnings and errors to the standard error. With the feature `tracing`, it sends all messages to the subscriber
-    /// of the crate `tracing` instead.
+    /// Sets the logger for the messages of the server: see [`logging`](crate::logging). By default, the
+    /// server prints warnings and errors to the standard error. With the feature `tracing`, it sends all
+    /// messages to the subscriber of the crate `tracing` instead.
     ///
     /// ```no_run
     /// # use quorate::{Server, logging};
@@ -303,8 +308,8 @@ impl<R: State> ServerBuilder<R> {
         self
     }
 
-    /// Starts the server. `state` is the initial state, which must be the same on all servers. A server that has run
-    /// before continues with the state that it had.
+    /// Starts the server. `state` is the initial state, which must be the same on all servers. A server that
+    /// has run before continues with the state that it had.
     ///
     /// Returns when the server belongs to a cluster. It is possible that the cluster has no leader yet.
     ///

@@ -18,15 +18,15 @@ impl<R> ServerBuilder<R> {
     /// Serves a web page that shows the status of the cluster. For the address `127.0.0.1:8080`, open
     /// `http://127.0.0.1:8080` in a browser.
     ///
-    /// The page shows the whole cluster: role, log positions, lag and disk of each server; the rate and the latency of
-    /// commands in the last hour; elections, changes of the membership and warnings; and the groups. The same port
-    /// serves `/metrics` for Prometheus, `/status.json` for scripts, and the probes (`docs/guide/operations.md`)
-    /// `/livez` and `/readyz`. One server with a dashboard is enough. If each
+    /// The page shows the whole cluster: role, log positions, lag and disk of each server; the rate and the
+    /// latency of commands in the last hour; elections, changes of the membership and warnings; and the
+    /// groups. The same port serves `/metrics` for Prometheus, `/status.json` for scripts, and the probes
+    /// (`docs/guide/operations.md`) `/livez` and `/readyz`. One server with a dashboard is enough. If each
     /// server has one, a dashboard is available as long as any server is running.
     ///
-    /// Everyone who can reach the address can read this information, but cannot change anything. There is no password.
-    /// So choose a loopback address, and use it with `ssh -L 8080:127.0.0.1:8080 server`. For any other address, the
-    /// server logs a warning.
+    /// Everyone who can reach the address can read this information, but cannot change anything. There is no
+    /// password. So choose a loopback address, and use it with `ssh -L 8080:127.0.0.1:8080 server`. For any
+    /// other address, the server logs a warning.
     pub fn dashboard(mut self, address: impl Into<String>) -> Self {
         self.settings.dashboard = Some(address.into());
         self

@@ -1,5 +1,6 @@
-//! Tests that all versions of requests, responses, system commands, the metadata and the file `identity` can be read: see `raft/tests/formats`. They are
-//! unit tests because the types are private. Other modules use [`check`] for their own formats.
+//! Tests that all versions of requests, responses, system commands, the metadata and the file `identity` can
+//! be read: see `raft/tests/formats`. They are unit tests because the types are private. Other modules use
+//! [`check`] for their own formats.
 
 #[path = "../../tests/formats/files.rs"]
 pub(crate) mod files;
@@ -346,8 +347,8 @@ fn metadata_commands() -> Vec<MetadataCommand> {
     commands
 }
 
-/// Checks that the values can be read from the files of all versions, and that they are written as in the latest
-/// version. Values are identified by their position in the list, so add new ones at the end.
+/// Checks that the values can be read from the files of all versions, and that they are written as in the
+/// latest version. Values are identified by their position in the list, so add new ones at the end.
 pub(crate) fn check<T: Serialize + DeserializeOwned + PartialEq + Debug>(versions: &[&str], values: &[T]) {
     let names: Vec<_> = (1..=values.len()).map(|number| number.to_string()).collect();
     let bytes = values.iter().map(|value| encode(value).to_vec());

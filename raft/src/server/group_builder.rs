@@ -47,8 +47,8 @@ impl GroupBuilder {
         }
     }
 
-    /// Adds more groups, which [`start_all`](Self::start_all) starts together with the first one. Creating a thousand
-    /// groups at once takes no longer than creating one.
+    /// Adds more groups, which [`start_all`](Self::start_all) starts together with the first one. Creating a
+    /// thousand groups at once takes no longer than creating one.
     ///
     /// ```no_run
     /// # use quorate::{Replicated, Server, server::ServerError};
@@ -63,11 +63,12 @@ impl GroupBuilder {
         self
     }
 
-    /// Sets the servers on which the group has its replicas. They are given by their addresses or their ids (`n3`).
+    /// Sets the servers on which the group has its replicas. They are given by their addresses or their ids
+    /// (`n3`).
     ///
-    /// Without this, a group has a replica on each server if the cluster has up to three servers, three replicas if it
-    /// has four, and five replicas if it has five servers or more. The servers with the fewest replicas are chosen
-    /// first. The choice is adapted when servers join or leave the cluster.
+    /// Without this, a group has a replica on each server if the cluster has up to three servers, three
+    /// replicas if it has four, and five replicas if it has five servers or more. The servers with the fewest
+    /// replicas are chosen first. The choice is adapted when servers join or leave the cluster.
     ///
     /// This has an effect only when the group is created.
     pub fn on<A: Into<String>>(mut self, servers: impl IntoIterator<Item = A>) -> Self {
@@ -75,8 +76,8 @@ impl GroupBuilder {
         self
     }
 
-    /// Sets how long [`start`](Self::start) waits until the servers have agreed that the group exists. By default it
-    /// waits without a limit.
+    /// Sets how long [`start`](Self::start) waits until the servers have agreed that the group exists. By
+    /// default it waits without a limit.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self
@@ -88,18 +89,20 @@ impl GroupBuilder {
         self
     }
 
-    /// Starts the group. `state` is the initial state, which must be the same on all servers. If no server has created
-    /// the group yet, this creates it. Otherwise the group continues with the state that it has.
+    /// Starts the group. `state` is the initial state, which must be the same on all servers. If no server
+    /// has created the group yet, this creates it. Otherwise the group continues with the state that it has.
     ///
-    /// **Call this on every server of the cluster**, including those that have no replica of the group. Replicas can
-    /// move to other servers, and a server runs a replica only if its program has started the group.
+    /// **Call this on every server of the cluster**, including those that have no replica of the group.
+    /// Replicas can move to other servers, and a server runs a replica only if its program has started the
+    /// group.
     ///
     /// If this program has already started the group, this returns the same group, and `state` has no effect.
     /// In any case, it first waits until a majority of the servers has confirmed that the group still exists.
     ///
-    /// If the state panics while it applies a command, its replica [stops applying](crate::node::Failure). Other groups
-    /// continue. [`Group::status`] tells the reason. If it panics while a replica that has moved here starts,
-    /// that is not tried again before the next start of the server, and the condition `stopped` says so.
+    /// If the state panics while it applies a command, its replica [stops applying](crate::node::Failure).
+    /// Other groups continue. [`Group::status`] tells the reason. If it panics while a replica that has moved
+    /// here starts, that is not tried again before the next start of the server, and the condition `stopped`
+    /// says so.
     ///
     /// # Errors
     /// [`ServerError`], whose message says what to do.
@@ -107,12 +110,12 @@ impl GroupBuilder {
         Ok(self.start_all(move |_| state.clone())?.swap_remove(0))
     }
 
-    /// Like [`start`](Self::start), for all [names](Self::and). `state` returns the initial state of the group with the
-    /// given name.
+    /// Like [`start`](Self::start), for all [names](Self::and). `state` returns the initial state of the
+    /// group with the given name.
     ///
     /// # Errors
-    /// The same as [`start`](Self::start). Some of the groups may have been started in this case. It is safe to start
-    /// them again.
+    /// The same as [`start`](Self::start). Some of the groups may have been started in this case. It is safe
+    /// to start them again.
     pub fn start_all<R: State>(self, mut state: impl FnMut(&str) -> R) -> Result<Vec<Group<R>>, ServerError> {
         if ThreadRole::is_any() {
             // This waits for the metadata, which may need this thread.

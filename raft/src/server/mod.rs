@@ -1,33 +1,36 @@
-//! A replicated state on several machines, with everything that it needs: a durable log, a network, sessions and
-//! membership.
+//! A replicated state on several machines, with everything that it needs: a durable log, a network, sessions
+//! and membership.
 //!
 //! The [first page](crate) has a complete program.
 //!
-//! A [`Server`] is a [`Node`](crate::node::Node) with a durable log, a network, client sessions and a table of the
-//! servers. You do not need to assign ids to the servers. They create a cluster together, and store each other's
-//! addresses. Programs that do not run a server use the cluster with a [`Client`](crate::Client).
+//! A [`Server`] is a [`Node`](crate::node::Node) with a durable log, a network, client sessions and a table
+//! of the servers. You do not need to assign ids to the servers. They create a cluster together, and store
+//! each other's addresses. Programs that do not run a server use the cluster with a
+//! [`Client`](crate::Client).
 //!
-//! Besides its own state, a server can have thousands of others, each with its own leader: see [`Server::group`].
+//! Besides its own state, a server can have thousands of others, each with its own leader: see
+//! [`Server::group`].
 //!
 //! # Which server is which
 //! The identity of a server is in its directory. It does not depend on its address or its name. So:
 //!
-//! - The servers in the list that is given to [`cluster`](ServerBuilder::cluster) create a cluster when all of them are
-//!   running and have the same list. They do this only once.
+//! - The servers in the list that is given to [`cluster`](ServerBuilder::cluster) create a cluster when all
+//!   of them are running and have the same list. They do this only once.
 //! - With [`join`](ServerBuilder::join), a server joins an existing cluster.
-//! - A server whose directory was emptied is a **new server**. It no longer knows how it has voted, so it must not
-//!   continue under its old id. With [`take_over`](ServerBuilder::take_over) it replaces the old server, and gets the
-//!   data from the others.
-//! - Never copy a directory to start a second server. If two processes run with the same data, the other servers notice
-//!   it, and ignore both of them.
+//! - A server whose directory was emptied is a **new server**. It no longer knows how it has voted, so it
+//!   must not continue under its old id. With [`take_over`](ServerBuilder::take_over) it replaces the old
+//!   server, and gets the data from the others.
+//! - Never copy a directory to start a second server. If two processes run with the same data, the other
+//!   servers notice it, and ignore both of them.
 //!
-//! The servers cannot detect the following two mistakes. Both create a second, empty cluster beside the old one:
+//! The servers cannot detect the following two mistakes. Both create a second, empty cluster beside the old
+//! one:
 //!
-//! - The directories of several servers are emptied, and then these servers create a cluster with a list that contains
-//!   none of the servers that still have their data.
-//! - The directory of a server is emptied, and the server is started with neither `cluster` nor `join`, or with a list
-//!   that contains only itself. If you have added others to a cluster that began with one server, start that server
-//!   with `join` from then on: see the guide (`docs/guide/membership.md`).
+//! - The directories of several servers are emptied, and then these servers create a cluster with a list that
+//!   contains none of the servers that still have their data.
+//! - The directory of a server is emptied, and the server is started with neither `cluster` nor `join`, or
+//!   with a list that contains only itself. If you have added others to a cluster that began with one server,
+//!   start that server with `join` from then on: see the guide (`docs/guide/membership.md`).
 
 mod assembly;
 mod builder;
@@ -66,8 +69,8 @@ pub use crate::{error::ServerError, replica::GroupConfig};
 
 const CANNOT_WAIT: &str = "a closure or a method of a state cannot wait for the end of a server";
 
-/// A running server with a replicated state: see [the module](self). Clones refer to the same server, and dropping the last
-/// of them [stops](Self::stop) it.
+/// A running server with a replicated state: see [the module](self). Clones refer to the same server, and
+/// dropping the last of them [stops](Self::stop) it.
 ///
 /// It dereferences to the [`Group`] of its main state, which has the methods for commands and reads.
 pub struct Server<R> {
@@ -82,13 +85,15 @@ pub struct Server<R> {
 }
 
 impl<R: State> Server<R> {
-    /// Returns a builder for a server that keeps its data in `directory`. Call [`start`](ServerBuilder::start) to run
-    /// it. For a new server, the directory must be empty, apart from `lost+found`, or not exist.
+    /// Returns a builder for a server that keeps its data in `directory`. Call
+    /// [`start`](ServerBuilder::start) to run it. For a new server, the directory must be empty, apart from
+    /// `lost+found`, or not exist.
     pub fn open(directory: impl AsRef<Path>) -> ServerBuilder<R> {
         ServerBuilder::new(directory.as_ref())
     }
 
-    /// Returns the id of the cluster, which you can [give to its clients](crate::client::ClientBuilder::cluster_id).
+    /// Returns the id of the cluster, which you can [give to its
+    /// clients](crate::client::ClientBuilder::cluster_id).
     #[must_use]
     pub fn cluster_id(&self) -> u64 {
         self.metadata.initial_members.cluster()
@@ -109,9 +114,9 @@ impl<R: State> Server<R> {
     /// Returns a builder for a **group**: another replicated state on the same servers, with its own leader.
     /// [`start`](GroupBuilder::start) runs it.
     ///
-    /// A server can have thousands of groups. They share its log, its port, its connections and its threads, and an
-    /// idle group uses almost no resources. You can create groups at any time, by running the same code on every
-    /// server:
+    /// A server can have thousands of groups. They share its log, its port, its connections and its threads,
+    /// and an idle group uses almost no resources. You can create groups at any time, by running the same
+    /// code on every server:
     ///
     /// ```no_run
     /// # use quorate::{Replicated, Server};
@@ -131,9 +136,9 @@ impl<R: State> Server<R> {
         GroupBuilder::new(self, name.into())
     }
 
-    /// Returns the ids and addresses of the cluster's servers, as far as this server knows them. A server that has moved
-    /// is listed with its new address when the cluster has committed that. The address is empty if another server has
-    /// taken it.
+    /// Returns the ids and addresses of the cluster's servers, as far as this server knows them. A server
+    /// that has moved is listed with its new address when the cluster has committed that. The address is
+    /// empty if another server has taken it.
     #[must_use]
     pub fn addresses(&self) -> Vec<(NodeId, String)> {
         self.metadata
@@ -143,23 +148,24 @@ impl<R: State> Server<R> {
             .collect()
     }
 
-    /// Returns the [groups](Self::group) of the cluster in the order in which they were created, as far as this server knows
-    /// them. Does not wait.
+    /// Returns the [groups](Self::group) of the cluster in the order in which they were created, as far as
+    /// this server knows them. Does not wait.
     #[must_use]
     pub fn groups(&self) -> Vec<GroupStatus> {
         self.reporter.group_statuses(GroupId::MAIN, usize::MAX)
     }
 
-    /// Returns the status of this server: its role, the other members, the disk, and its conditions (`docs/guide/conditions.md`).
-    /// Does not wait, even if the disk or a state machine hangs.
+    /// Returns the status of this server: its role, the other members, the disk, and its conditions
+    /// (`docs/guide/conditions.md`). Does not wait, even if the disk or a state machine hangs.
     #[must_use]
     pub fn server_status(&self) -> ServerStatus {
         self.reporter.server_status()
     }
 
-    /// Returns all metrics of the server, for Prometheus: see `docs/metrics.md`. Rendering them waits for no other server. From the first
-    /// call on, this server asks the others for their statuses every two seconds. The gauges for the health of the cluster are missing
-    /// until they have answered, so call this when the program starts.
+    /// Returns all metrics of the server, for Prometheus: see `docs/metrics.md`. Rendering them waits for no
+    /// other server. From the first call on, this server asks the others for their statuses every two
+    /// seconds. The gauges for the health of the cluster are missing until they have answered, so call this
+    /// when the program starts.
     #[must_use]
     pub fn metrics(&self) -> Metrics {
         self.reporter.observe();
@@ -173,12 +179,12 @@ impl<R: State> Server<R> {
         self.replicas.stop_reason().inspect(|_| logging::flush())
     }
 
-    /// Waits until the server has stopped, and returns the reason. A program that only runs a server usually calls
-    /// [`run_until_signal`](Self::run_until_signal) instead.
+    /// Waits until the server has stopped, and returns the reason. A program that only runs a server usually
+    /// calls [`run_until_signal`](Self::run_until_signal) instead.
     ///
-    /// A server stops when the program [stops](Self::stop) it, and when it cannot continue, for example because its
-    /// disk is broken. In the second case, the program should exit with an error, so that a supervisor such as systemd
-    /// restarts it.
+    /// A server stops when the program [stops](Self::stop) it, and when it cannot continue, for example
+    /// because its disk is broken. In the second case, the program should exit with an error, so that a
+    /// supervisor such as systemd restarts it.
     ///
     /// # Panics
     /// In a closure or a method of a state, because the server cannot stop before that has returned.
@@ -188,15 +194,16 @@ impl<R: State> Server<R> {
         self.stop_reason().unwrap_or(StopReason::Requested)
     }
 
-    /// Waits until the process receives SIGTERM or SIGINT, and then [stops](Self::stop) the server. Call this at the end of
-    /// `main`. It also returns when the server stops for another reason.
+    /// Waits until the process receives SIGTERM or SIGINT, and then [stops](Self::stop) the server. Call this
+    /// at the end of `main`. It also returns when the server stops for another reason.
     ///
     /// Further signals are ignored while the server stops. After this call, the two signals end the process,
-    /// even if the program had ignored them or has a handler of its own. Such a program must call `stop` instead.
+    /// even if the program had ignored them or has a handler of its own. Such a program must call `stop`
+    /// instead.
     ///
     /// # Errors
-    /// [`ServerError::Stopped`] if the server has stopped by itself, for example because its disk is broken. Exit with an
-    /// error then, so that a supervisor such as systemd restarts the program.
+    /// [`ServerError::Stopped`] if the server has stopped by itself, for example because its disk is broken.
+    /// Exit with an error then, so that a supervisor such as systemd restarts the program.
     ///
     /// # Panics
     /// Like [`wait`](Self::wait).
@@ -222,14 +229,15 @@ impl<R: State> Server<R> {
         }
     }
 
-    /// Stops the server, and waits until it has ended. It first transfers the leadership of all groups that it leads, and
-    /// answers the requests that it has accepted. It refuses new ones, which a [`Client`](crate::Client) then sends to
-    /// another server.
+    /// Stops the server, and waits until it has ended. It first transfers the leadership of all groups that
+    /// it leads, and answers the requests that it has accepted. It refuses new ones, which a
+    /// [`Client`](crate::Client) then sends to another server.
     ///
     /// It is possible to call this while another thread [waits](Self::wait).
     ///
     /// # Errors
-    /// [`StopReason`] if the server had already stopped by itself, or if the disk or the state of a group [hangs](StopReason::Hung).
+    /// [`StopReason`] if the server had already stopped by itself, or if the disk or the state of a group
+    /// [hangs](StopReason::Hung).
     pub fn stop(&self) -> Result<(), StopReason> {
         // If another thread is stopping the server, then it waits for the closure that calls this.
         let threads = if ThreadRole::is_any() { self.threads.try_lock() } else { Some(self.threads.lock()) };

@@ -33,7 +33,8 @@ impl Inbox for Discard {
 }
 
 impl StartingServer {
-    /// Returns when neither `group` nor the metadata, which start last, are damaged. Meanwhile the other servers can read this one's log.
+    /// Returns when neither `group` nor the metadata, which start last, are damaged. Meanwhile the other
+    /// servers can read this one's log.
     pub(super) fn repair(
         &self,
         replicas: &Replicas,

@@ -29,27 +29,27 @@ quorate_consensus::debug_as_display!(FormatError);
 pub struct SessionId {
     /// The index of the entry that has opened the session. It distinguishes the sessions of one log.
     pub index: LogIndex,
-    /// The random number in that entry. It distinguishes sessions that were opened at the same index of different logs,
-    /// for example before and after a backup was restored.
+    /// The random number in that entry. It distinguishes sessions that were opened at the same index of
+    /// different logs, for example before and after a backup was restored.
     pub nonce: u64,
 }
 
 /// The options of a session. They are part of the command that opens it, so all nodes use the same ones.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SessionOptions {
-    /// How long the session stays open without a command, in the log's time. It is rounded up to milliseconds.
-    /// Default: 10 minutes.
+    /// How long the session stays open without a command, in the log's time. It is rounded up to
+    /// milliseconds. Default: 10 minutes.
     ///
-    /// If this is too small, a client that was cut off for a while can no longer find out whether its commands were
-    /// applied. If it is too large, the cluster keeps the sessions of clients that have crashed, until it needs
-    /// their room.
+    /// If this is too small, a client that was cut off for a while can no longer find out whether its
+    /// commands were applied. If it is too large, the cluster keeps the sessions of clients that have
+    /// crashed, until it needs their room.
     pub timeout: Duration,
 
-    /// The maximum number of commands in flight, counted from the oldest one whose response has not arrived. Further
-    /// commands wait in the client. Default: 1,024. 0 means 1.
+    /// The maximum number of commands in flight, counted from the oldest one whose response has not arrived.
+    /// Further commands wait in the client. Default: 1,024. 0 means 1.
     ///
-    /// If this is too small, a busy client cannot use the bandwidth of the cluster. If it is too large, each session
-    /// may keep many responses in memory and in snapshots.
+    /// If this is too small, a busy client cannot use the bandwidth of the cluster. If it is too large, each
+    /// session may keep many responses in memory and in snapshots.
     pub window: u64,
 }
 
@@ -62,10 +62,10 @@ impl Default for SessionOptions {
 /// A command for a group of a server, as it is written to the log.
 ///
 /// # Bytes
-/// The first byte contains the format and the kind. The leader's timestamp follows: the term and the milliseconds,
-/// each as eight bytes, little-endian. Clients leave these bytes zero, and the leader overwrites them. All other
-/// numbers have a variable length, with seven bits in each byte. A session is its index, followed by its nonce. The
-/// last field ends with the entry.
+/// The first byte contains the format and the kind. The leader's timestamp follows: the term and the
+/// milliseconds, each as eight bytes, little-endian. Clients leave these bytes zero, and the leader
+/// overwrites them. All other numbers have a variable length, with seven bits in each byte. A session is its
+/// index, followed by its nonce. The last field ends with the entry.
 ///
 /// | first byte | after the timestamp |
 /// |---|---|
@@ -91,11 +91,11 @@ pub enum SessionCommand {
     Apply {
         /// The session to which the command belongs.
         session: SessionId,
-        /// The sequence number of the command in its session. Each command gets a new number, and keeps it when it is
-        /// sent again.
+        /// The sequence number of the command in its session. Each command gets a new number, and keeps it
+        /// when it is sent again.
         sequence: u64,
-        /// The lowest sequence number for which the client still waits for a response. It is at most this command's own
-        /// number. The nodes forget all responses below it, and refuse commands below it.
+        /// The lowest sequence number for which the client still waits for a response. It is at most this
+        /// command's own number. The nodes forget all responses below it, and refuse commands below it.
         first_outstanding: u64,
         /// The command for the state machine.
         command: Bytes,
@@ -113,7 +113,8 @@ const APPLY: u8 = 0x32;
 const CLOSE: u8 = 0x33;
 const ADVANCE_TIME: u8 = 0x34;
 
-/// The size of the timestamp. It is fixed, so that the leader can write it without moving the rest of the command.
+/// The size of the timestamp. It is fixed, so that the leader can write it without moving the rest of the
+/// command.
 const TIMESTAMP_BYTES: usize = 16;
 
 /// The size of the first byte, the timestamp, and four numbers of at most ten bytes each.
@@ -152,8 +153,8 @@ impl SessionCommand {
         first_outstanding: u64,
         command: &[u8],
     ) -> Bytes {
-        // The first outstanding number is never greater than the command's own number, because the client waits for this
-        // command too.
+        // The first outstanding number is never greater than the command's own number, because the client
+        // waits for this command too.
         let behind = sequence.saturating_sub(first_outstanding);
         encode(APPLY, &[session.index.0, session.nonce, sequence, behind], command)
     }
@@ -220,8 +221,8 @@ fn encode(kind: u8, numbers: &[u64], command: &[u8]) -> Bytes {
     out.into()
 }
 
-/// Writes `timestamp` into an encoded command. The command is copied only if its memory is shared. Bytes that are too
-/// short for a command stay as they are.
+/// Writes `timestamp` into an encoded command. The command is copied only if its memory is shared. Bytes that
+/// are too short for a command stay as they are.
 pub(crate) fn stamp(command: Bytes, timestamp: Timestamp) -> Bytes {
     let mut command = BytesMut::from(command);
     if let Some(mut field) = command.get_mut(1..=TIMESTAMP_BYTES) {

@@ -9,7 +9,8 @@ use super::SessionId;
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[must_use = "a command may have been refused"]
 pub enum SessionResponse {
-    /// The state machine has applied the command, now or when it came for the first time. This is its response.
+    /// The state machine has applied the command, now or when it came for the first time. This is its
+    /// response.
     Applied(Reply),
     /// The session was opened, and this is its id.
     Opened(SessionId),
@@ -25,23 +26,24 @@ pub enum SessionResponse {
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum SessionRefusal {
-    /// The session no longer exists: no command came for too long, it had to make room for others, or it was closed.
-    /// The command may have been applied before that.
+    /// The session no longer exists: no command came for too long, it had to make room for others, or it was
+    /// closed. The command may have been applied before that.
     #[error("the session has ended: open another")]
     Expired,
-    /// The client has acknowledged this sequence number, which means that it no longer waits for the response. The
-    /// command was applied before, or never will be.
+    /// The client has acknowledged this sequence number, which means that it no longer waits for the
+    /// response. The command was applied before, or never will be.
     #[error("the client has already acknowledged this sequence number: give each command a new one")]
     Acknowledged,
     /// The session already stores the maximum number of responses
-    /// ([`SessionOptions::window`](super::SessionOptions::window)). The client can send the same command again later.
+    /// ([`SessionOptions::window`](super::SessionOptions::window)). The client can send the same command
+    /// again later.
     #[error("the session has too many commands without a response: wait for earlier ones first")]
     WindowFull,
     /// The bytes are not a valid command.
     #[error("the bytes are not a session command: encode them with `SessionCommand`")]
     NotUnderstood,
-    /// The command **was applied** when it came for the first time, but its response was discarded to stay within the
-    /// limit (`docs/guide/limits.md`).
+    /// The command **was applied** when it came for the first time, but its response was discarded to stay
+    /// within the limit (`docs/guide/limits.md`).
     #[error(
         "the command was applied, so do not send it again, but its reply is no longer stored: reply with less, and read \
          the rest with a query"

@@ -2,11 +2,12 @@
 //!
 //! The table stores two kinds of data:
 //!
-//! - A **record** says that a session is open, or that a command was applied. Records decide whether a command is
-//!   applied, so they are the same on every node. When there are too many, the least recently used session ends.
-//! - The size of a **large response** may differ between nodes, for example while a rolling update adds a field to a
-//!   reply. So it must never decide whether a command is applied. When there is no room, the largest response is
-//!   discarded, and its record stays.
+//! - A **record** says that a session is open, or that a command was applied. Records decide whether a
+//!   command is applied, so they are the same on every node. When there are too many, the least recently used
+//!   session ends.
+//! - The size of a **large response** may differ between nodes, for example while a rolling update adds a
+//!   field to a reply. So it must never decide whether a command is applied. When there is no room, the
+//!   largest response is discarded, and its record stays.
 
 use std::{
     cmp::Reverse,
@@ -30,7 +31,8 @@ pub struct SessionUsage {
     pub sessions: u64,
     /// The bytes that their stored responses count as.
     pub response_bytes: u64,
-    /// How many sessions were ended and responses discarded to make room, since this node has loaded its state.
+    /// How many sessions were ended and responses discarded to make room, since this node has loaded its
+    /// state.
     pub evictions: u64,
 }
 
@@ -55,7 +57,8 @@ const REPEAT_DISTANCE: usize = 256;
 /// The maximum of bytes for the stored responses of all sessions.
 const RESPONSE_BYTES_MAX: u64 = 64 << 20;
 
-/// Each command that its client has not acknowledged counts as this many bytes, even if its response was discarded.
+/// Each command that its client has not acknowledged counts as this many bytes, even if its response was
+/// discarded.
 pub(super) const RECORD_BYTES: u64 = 256;
 
 /// A response of up to this size is included in [`RECORD_BYTES`], and is never discarded.
@@ -71,8 +74,8 @@ pub(super) struct Limits {
 /// All sessions after a certain entry of the log.
 pub(crate) struct SessionTable {
     time: LogTime,
-    /// A persistent map. A snapshot takes a copy of it, which shares its memory. A later change copies only the part
-    /// that changes.
+    /// A persistent map. A snapshot takes a copy of it, which shares its memory. A later change copies only
+    /// the part that changes.
     sessions: OpenSessions,
     /// When each session ends if no further command comes, the earliest first.
     ends: BTreeSet<(u64, SessionId)>,
@@ -121,10 +124,12 @@ pub(super) struct SessionState {
     pub(super) used_ms: u64,
     /// The index of its last command.
     pub(super) used: LogIndex,
-    /// The client has acknowledged all sequence numbers below this one, and does not wait for their responses.
+    /// The client has acknowledged all sequence numbers below this one, and does not wait for their
+    /// responses.
     pub(super) first_outstanding: u64,
-    /// The responses that the client may still need, by sequence number. They change with every command, and the window
-    /// limits their number. So copying them once for each snapshot costs less than a persistent map.
+    /// The responses that the client may still need, by sequence number. They change with every command, and
+    /// the window limits their number. So copying them once for each snapshot costs less than a persistent
+    /// map.
     pub(super) responses: BTreeMap<u64, Option<Reply>>,
 }
 
@@ -162,8 +167,8 @@ impl SessionTable {
         *self = Self { limits: self.limits, ..Self::of(contents) };
     }
 
-    /// Handles the command at `index` of the log, after [its time](Self::advance_time). Calls `apply` if it has a command for the
-    /// state that has not come before.
+    /// Handles the command at `index` of the log, after [its time](Self::advance_time). Calls `apply` if it
+    /// has a command for the state that has not come before.
     pub(crate) fn apply<E>(
         &mut self,
         index: LogIndex,
@@ -208,7 +213,8 @@ impl SessionTable {
     /// Ends sessions and discards large responses until the rest is within the limits.
     fn evict(&mut self) {
         let Limits { sessions, response_bytes } = self.limits;
-        // Only the records decide which sessions end, because the sizes of responses may differ between nodes.
+        // Only the records decide which sessions end, because the sizes of responses may differ between
+        // nodes.
         while (self.sessions.size() > sessions || self.sizes.record_bytes > response_bytes)
             && let Some(&(_, id)) = self.last_uses.first()
         {
@@ -223,8 +229,8 @@ impl SessionTable {
         }
     }
 
-    /// Moves the log's time to the timestamp of a command. Ends the sessions whose timeout has passed. Returns
-    /// how much time has passed, in milliseconds.
+    /// Moves the log's time to the timestamp of a command. Ends the sessions whose timeout has passed.
+    /// Returns how much time has passed, in milliseconds.
     pub(crate) fn advance_time(&mut self, timestamp: Timestamp) -> u64 {
         let passed_ms = timestamp.ms_since(self.time.last);
         if passed_ms == 0 {
@@ -297,7 +303,8 @@ impl SessionTable {
         Ok(state)
     }
 
-    /// Stores the response to a command of a session, or discards it. Returns whether the command had no record yet.
+    /// Stores the response to a command of a session, or discards it. Returns whether the command had no
+    /// record yet.
     fn store(&mut self, id: SessionId, sequence: u64, response: Option<Reply>) -> bool {
         let Some(state) = self.sessions.get_mut(&id) else { return true };
         let old = state.responses.remove(&sequence);
@@ -327,7 +334,8 @@ impl SessionState {
     /// Returns the reply to a command that was applied before, or `None` if it must be applied now.
     fn stored(&self, sequence: u64) -> Result<Option<Reply>, SessionRefusal> {
         match self.responses.get(&sequence) {
-            // The responses below the first outstanding number were forgotten, so their commands would look new.
+            // The responses below the first outstanding number were forgotten, so their commands would look
+            // new.
             _ if sequence < self.first_outstanding => Err(SessionRefusal::Acknowledged),
             Some(response) => response.clone().map(Some).ok_or(SessionRefusal::ResponseDiscarded),
             None if sequence - self.first_outstanding >= self.window => Err(SessionRefusal::WindowFull),
@@ -340,8 +348,8 @@ impl SessionState {
         self.used_ms.saturating_add(self.timeout_ms)
     }
 
-    /// Forgets the responses below `first_outstanding`. Commands may arrive in a different order than they were sent,
-    /// so only a higher number than before counts.
+    /// Forgets the responses below `first_outstanding`. Commands may arrive in a different order than they
+    /// were sent, so only a higher number than before counts.
     fn acknowledge(&mut self, id: SessionId, first_outstanding: u64, sizes: &mut ResponseSizes) {
         if first_outstanding > self.first_outstanding {
             self.first_outstanding = first_outstanding;

@@ -1,4 +1,5 @@
-//! What the library needs to use futures without an async runtime: timers, and a way for a thread to wait for a future.
+//! What the library needs to use futures without an async runtime: timers, and a way for a thread to wait for
+//! a future.
 
 mod timer;
 
@@ -31,8 +32,8 @@ pub(crate) async fn until<T>(end: impl Future<Output = ()>, future: impl Future<
     .await
 }
 
-/// Waits for all futures at the same time, and passes each output to `on_output` as it arrives. Returns early, and
-/// returns `true`, if that returns `true`.
+/// Waits for all futures at the same time, and passes each output to `on_output` as it arrives. Returns
+/// early, and returns `true`, if that returns `true`.
 pub(crate) async fn any<T>(
     futures: impl IntoIterator<Item = impl Future<Output = T>>,
     mut on_output: impl FnMut(T) -> bool,

@@ -1,7 +1,8 @@
-//! Timers for futures, without an async runtime. One thread wakes all tasks of the process whose pauses have ended.
+//! Timers for futures, without an async runtime. One thread wakes all tasks of the process whose pauses have
+//! ended.
 //!
-//! The crate `futures-timer` does the same, but it is hardly maintained any more, and panics if the system cannot
-//! create a thread.
+//! The crate `futures-timer` does the same, but it is hardly maintained any more, and panics if the system
+//! cannot create a thread.
 
 use std::{
     collections::BTreeMap,
@@ -110,8 +111,8 @@ impl Timer {
         let own = Arc::clone(self);
         state.is_running = thread::spawn("quorate-timer", move || own.run()).is_ok();
         if !state.is_running {
-            // The system cannot create a thread. Wake the task at once. It checks the time and comes back here, until
-            // the pause has ended or a thread can be created.
+            // The system cannot create a thread. Wake the task at once. It checks the time and comes back
+            // here, until the pause has ended or a thread can be created.
             let task = state.tasks.remove(&end);
             drop(state);
             if let Some(task) = task {

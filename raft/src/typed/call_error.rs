@@ -25,18 +25,19 @@ pub enum CallError {
     /// The [`Client`](crate::Client) was given this address, which lacks a host or a port. Nothing was done.
     #[error("`{0}` is not an address with a port: write it as host:port")]
     InvalidAddress(Arc<str>),
-    /// The servers and this program do not accept each other's secret or certificate (`docs/guide/security.md`), or only one side
-    /// has any. Nothing was done. The text says what is wrong with each server.
+    /// The servers and this program do not accept each other's secret or certificate
+    /// (`docs/guide/security.md`), or only one side has any. Nothing was done. The text says what is wrong
+    /// with each server.
     #[error(
         "this program cannot authenticate itself or the servers, and nothing was done ({0}): check its `secret_file` or `tls`"
     )]
     Unauthenticated(Arc<str>),
-    /// It is unknown whether the command has taken effect. To be able to try again without applying a command twice,
-    /// use keys (`docs/guide/clients.md`).
+    /// It is unknown whether the command has taken effect. To be able to try again without applying a command
+    /// twice, use keys (`docs/guide/clients.md`).
     #[error("it is unknown whether the command has taken effect: {0}")]
     Unknown(UnknownReason),
-    /// The timeout has passed without a result. The command may have taken effect, or may still do so. To be able to
-    /// try again without applying a command twice, use keys (`docs/guide/clients.md`).
+    /// The timeout has passed without a result. The command may have taken effect, or may still do so. To be
+    /// able to try again without applying a command twice, use keys (`docs/guide/clients.md`).
     #[error("the timeout has passed without a result: the command may have taken effect, or may still do so")]
     TimedOut,
     /// No server that answers knows a [group](crate::Client::group) with this name. Nothing was done.
@@ -45,8 +46,8 @@ pub enum CallError {
     /// The [group](crate::Group) was removed, together with its state. Nothing was done.
     #[error("the group was removed, with its state: start it again to have a new one")]
     GroupRemoved,
-    /// All servers that the client knows belong to another cluster, which was not restored from the client's. Nothing
-    /// was sent to them.
+    /// All servers that the client knows belong to another cluster, which was not restored from the client's.
+    /// Nothing was sent to them.
     #[error(
         "the servers belong to cluster {found:016x}, and this program to cluster {expected:016x}: correct the \
          addresses, or create a new client if the cluster was replaced on purpose{}",
@@ -60,40 +61,40 @@ pub enum CallError {
         /// Whether the command was sent to the client's cluster before, and got no answer.
         was_sent: bool,
     },
-    /// The secret or the certificate of this program has too weak a [role](crate::transport::tcp::Role) for the request.
-    /// Nothing was done.
+    /// The secret or the certificate of this program has too weak a [role](crate::transport::tcp::Role) for
+    /// the request. Nothing was done.
     #[error("this request needs the role `{}`: connect with {}", needs.name(), needs.credential())]
     Forbidden {
         /// The weakest role that may send the request.
         needs: Role,
     },
-    /// The command [cannot be encoded](super#which-types), and was not proposed. Or the result of a read cannot be
-    /// decoded.
+    /// The command [cannot be encoded](super#which-types), and was not proposed. Or the result of a read
+    /// cannot be decoded.
     #[error(transparent)]
     Encoding(#[from] EncodingError),
-    /// The command has taken effect, but the server could not [encode](super#which-types) its reply, or the reply
-    /// is too large for a message. The text says why.
+    /// The command has taken effect, but the server could not [encode](super#which-types) its reply, or the
+    /// reply is too large for a message. The text says why.
     #[error("the command was applied, so do not send it again, but its reply cannot be sent: {0}")]
     ReplyNotEncoded(Arc<str>),
-    /// The command has taken effect, and was sent again because its reply had not arrived. But the servers have
-    /// discarded the reply, to stay within their limit (`docs/guide/limits.md`).
+    /// The command has taken effect, and was sent again because its reply had not arrived. But the servers
+    /// have discarded the reply, to stay within their limit (`docs/guide/limits.md`).
     #[error("{}", SessionRefusal::ResponseDiscarded)]
     ReplyDiscarded,
-    /// [`Replicated::query`](super::Replicated::query) does not answer this command, for example because it changes the
-    /// state. Nothing was done.
+    /// [`Replicated::query`](super::Replicated::query) does not answer this command, for example because it
+    /// changes the state. Nothing was done.
     #[error("`Replicated::query` does not answer this command: use `call`, or answer the command there")]
     NotReadOnly,
     /// The server could not answer the read. The text says why.
     #[error("{0}")]
     ReadFailed(Arc<str>),
-    /// The state has failed at the command, and an operator has [skipped](crate::admin::GroupAdmin::skip) it. It has
-    /// not taken effect, and never will.
+    /// The state has failed at the command, and an operator has [skipped](crate::admin::GroupAdmin::skip) it.
+    /// It has not taken effect, and never will.
     #[error(
         "the state machine has failed at this command, and an operator has skipped it: do not send it again"
     )]
     Skipped,
-    /// The servers do not know the command, or their reply has another type than this program expects. The command may
-    /// have taken effect.
+    /// The servers do not know the command, or their reply has another type than this program expects. The
+    /// command may have taken effect.
     #[error(
         "this program and the servers use different types of commands or replies: run versions with the same types"
     )]
@@ -103,8 +104,8 @@ pub enum CallError {
         "the state has not changed as expected before the timeout: wait again, or for longer (`with_timeout`)"
     )]
     WaitTimedOut,
-    /// The state's own thread has begun to wait for its group, for example in the closure of a read, or a main loop has in a
-    /// callback. Only that thread could answer.
+    /// The state's own thread has begun to wait for its group, for example in the closure of a read, or a
+    /// main loop has in a callback. Only that thread could answer.
     #[error(
         "a closure or a method of a state cannot wait for its own group: return first, and make the call afterwards"
     )]

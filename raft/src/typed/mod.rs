@@ -1,6 +1,8 @@
-//! States that are made of serde types: in memory ([`Replicated`]), or in a database ([`OnDiskStateMachine`]).
+//! States that are made of serde types: in memory ([`Replicated`]), or in a database
+//! ([`OnDiskStateMachine`]).
 //!
-//! [`node::typed`](crate::node::typed) says which types can be encoded, how they may change, and what to do with a large state.
+//! [`node::typed`](crate::node::typed) says which types can be encoded, how they may change, and what to do
+//! with a large state.
 
 mod call_error;
 mod on_disk;

@@ -36,9 +36,9 @@ pub type DatabaseError = crate::node::BoxError;
 pub enum Commit<R> {
     /// The changes and the metadata were committed.
     Done,
-    /// The database has refused the changes of the last command, for example because of a deferred foreign key. It has
-    /// rolled them back together with the metadata. This value replaces the reply to that command, and the library
-    /// commits again. Like applying a command, this must be deterministic.
+    /// The database has refused the changes of the last command, for example because of a deferred foreign
+    /// key. It has rolled them back together with the metadata. This value replaces the reply to that
+    /// command, and the library commits again. Like applying a command, this must be deterministic.
     Rejected(R),
 }
 
@@ -54,33 +54,38 @@ impl<R> Commit<R> {
 
 /// A replicated state that stores its data durably itself, for example in an embedded database.
 ///
-/// Use this for states that do not fit into memory, or that are too large to be written to a snapshot again and again.
-/// For all others, a [`Replicated`](super::Replicated) type is simpler. The guide (`docs/guide/state_machines.md`)
-/// explains when to use which, and `examples/ledger/ledger.rs` is a complete program.
+/// Use this for states that do not fit into memory, or that are too large to be written to a snapshot again
+/// and again. For all others, a [`Replicated`](super::Replicated) type is simpler. The guide
+/// (`docs/guide/state_machines.md`) explains when to use which, and `examples/ledger/ledger.rs` is a complete
+/// program.
 ///
 /// To start a server with such a state, pass it an [`OnDisk`], which knows how to open the state.
 ///
 /// # Transactions
-/// The library's log makes each command durable before it is applied, so the database need not wait for its disk:
+/// The library's log makes each command durable before it is applied, so the database need not wait for its
+/// disk:
 ///
 /// 1. [`apply`](Self::apply) changes the database in a transaction, and leaves that open.
-/// 2. [`commit`](Self::commit) adds the library's metadata to the transaction, and commits it **without a sync**.
+/// 2. [`commit`](Self::commit) adds the library's metadata to the transaction, and commits it **without a
+///    sync**.
 /// 3. [`sync`](Self::sync) makes the commits durable. This happens about once a second.
 ///
-/// After a crash or a power failure, the database must be as it was after **one of its commits**, and not before the
-/// last sync. SQLite promises this with `journal_mode=WAL` and `synchronous=NORMAL`, and redb with `Durability::None`.
-/// The metadata tell the library which commit that is, and it applies the later commands again. So **only `commit` may
-/// commit**. Changes that are committed without the metadata would be applied twice.
+/// After a crash or a power failure, the database must be as it was after **one of its commits**, and not
+/// before the last sync. SQLite promises this with `journal_mode=WAL` and `synchronous=NORMAL`, and redb with
+/// `Durability::None`. The metadata tell the library which commit that is, and it applies the later commands
+/// again. So **only `commit` may commit**. Changes that are committed without the metadata would be applied
+/// twice.
 ///
 /// # Reads
-/// Reads use a [`View`](Self::View) on other threads. So a slow read delays no command, and no read can change the state.
+/// Reads use a [`View`](Self::View) on other threads. So a slow read delays no command, and no read can
+/// change the state.
 ///
 /// # Errors
-/// If a command, a timer or a migration returns an error, or the commit that follows it, the replica
-/// [stops applying](crate::node::Failure) and names the index. After any other error, the server or the group stops with
-/// [`StopReason::State`](crate::node::StopReason::State). Nothing is lost: after a restart, the state continues from
-/// the last commit, and the log has all later commands. So return only errors of the disk and the database this way.
-/// Report invalid commands in the reply.
+/// If a command, a timer or a migration returns an error, or the commit that follows it, the replica [stops
+/// applying](crate::node::Failure) and names the index. After any other error, the server or the group stops
+/// with [`StopReason::State`](crate::node::StopReason::State). Nothing is lost: after a restart, the state
+/// continues from the last commit, and the log has all later commands. So return only errors of the disk and
+/// the database this way. Report invalid commands in the reply.
 pub trait OnDiskStateMachine: Send + Sized + 'static {
     /// The commands that change the state. Usually this is an enum.
     type Command: Serialize + DeserializeOwned;
@@ -90,14 +95,15 @@ pub trait OnDiskStateMachine: Send + Sized + 'static {
     /// [`Group::read`](crate::Group::read) get a reference to it.
     type View: Send + 'static;
 
-    /// The latest version of the state that this program knows: see [`Replicated::VERSION`](super::Replicated::VERSION).
+    /// The latest version of the state that this program knows: see
+    /// [`Replicated::VERSION`](super::Replicated::VERSION).
     const VERSION: u32 = 1;
 
     /// Whether one transaction may contain all commands of a batch, which is faster.
     ///
-    /// By default, each command has a transaction of its own, without any other changes in it. Then `apply` may roll
-    /// the transaction back, as SQLite does for `INSERT OR ROLLBACK`, and `commit` may [reject](Commit::Rejected) the
-    /// command. With batches, neither is allowed.
+    /// By default, each command has a transaction of its own, without any other changes in it. Then `apply`
+    /// may roll the transaction back, as SQLite does for `INSERT OR ROLLBACK`, and `commit` may
+    /// [reject](Commit::Rejected) the command. With batches, neither is allowed.
     const BATCH_COMMITS: bool = false;
 
     /// Whether each backup is restored into a temporary directory while it is written, to verify that
@@ -106,7 +112,8 @@ pub trait OnDiskStateMachine: Send + Sized + 'static {
     /// If you turn this off, test your backups yourself, by restoring them and starting a server.
     const VERIFY_BACKUPS: bool = true;
 
-    /// Applies one command, like [`Replicated::apply`](super::Replicated::apply). It must be just as **deterministic**.
+    /// Applies one command, like [`Replicated::apply`](super::Replicated::apply). It must be just as
+    /// **deterministic**.
     ///
     /// Begin a transaction if none is open, and do not commit it. The same goes for the next two methods.
     ///
@@ -114,7 +121,8 @@ pub trait OnDiskStateMachine: Send + Sized + 'static {
     /// If the database has failed.
     fn apply(&mut self, command: Self::Command) -> Result<Self::Reply, DatabaseError>;
 
-    /// Switches to a new version of the state: see [`Replicated::begin_version`](super::Replicated::begin_version).
+    /// Switches to a new version of the state: see
+    /// [`Replicated::begin_version`](super::Replicated::begin_version).
     ///
     /// # Errors
     /// If the database has failed.
@@ -132,15 +140,15 @@ pub trait OnDiskStateMachine: Send + Sized + 'static {
     }
 
     /// Returns the time until something happens in the state without a command: see
-    /// [`Replicated::next_deadline`](super::Replicated::next_deadline). It is called after each batch of commands, so keep the answer
-    /// in memory.
+    /// [`Replicated::next_deadline`](super::Replicated::next_deadline). It is called after each batch of
+    /// commands, so keep the answer in memory.
     fn next_deadline(&self) -> Option<Duration> {
         None
     }
 
-    /// Tells the state the current epoch: see [`Replicated::begin_epoch`](super::Replicated::begin_epoch). The library
-    /// stores it, and calls this again whenever it has opened the state. So keep it in a field, and do not change the
-    /// database here.
+    /// Tells the state the current epoch: see [`Replicated::begin_epoch`](super::Replicated::begin_epoch).
+    /// The library stores it, and calls this again whenever it has opened the state. So keep it in a field,
+    /// and do not change the database here.
     fn set_epoch(&mut self, _epoch: u64) {}
 
     /// Returns the version of the state that introduced this command: see
@@ -149,16 +157,17 @@ pub trait OnDiskStateMachine: Send + Sized + 'static {
         1
     }
 
-    /// Stores `metadata` under `key`, in place of any earlier value, and commits that together with all changes since
-    /// the last commit. This should not wait for the disk. There may be no other changes, and so no open transaction.
+    /// Stores `metadata` under `key`, in place of any earlier value, and commits that together with all
+    /// changes since the last commit. This should not wait for the disk. There may be no other changes, and
+    /// so no open transaction.
     ///
-    /// The metadata contain the index up to which the log was applied, and what has changed in the sessions of clients.
-    /// They usually have about a hundred bytes for each command. The keys count up from 0, and from time to time
-    /// they begin there again. Never delete any.
+    /// The metadata contain the index up to which the log was applied, and what has changed in the sessions
+    /// of clients. They usually have about a hundred bytes for each command. The keys count up from 0, and
+    /// from time to time they begin there again. Never delete any.
     ///
     /// # Errors
-    /// If the database has failed. Nothing of the transaction may be visible then. If only the command is at fault,
-    /// roll back and return [`Commit::Rejected`].
+    /// If the database has failed. Nothing of the transaction may be visible then. If only the command is at
+    /// fault, roll back and return [`Commit::Rejected`].
     fn commit(&mut self, key: u32, metadata: &[u8]) -> Result<Commit<Self::Reply>, DatabaseError>;
 
     /// Returns the metadata that were last committed under `key`, or `None` if there are none.
@@ -176,9 +185,11 @@ pub trait OnDiskStateMachine: Send + Sized + 'static {
     /// If the database has failed.
     fn sync(&mut self) -> Result<(), DatabaseError>;
 
-    /// Returns a view of the last commit, which must not see later ones. Everything is committed when this is called.
+    /// Returns a view of the last commit, which must not see later ones. Everything is committed when this is
+    /// called.
     ///
-    /// This is called for each read, so it must be fast. The view is used on another thread, and may outlive the state.
+    /// This is called for each read, so it must be fast. The view is used on another thread, and may outlive
+    /// the state.
     ///
     /// # Errors
     /// If the database has failed. Only this read fails then.
@@ -192,12 +203,13 @@ pub trait OnDiskStateMachine: Send + Sized + 'static {
         Ok(None)
     }
 
-    /// Returns the digest by which servers compare their replicas (`docs/guide/state_machines.md`). It is called on another
-    /// thread, and may take long. By default there is none, and the replicas are reported as **unchecked**.
+    /// Returns the digest by which servers compare their replicas (`docs/guide/state_machines.md`). It is
+    /// called on another thread, and may take long. By default there is none, and the replicas are reported
+    /// as **unchecked**.
     ///
-    /// The digest must be logical: [add up](Digest) the digests of all rows, without the metadata of the library. The files
-    /// of equal databases usually differ. Equal states must have equal digests in all programs with the same
-    /// [`VERSION`](Self::VERSION).
+    /// The digest must be logical: [add up](Digest) the digests of all rows, without the metadata of the
+    /// library. The files of equal databases usually differ. Equal states must have equal digests in all
+    /// programs with the same [`VERSION`](Self::VERSION).
     ///
     /// # Errors
     /// If the database has failed. The replica is then left out of this comparison.
@@ -205,21 +217,22 @@ pub trait OnDiskStateMachine: Send + Sized + 'static {
         Ok(None)
     }
 
-    /// Returns a consistent copy of the state, for another server or a backup. It may contain the metadata, but need
-    /// not. Everything is committed and synced when this is called.
+    /// Returns a consistent copy of the state, for another server or a backup. It may contain the metadata,
+    /// but need not. Everything is committed and synced when this is called.
     ///
-    /// This must be fast. The copy is read later on another thread, while commands continue to be applied. It may be
-    /// read more than once, and must have the same bytes each time. It is dropped when its transfer has ended.
+    /// This must be fast. The copy is read later on another thread, while commands continue to be applied. It
+    /// may be read more than once, and must have the same bytes each time. It is dropped when its transfer
+    /// has ended.
     ///
     /// # Errors
     /// If the database has failed.
     fn snapshot(&self) -> Result<DatabaseSnapshot, DatabaseError>;
 
-    /// Fills this state from a [`DatabaseSnapshot::Stream`]. The state was just opened in an empty directory. A state
-    /// whose snapshots are [files](DatabaseSnapshot::Files) does not need this method.
+    /// Fills this state from a [`DatabaseSnapshot::Stream`]. The state was just opened in an empty directory.
+    /// A state whose snapshots are [files](DatabaseSnapshot::Files) does not need this method.
     ///
-    /// This method may commit without metadata, as often as it likes. If the process ends before the next sync, the
-    /// library empties the directory and restores the snapshot again.
+    /// This method may commit without metadata, as often as it likes. If the process ends before the next
+    /// sync, the library empties the directory and restores the snapshot again.
     ///
     /// # Errors
     /// If the database has failed, or the snapshot is not valid.
@@ -259,15 +272,17 @@ pub struct OnDisk<D> {
 type Open<D> = dyn Fn(&Path) -> Result<D, DatabaseError> + Send + Sync;
 
 impl<D: OnDiskStateMachine> OnDisk<D> {
-    /// Creates an `OnDisk` with the function `open`, which opens the state in the given directory. If the directory is
-    /// empty, `open` creates a new state, which must be the same on all servers.
+    /// Creates an `OnDisk` with the function `open`, which opens the state in the given directory. If the
+    /// directory is empty, `open` creates a new state, which must be the same on all servers.
     ///
-    /// The directory is inside the server's data directory, and each replica of a group has its own. It must contain
-    /// all files of the state, and no other files. The library deletes its contents when the replica leaves this
-    /// server, or receives a new state from another server. To [verify a backup](OnDiskStateMachine::VERIFY_BACKUPS), it opens a
-    /// second state in another directory, while the first one is in use.
+    /// The directory is inside the server's data directory, and each replica of a group has its own. It must
+    /// contain all files of the state, and no other files. The library deletes its contents when the replica
+    /// leaves this server, or receives a new state from another server. To [verify a
+    /// backup](OnDiskStateMachine::VERIFY_BACKUPS), it opens a second state in another directory, while the
+    /// first one is in use.
     ///
-    /// If `open` fails while the server is running, because the process has no free file descriptor, it is called again later.
+    /// If `open` fails while the server is running, because the process has no free file descriptor, it is
+    /// called again later.
     pub fn new<E: Into<DatabaseError>>(open: impl Fn(&Path) -> Result<D, E> + Send + Sync + 'static) -> Self {
         let open = move |directory: &Path| {
             let as_io = |error: DatabaseError| error.downcast().map_or_else(io::Error::other, |error| *error);
@@ -325,7 +340,8 @@ struct OnDiskAdapter<D> {
     journal: Journal,
     /// Whether the state was created again and not synced since then.
     is_unfinished: bool,
-    /// Whether the open transaction contains one command and nothing else, so that its commit may be rejected.
+    /// Whether the open transaction contains one command and nothing else, so that its commit may be
+    /// rejected.
     may_reject: bool,
 }
 

@@ -79,8 +79,8 @@ pub trait State: Clone + Send + 'static {
     }
 }
 
-/// A state with its types erased, as a replica calls it. Commands and replies are bytes here. The methods are those of
-/// [`Replicated`] and [`OnDiskStateMachine`](super::OnDiskStateMachine).
+/// A state with its types erased, as a replica calls it. Commands and replies are bytes here. The methods are
+/// those of [`Replicated`] and [`OnDiskStateMachine`](super::OnDiskStateMachine).
 #[doc(hidden)]
 pub trait UserState: Send {
     /// Fails with [`UnknownCommand`](crate::node::UnknownCommand) if the command cannot be decoded.
@@ -105,8 +105,8 @@ pub trait UserState: Send {
         None
     }
 
-    /// Returns a view that another thread can read while further commands are applied. A state in memory is cloned. A
-    /// state on disk shows its last commit.
+    /// Returns a view that another thread can read while further commands are applied. A state in memory is
+    /// cloned. A state on disk shows its last commit.
     fn view(&self) -> Result<Box<dyn Any + Send>, DatabaseError>;
 
     fn snapshot(&self, is_backup: bool) -> WriteSnapshotFn;
@@ -126,7 +126,8 @@ pub trait Database {
     /// Returns whether each command needs a transaction of its own.
     fn commits_each(&self) -> bool;
 
-    /// Returns whether the record of the next commit replaces all earlier ones. Otherwise it is stored in addition.
+    /// Returns whether the record of the next commit replaces all earlier ones. Otherwise it is stored in
+    /// addition.
     fn replaces_records(&self) -> bool;
 
     /// Returns the records of the commits in their order. The state is that of the last one.

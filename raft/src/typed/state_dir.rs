@@ -85,20 +85,22 @@ impl StateDirs {
 }
 
 impl StateDir {
-    /// Creates the directory if it does not exist. If the state in it is not [finished](Self::finish), empties it.
+    /// Creates the directory if it does not exist. If the state in it is not [finished](Self::finish),
+    /// empties it.
     pub(super) fn enter(&self) -> io::Result<()> {
         let Self { states: StateDirs { files, path }, group, .. } = self;
         files.create_directories(&self.path)?;
         // The log relies on the state in the directory, so the directory must survive a power failure.
         sync_directories_above(&**files, &self.path).map_err(|(_, error)| error)?;
-        // A replica that comes back to this server is a new one, and must not use the state of an earlier replica.
+        // A replica that comes back to this server is a new one, and must not use the state of an earlier
+        // replica.
         self.states.remove(*group, Some(&self.path))?;
         let name = self.unfinished.strip_prefix(path).unwrap_or(&self.unfinished);
         if files.list(path)?.iter().any(|found| found == name) { self.empty() } else { Ok(()) }
     }
 
-    /// Empties the directory, and marks its state as incomplete until it is [finished](Self::finish). If the process
-    /// ends before that, [`enter`](Self::enter) empties the directory again.
+    /// Empties the directory, and marks its state as incomplete until it is [finished](Self::finish). If the
+    /// process ends before that, [`enter`](Self::enter) empties the directory again.
     pub(super) fn empty(&self) -> io::Result<()> {
         let files = &self.states.files;
         wait_for_descriptor(|| atomic_file::write(&**files, &self.unfinished, &[]))?;
@@ -121,7 +123,8 @@ impl StateDir {
         wait_for_descriptor(|| self.states.files.sync_directory(&self.states.path))
     }
 
-    /// Creates a temporary directory. If the process ends before it is removed, [`enter`](Self::enter) removes it.
+    /// Creates a temporary directory. If the process ends before it is removed, [`enter`](Self::enter)
+    /// removes it.
     pub(super) fn temporary_directory(&self) -> io::Result<TemporaryDirectory> {
         // Several backups may be written at the same time.
         static CREATED: PerProcess<AtomicU64> = PerProcess::new();

@@ -6,7 +6,8 @@ use quorate::{Server, ServerBuilder, logging, recovery};
 
 use crate::{files, server::Counter};
 
-/// The oldest first. Each is of a server that was alone, and has counted to seven, in its own state and in the group `more`.
+/// The oldest first. Each is of a server that was alone, and has counted to seven, in its own state and in
+/// the group `more`.
 const FILES: [&str; 1] = ["backup-1"];
 
 fn server(directory: &std::path::Path) -> ServerBuilder<Counter> {

@@ -5,7 +5,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// If this variable is set, examples that are missing are added to the latest files. Existing ones are never changed.
+/// If this variable is set, examples that are missing are added to the latest files. Existing ones are never
+/// changed.
 const ADD: &str = "QUORATE_ADD_FORMATS";
 
 pub(crate) fn path(name: &str) -> PathBuf {

@@ -38,7 +38,8 @@ fn open_log(directory: &Path) -> DiskLog {
     DiskLog::open(directory, options, logging::discard()).unwrap()
 }
 
-/// Entries from the first index to the last: every fifth is none of a client, and all others are commands of some 250 bytes.
+/// Entries from the first index to the last: every fifth is none of a client, and all others are commands of
+/// some 250 bytes.
 fn entries(term: u64, first: u64, last: u64) -> Entries {
     let entry = |index| {
         let id = EntryId::new(term, index);
@@ -65,7 +66,8 @@ fn ready(entries: Entries, hard_state: HardState) -> Ready {
     Ready { entries: vec![entries], hard_state: Some(hard_state), must_sync: true, ..Ready::default() }
 }
 
-/// A log over several segments, whose tail was replaced by that of another leader, with a snapshot up to entry 30.
+/// A log over several segments, whose tail was replaced by that of another leader, with a snapshot up to
+/// entry 30.
 fn write(directory: &Path) {
     let mut storage = open(directory);
     for first in [1, 11, 21, 31] {
@@ -102,7 +104,8 @@ fn contents(directory: &Path) -> BTreeMap<OsString, Vec<u8>> {
     files.filter(|(name, _)| name != "lock" && !name.to_string_lossy().starts_with("spare")).collect()
 }
 
-/// Of three groups, the second was removed. The first one has filled so many segments that the others were written again.
+/// Of three groups, the second was removed. The first one has filled so many segments that the others were
+/// written again.
 fn write_groups(directory: &Path) {
     let log = open_log(directory);
     let group = |id| log.group(GroupId(id), NodeId(1), initial_members()).unwrap();

@@ -24,7 +24,8 @@ pub enum Anomaly {
     Internal,
     /// Two transactions read the same version of an object, and both replaced it.
     LostUpdate,
-    /// The dependencies of some transactions form a cycle, so each of them should have come before the others.
+    /// The dependencies of some transactions form a cycle, so each of them should have come before the
+    /// others.
     Cycle(CycleKind, Order),
 }
 
@@ -37,8 +38,8 @@ pub enum CycleKind {
     G1c,
     /// Like `G1c`, and exactly one transaction did not see what the next one wrote.
     GSingle,
-    /// Like `GSingle`, but several transactions did not see what the next one wrote. No two of them are adjacent in the
-    /// cycle.
+    /// Like `GSingle`, but several transactions did not see what the next one wrote. No two of them are
+    /// adjacent in the cycle.
     GNonadjacent,
     /// Like `GNonadjacent`, but two of these transactions are adjacent.
     G2Item,

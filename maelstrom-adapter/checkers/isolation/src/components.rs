@@ -4,8 +4,8 @@
 pub(crate) struct Components {
     /// The component of each place, or `None` if it is not on a cycle.
     component: Vec<Option<usize>>,
-    /// All places that were reached, in reverse topological order: unless there are cycles, each place comes after
-    /// those that it leads to.
+    /// All places that were reached, in reverse topological order: unless there are cycles, each place comes
+    /// after those that it leads to.
     pub(crate) last_first: Vec<usize>,
 }
 
@@ -19,8 +19,8 @@ impl Components {
         successors: impl Fn(usize) -> I,
     ) -> Self {
         let mut found = Self { component: vec![None; count], last_first: Vec::new() };
-        // The time when each place was discovered, and the earliest discovered place that it leads to. 0 means that it
-        // was not discovered yet.
+        // The time when each place was discovered, and the earliest discovered place that it leads to. 0
+        // means that it was not discovered yet.
         let (mut discovered, mut earliest) = (vec![0_usize; count], vec![0_usize; count]);
         let (mut open, mut is_open) = (Vec::new(), vec![false; count]);
         let mut clock = 0;

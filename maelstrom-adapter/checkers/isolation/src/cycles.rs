@@ -1,8 +1,10 @@
-//! Searches for cycles. For each kind that excludes more models than the cycles found before, it returns a short one.
+//! Searches for cycles. For each kind that excludes more models than the cycles found before, it returns a
+//! short one.
 //!
-//! The kind of a cycle depends on how many anti-dependencies (rw) it has, and whether two of them are adjacent. So the
-//! search goes through the graph with one additional bit, which says whether an anti-dependency may come next. Then the
-//! strongly connected components show in linear time whether there is a cycle.
+//! The kind of a cycle depends on how many anti-dependencies (rw) it has, and whether two of them are
+//! adjacent. So the search goes through the graph with one additional bit, which says whether an
+//! anti-dependency may come next. Then the strongly connected components show in linear time whether there is
+//! a cycle.
 
 use std::collections::HashMap;
 
@@ -102,7 +104,8 @@ impl<'a> Walk<'a> {
         let is_barred = match edge.kind {
             Kind::Onwards => from.is_barred,
             Kind::Rw | Kind::InferredRw(_) => self.kind != CycleKind::G2Item,
-            // After another dependency the next anti-dependency is not adjacent, but it would still be a second one.
+            // After another dependency the next anti-dependency is not adjacent, but it would still be a
+            // second one.
             Kind::Ww | Kind::InferredWw(_) | Kind::Wr | Kind::Process | Kind::Realtime => {
                 from.is_barred && self.kind == CycleKind::GSingle
             }
@@ -121,8 +124,8 @@ impl<'a> Walk<'a> {
         Components::of(2 * self.graph.edges.len(), roots, successors)
     }
 
-    /// Returns the shortest cycle of this kind, or a short one if there are very many. There must be no cycle of a more
-    /// serious kind.
+    /// Returns the shortest cycle of this kind, or a short one if there are very many. There must be no cycle
+    /// of a more serious kind.
     ///
     /// `all` are the components with all edges of the order.
     fn shortest_cycle(self, all: &Components) -> Option<Vec<Dependency>> {
@@ -222,11 +225,11 @@ impl<'a> Walk<'a> {
         dependencies
     }
 
-    /// Returns the places where cycles with exactly one anti-dependency begin, provided that there are no cycles
-    /// without any.
+    /// Returns the places where cycles with exactly one anti-dependency begin, provided that there are no
+    /// cycles without any.
     ///
-    /// For 64 transactions at a time, this follows all paths, to see whether a transaction that is the target of an
-    /// anti-dependency leads back to its source by other dependencies.
+    /// For 64 transactions at a time, this follows all paths, to see whether a transaction that is the target
+    /// of an anti-dependency leads back to its source by other dependencies.
     fn starts_with_one_rw(self, all: &Components) -> Vec<Place> {
         let others = Walk { kind: CycleKind::G1c, ..self };
         let first_first: Vec<_> = others.components().last_first.into_iter().rev().map(Place::of).collect();

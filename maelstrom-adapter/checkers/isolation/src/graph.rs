@@ -1,9 +1,9 @@
 //! The graph of all dependencies: which transaction must come before which.
 //!
-//! The size of the graph is linear in the length of the history, although the number of ordered pairs can be quadratic.
-//! For example, each transaction comes before all others that began after its end. If many transactions lead to many
-//! others, the edges go through **hubs**, which are additional nodes. An edge to a hub has the kind of the dependency.
-//! An edge from a hub has no meaning of its own.
+//! The size of the graph is linear in the length of the history, although the number of ordered pairs can be
+//! quadratic. For example, each transaction comes before all others that began after its end. If many
+//! transactions lead to many others, the edges go through **hubs**, which are additional nodes. An edge to a
+//! hub has the kind of the dependency. An edge from a hub has no meaning of its own.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -18,7 +18,8 @@ pub(crate) enum Kind {
     Wr,
     /// It read a version that the other replaced.
     Rw,
-    /// Like `Ww`, but the order of the two versions is inferred. It holds unless there is a G-single cycle of this order.
+    /// Like `Ww`, but the order of the two versions is inferred. It holds unless there is a G-single cycle of
+    /// this order.
     InferredWw(Order),
     /// The same for `Rw`.
     InferredRw(Order),
@@ -96,7 +97,8 @@ impl Graph {
         }
     }
 
-    /// Adds edges from each committed transaction to the later ones of its client, and to all that began after its end.
+    /// Adds edges from each committed transaction to the later ones of its client, and to all that began
+    /// after its end.
     pub(crate) fn link_by_time<K, V, R>(&mut self, history: &[Transaction<K, V, R>]) {
         let is_there = |index: &usize| history[*index].outcome != Outcome::Aborted;
         let mut by_call: Vec<_> = (0..history.len()).filter(is_there).collect();

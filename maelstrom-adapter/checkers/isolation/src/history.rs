@@ -32,7 +32,8 @@ impl Names<'_> {
 }
 
 impl<K: Debug, V: Debug, R> History<'_, K, V, R> {
-    /// Records an anomaly among these transactions. Only the first example of each anomaly is explained, by `reason`.
+    /// Records an anomaly among these transactions. Only the first example of each anomaly is explained, by
+    /// `reason`.
     pub(crate) fn note(
         &mut self,
         anomaly: Anomaly,
@@ -52,8 +53,8 @@ impl<K: Debug, V: Debug, R> History<'_, K, V, R> {
         self.report.findings.push(Finding { anomaly, transactions, count: 1, explanation });
     }
 
-    /// Records an anomaly if a transaction must not see this write. `is_latest` says whether it was the last write to the
-    /// object at that time.
+    /// Records an anomaly if a transaction must not see this write. `is_latest` says whether it was the last
+    /// write to the object at that time.
     pub(crate) fn examine_read(&mut self, (reader, step): (usize, usize), write: &Write, is_latest: bool) {
         let writer = write.transaction;
         let (anomaly, but) = if self.transactions[writer].outcome == Outcome::Aborted {

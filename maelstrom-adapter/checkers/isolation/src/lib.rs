@@ -1,12 +1,13 @@
-//! Finds **isolation anomalies** in a history of transactions, and tells which consistency models they exclude.
+//! Finds **isolation anomalies** in a history of transactions, and tells which consistency models they
+//! exclude.
 //!
-//! Run clients against a database, record what each transaction reads and writes, and check the history. The checker
-//! finds the anomalies of Adya ("Weak Consistency", 1999) with the method and the names of Elle (Kingsbury and Alvaro,
-//! "Elle: Inferring Isolation Anomalies from Experimental Observations", 2020). If there are no anomalies, it takes
-//! linear time.
+//! Run clients against a database, record what each transaction reads and writes, and check the history. The
+//! checker finds the anomalies of Adya ("Weak Consistency", 1999) with the method and the names of Elle
+//! (Kingsbury and Alvaro, "Elle: Inferring Isolation Anomalies from Experimental Observations", 2020). If
+//! there are no anomalies, it takes linear time.
 //!
-//! In this example there are two transactions on two lists. Each appends to one of them, and reads the other one as
-//! empty:
+//! In this example there are two transactions on two lists. Each appends to one of them, and reads the other
+//! one as empty:
 //!
 //! ```
 //! use std::time::Duration;
@@ -25,28 +26,28 @@
 //!
 //! # Lists or registers
 //!
-//! Two kinds of objects can be checked. **Prefer lists**: a transaction appends to a list, and reads the whole list
-//! ([`check_lists`]). Each read shows all earlier writes in their order, so almost every anomaly is found. With
-//! registers, a write replaces the old value ([`check_registers`]). The order of two writes must then be inferred
-//! from what else their readers saw, and from the clock, so fewer anomalies are found. There are no false alarms with
-//! either kind.
+//! Two kinds of objects can be checked. **Prefer lists**: a transaction appends to a list, and reads the
+//! whole list ([`check_lists`]). Each read shows all earlier writes in their order, so almost every anomaly
+//! is found. With registers, a write replaces the old value ([`check_registers`]). The order of two writes
+//! must then be inferred from what else their readers saw, and from the clock, so fewer anomalies are found.
+//! There are no false alarms with either kind.
 //!
-//! In both cases, the test must **never write the same value to the same object twice**, so that each read shows which
-//! transaction wrote the value. For example, use a counter.
+//! In both cases, the test must **never write the same value to the same object twice**, so that each read
+//! shows which transaction wrote the value. For example, use a counter.
 //!
 //! # What to record
 //!
-//! - **Committed transactions** with the results of their reads, and the times of their call and of their answer. All
-//!   clients must use the same clock.
+//! - **Committed transactions** with the results of their reads, and the times of their call and of their
+//!   answer. All clients must use the same clock.
 //! - **Aborted transactions**, which certainly had no effect. No other transaction may see their writes.
-//! - **Transactions with an unknown outcome**, for example after a timeout or a broken connection. They may take effect
-//!   at any time after their call, or never.
+//! - **Transactions with an unknown outcome**, for example after a timeout or a broken connection. They may
+//!   take effect at any time after their call, or never.
 //!
 //! # What it cannot see
 //!
-//! [`Report::allows`] means that no anomaly was found, which is not always a proof that there is none. The tests compare it
-//! with a search of all executions of small histories, for serializability and snapshot isolation, each also with the order
-//! of clients and with real time. These are the cases:
+//! [`Report::allows`] means that no anomaly was found, which is not always a proof that there is none. The
+//! tests compare it with a search of all executions of small histories, for serializability and snapshot
+//! isolation, each also with the order of clients and with real time. These are the cases:
 //!
 //! | history | serializability | snapshot isolation |
 //! |---|---|---|
@@ -55,22 +56,24 @@
 //! | registers, with one step in each transaction | exact with real time | exact with real time |
 //! | other histories of registers | may miss a violation | may miss a violation |
 //!
-//! A violation is missed if the order of some writes is unknown, and each possible order leads to another cycle. The checker
-//! does not try these orders, because the problem is NP-complete (Papadimitriou, 1979). For example, a write skew between
-//! two transactions violates snapshot isolation if both also append to the same list. This is only found if a transaction
-//! reads that list. So **end the test with a read of all lists**.
+//! A violation is missed if the order of some writes is unknown, and each possible order leads to another
+//! cycle. The checker does not try these orders, because the problem is NP-complete (Papadimitriou, 1979).
+//! For example, a write skew between two transactions violates snapshot isolation if both also append to the
+//! same list. This is only found if a transaction reads that list. So **end the test with a read of all
+//! lists**.
 //!
-//! Some models have no anomalies of their own here, and are only ruled out together with a weaker one that they include. These
-//! are `monotonic-view`, `monotonic-snapshot-read`, `monotonic-atomic-view`, `forward-consistent-view`, `causal-cerone`,
-//! `prefix`, `parallel-snapshot-isolation` and `update-serializable`. A read that sees only some writes of a transaction is
-//! reported as G-single, which does not rule out `read-atomic`. Reads with predicates are not supported.
+//! Some models have no anomalies of their own here, and are only ruled out together with a weaker one that
+//! they include. These are `monotonic-view`, `monotonic-snapshot-read`, `monotonic-atomic-view`,
+//! `forward-consistent-view`, `causal-cerone`, `prefix`, `parallel-snapshot-isolation` and
+//! `update-serializable`. A read that sees only some writes of a transaction is reported as G-single, which
+//! does not rule out `read-atomic`. Reads with predicates are not supported.
 //!
 //! # How it works
 //!
-//! Each transaction is a node of a graph. An edge from one transaction to another means that the first must come before
-//! the second: it wrote what the second one overwrote (ww) or read (wr), it read what the second one overwrote (rw), or
-//! it ended before the second one began. If there is a cycle, no order of the transactions explains what they saw. The
-//! kinds of its edges decide which [`Model`]s are excluded.
+//! Each transaction is a node of a graph. An edge from one transaction to another means that the first must
+//! come before the second: it wrote what the second one overwrote (ww) or read (wr), it read what the second
+//! one overwrote (rw), or it ended before the second one began. If there is a cycle, no order of the
+//! transactions explains what they saw. The kinds of its edges decide which [`Model`]s are excluded.
 
 mod anomaly;
 mod components;
@@ -148,8 +151,8 @@ impl<K, V, R> Transaction<K, V, R> {
         Self { client, call, outcome: Outcome::Unknown, steps }
     }
 
-    /// Returns when the client learned that the transaction had committed. If the client's clock went back, this is the
-    /// time of the call.
+    /// Returns when the client learned that the transaction had committed. If the client's clock went back,
+    /// this is the time of the call.
     fn answer(&self) -> Option<Duration> {
         match self.outcome {
             Outcome::Committed(answer) => Some(answer.max(self.call)),

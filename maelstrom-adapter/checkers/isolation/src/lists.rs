@@ -1,8 +1,8 @@
 //! Lists: a write appends an element.
 //!
-//! Each read shows the order of all earlier appends. If the reads of a list agree, the longest one gives the order of
-//! its versions. Elements that it does not have were appended later. If the reads disagree, only the part on which they
-//! agree is used.
+//! Each read shows the order of all earlier appends. If the reads of a list agree, the longest one gives the
+//! order of its versions. Elements that it does not have were appended later. If the reads disagree, only the
+//! part on which they agree is used.
 
 use std::{collections::HashMap, fmt::Debug, hash::Hash};
 
@@ -79,8 +79,8 @@ impl<'a, K: Eq + Hash + Debug, V: Eq + Hash + Debug> Reads<'a, K, V> {
         Self { writes, all: Vec::new(), longest, shown }
     }
 
-    /// Adds the result of a read, and returns the write that appended its last element. If an element must not be
-    /// there, an anomaly is noted and the element is left out.
+    /// Adds the result of a read, and returns the write that appended its last element. If an element must
+    /// not be there, an anomaly is noted and the element is left out.
     fn add(
         &mut self,
         judge: &mut History<'_, K, V, Vec<V>>,
@@ -128,8 +128,8 @@ impl<'a, K: Eq + Hash + Debug, V: Eq + Hash + Debug> Reads<'a, K, V> {
         latest
     }
 
-    /// Returns the order in which the elements of each list were appended, as far as all reads agree. Notes an anomaly
-    /// for reads that do not.
+    /// Returns the order in which the elements of each list were appended, as far as all reads agree. Notes
+    /// an anomaly for reads that do not.
     fn orders(&self, judge: &mut History<'_, K, V, Vec<V>>) -> Vec<&[usize]> {
         let longest = |object: usize| self.longest[object].map(|longest| &self.all[longest]);
         let whole = |object| longest(object).map_or(&[][..], |longest| &longest.elements);

@@ -1,8 +1,8 @@
 //! Consistency models: which anomalies each of them forbids, and which other models it includes.
 //!
-//! The hierarchy is the same as Elle's. It combines the levels of Adya ("Weak Consistency", 1999), of Bailis et al.
-//! ("Highly Available Transactions", 2013) and of Cerone et al. ("A Framework for Transactional Consistency Models with
-//! Atomic Visibility", 2015).
+//! The hierarchy is the same as Elle's. It combines the levels of Adya ("Weak Consistency", 1999), of Bailis
+//! et al. ("Highly Available Transactions", 2013) and of Cerone et al. ("A Framework for Transactional
+//! Consistency Models with Atomic Visibility", 2015).
 
 use std::{
     error::Error,
@@ -21,8 +21,8 @@ use crate::{
 
 /// What a database guarantees for concurrent transactions.
 ///
-/// `Display` and `FromStr` use the names of Elle, such as `snapshot-isolation`. `FromStr` also accepts Adya's names,
-/// such as `PL-SI`.
+/// `Display` and `FromStr` use the names of Elle, such as `snapshot-isolation`. `FromStr` also accepts Adya's
+/// names, such as `PL-SI`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 #[expect(missing_docs, reason = "the names are those of the literature")]
 #[non_exhaustive]

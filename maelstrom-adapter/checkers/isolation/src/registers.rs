@@ -1,8 +1,9 @@
 //! Registers: a write replaces the old value.
 //!
 //! Reads do not show in which order the values were written. Only two things hold in every model. First, a
-//! register is empty before anything is written. Second, if a transaction read a value and then wrote another one, its value
-//! came later. Elle calls this "writes follow reads". For stronger models, `version_order` infers more.
+//! register is empty before anything is written. Second, if a transaction read a value and then wrote another
+//! one, its value came later. Elle calls this "writes follow reads". For stronger models, `version_order`
+//! infers more.
 
 use std::{collections::HashMap, fmt::Debug, hash::Hash};
 
@@ -14,7 +15,8 @@ use crate::{
     writes::Writes,
 };
 
-/// Checks transactions on registers, which are empty (`None`) at the beginning. The transactions may be in any order.
+/// Checks transactions on registers, which are empty (`None`) at the beginning. The transactions may be in
+/// any order.
 ///
 /// # Errors
 /// Fails if the same value was written to the same register twice.

@@ -17,7 +17,8 @@ pub struct Report {
 pub struct Finding {
     /// The kind of anomaly.
     pub anomaly: Anomaly,
-    /// The transactions of the example, as indices into the history. In a cycle, each comes before the next one.
+    /// The transactions of the example, as indices into the history. In a cycle, each comes before the next
+    /// one.
     pub transactions: Vec<usize>,
     /// How often it was found. Cycles are not counted, because the search only returns a short one.
     pub count: usize,
@@ -46,7 +47,8 @@ impl Report {
         self.violations(model).next().is_none()
     }
 
-    /// Returns the weakest consistency models that are excluded. All models that include one of them are excluded too.
+    /// Returns the weakest consistency models that are excluded. All models that include one of them are
+    /// excluded too.
     #[must_use]
     pub fn ruled_out(&self) -> Vec<Model> {
         let ruled_out: Vec<_> = Model::all().filter(|model| !self.allows(*model)).collect();

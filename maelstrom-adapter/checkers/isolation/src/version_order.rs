@@ -1,8 +1,9 @@
 //! Infers in which order the values of a register were written.
 //!
-//! All rules have the same reason. If a transaction depends on one version and reads another one, the version that it reads
-//! must be the later one. Otherwise it would miss a write on which it depends, which is a G-single cycle. A write is later
-//! than all versions on which its transaction depends, too. The rules differ in how a transaction depends on a version:
+//! All rules have the same reason. If a transaction depends on one version and reads another one, the version
+//! that it reads must be the later one. Otherwise it would miss a write on which it depends, which is a
+//! G-single cycle. A write is later than all versions on which its transaction depends, too. The rules differ
+//! in how a transaction depends on a version:
 //!
 //! | order | the transaction depends on a version because |
 //! |---|---|
@@ -10,27 +11,29 @@
 //! | process | its client has read or written that version before |
 //! | real time | it began after a transaction had ended that read or wrote that version |
 //!
-//! So an inferred order only holds for models that forbid G-single. A cycle that relies on it is never reported as
-//! G0 or G1c.
+//! So an inferred order only holds for models that forbid G-single. A cycle that relies on it is never
+//! reported as G0 or G1c.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use crate::{Order, Outcome, Transaction, versions::Versions};
 
-/// The maximum number of concurrent versions that the clock puts after one version. This keeps the graph linear in size.
+/// The maximum number of concurrent versions that the clock puts after one version. This keeps the graph
+/// linear in size.
 const CONCURRENT_VERSIONS: usize = 16;
 
 /// The first version is earlier than the second one.
 type Pair = (usize, usize);
 
-/// Adds the inferred order to the versions. `accessed` has the versions that each committed transaction read or wrote, in
-/// the order of its steps.
+/// Adds the inferred order to the versions. `accessed` has the versions that each committed transaction read
+/// or wrote, in the order of its steps.
 pub(crate) fn infer<K, V, R>(
     versions: &mut Versions<'_>,
     history: &[Transaction<K, V, R>],
     mut accessed: Vec<Vec<usize>>,
 ) {
-    // The initial version precedes all others anyway. Aborted and intermediate writes have no place in the order.
+    // The initial version precedes all others anyway. Aborted and intermediate writes have no place in the
+    // order.
     let is_installed = |version: &usize| {
         versions
             .write(*version)
@@ -85,8 +88,9 @@ fn by_process<K, V, R>(
     pairs
 }
 
-/// When a version was in use, by its writer and its readers. Gibbons and Korach call this a zone ("Testing shared memories",
-/// 1997). A version is earlier than another one if its first answer is earlier than the other's last call.
+/// When a version was in use, by its writer and its readers. Gibbons and Korach call this a zone ("Testing
+/// shared memories", 1997). A version is earlier than another one if its first answer is earlier than the
+/// other's last call.
 #[derive(Clone, Copy)]
 struct Zone {
     version: usize,
@@ -113,11 +117,12 @@ fn by_clock<K, V, R>(
     zones.into_values().flat_map(|zones| successors(zones.into_values().collect())).collect()
 }
 
-/// Pairs each version of a register with the later one that was answered first, and with those that are concurrent with
-/// that one. All other later versions follow from these.
+/// Pairs each version of a register with the later one that was answered first, and with those that are
+/// concurrent with that one. All other later versions follow from these.
 fn successors(mut zones: Vec<Zone>) -> Vec<Pair> {
     zones.sort_by_key(|zone| zone.last_call);
-    // For each position, the two zones from there on with the earliest answers. One of them may be the version itself.
+    // For each position, the two zones from there on with the earliest answers. One of them may be the
+    // version itself.
     let mut earliest: Vec<[Option<&Zone>; 2]> = vec![[None; 2]; zones.len() + 1];
     for (position, zone) in zones.iter().enumerate().rev() {
         let [first, second] = earliest[position + 1];

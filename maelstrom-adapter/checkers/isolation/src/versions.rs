@@ -1,4 +1,5 @@
-//! The versions of all objects: which transactions wrote, read and replaced each of them. The graph is built from this.
+//! The versions of all objects: which transactions wrote, read and replaced each of them. The graph is built
+//! from this.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -13,8 +14,8 @@ use crate::{
 pub(crate) struct Version {
     /// The committed transactions that read it.
     pub(crate) readers: Vec<usize>,
-    /// The writes of transactions that built on this version: they read it immediately before, or they saw their
-    /// write appended to it.
+    /// The writes of transactions that built on this version: they read it immediately before, or they saw
+    /// their write appended to it.
     pub(crate) updates: Vec<usize>,
     /// The writes that came after it. A write that came after one of these may be left out.
     pub(crate) next: Vec<usize>,
@@ -31,8 +32,8 @@ pub(crate) enum Access {
     Write(usize),
 }
 
-/// All versions. The version that a write creates has the same number as the write. They are followed by the initial
-/// versions, one for each object.
+/// All versions. The version that a write creates has the same number as the write. They are followed by the
+/// initial versions, one for each object.
 pub(crate) struct Versions<'a> {
     pub(crate) writes: &'a [Write],
     pub(crate) all: Vec<Version>,
@@ -52,8 +53,8 @@ impl<'a> Versions<'a> {
         self.writes.get(version)
     }
 
-    /// Adds the steps of a committed transaction. `shows_base` says whether a read after a write shows the version to which
-    /// the write was applied, as it does for lists.
+    /// Adds the steps of a committed transaction. `shows_base` says whether a read after a write shows the
+    /// version to which the write was applied, as it does for lists.
     pub(crate) fn add(&mut self, transaction: usize, accesses: Vec<Access>, shows_base: bool) {
         let (mut seen, mut written) = (HashMap::new(), HashSet::new());
         // For each object, the first write of the transaction, if it has not read the object before.

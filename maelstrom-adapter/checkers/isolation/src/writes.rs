@@ -72,8 +72,8 @@ impl<'a, K: Eq + Hash + Debug, V: Eq + Hash + Debug> Writes<'a, K, V> {
     }
 }
 
-/// The error for a history in which the same value was written to the same object twice, so that reads do not show
-/// which transaction wrote the value.
+/// The error for a history in which the same value was written to the same object twice, so that reads do not
+/// show which transaction wrote the value.
 ///
 /// This is a mistake of the test, and not of the database. Use a different value for each write.
 #[derive(Clone, PartialEq, Eq)]

@@ -1,8 +1,8 @@
 //! Checks whether the history of a concurrent object, or of a distributed store, is **linearizable**.
 //!
-//! Run clients against it, record what each of them saw, and check the history. It is linearizable (Herlihy and Wing,
-//! 1990) if every operation can have taken effect at a single moment between its call and its answer. In other words,
-//! the object looks to its clients like a single copy that does one thing at a time.
+//! Run clients against it, record what each of them saw, and check the history. It is linearizable (Herlihy
+//! and Wing, 1990) if every operation can have taken effect at a single moment between its call and its
+//! answer. In other words, the object looks to its clients like a single copy that does one thing at a time.
 //!
 //! A [`Model`] defines what the object does when it has only one client. This is a register with a number:
 //!
@@ -48,16 +48,18 @@
 //!
 //! # What to record
 //!
-//! - **Answered operations** with the times of their call and of their answer. All clients must use the same clock.
-//! - **Pending operations**, for example after a timeout or a broken connection. They may take effect at any time after
-//!   their call, or never: see [`Operation::pending`].
+//! - **Answered operations** with the times of their call and of their answer. All clients must use the same
+//!   clock.
+//! - **Pending operations**, for example after a timeout or a broken connection. They may take effect at any
+//!   time after their call, or never: see [`Operation::pending`].
 //! - **Not** the operations that certainly had no effect, such as refused ones.
 //!
 //! # Stores with many keys
 //!
-//! Independent objects, such as the keys of a store, can be checked one by one: a history is linearizable if and only
-//! if the history of each object is. This is much faster, and the model only needs to describe a single object.
-//! [`check_by_key`] searches the histories of all objects in turn, and stops at the first violation:
+//! Independent objects, such as the keys of a store, can be checked one by one: a history is linearizable if
+//! and only if the history of each object is. This is much faster, and the model only needs to describe a
+//! single object. [`check_by_key`] searches the histories of all objects in turn, and stops at the first
+//! violation:
 //!
 //! ```
 //! # use std::time::Duration;
@@ -86,25 +88,26 @@
 //! }
 //! ```
 //!
-//! If the objects begin in different states, or you need a verdict for each of them, split the history with [`by_key`].
+//! If the objects begin in different states, or you need a verdict for each of them, split the history with
+//! [`by_key`].
 //!
 //! # How long it takes
 //!
-//! The problem is NP-complete. The time does not depend on the length of the history as much as on how many operations
-//! overlap, and how many are pending. The search is the one of Wing and Gong (1993), with the memory of visited
-//! configurations that Lowe added ("Testing for linearizability", 2017). The README has a table of times: 100,000
-//! operations of ten clients take less than a second.
+//! The problem is NP-complete. The time does not depend on the length of the history as much as on how many
+//! operations overlap, and how many are pending. The search is the one of Wing and Gong (1993), with the
+//! memory of visited configurations that Lowe added ("Testing for linearizability", 2017). The README has a
+//! table of times: 100,000 operations of ten clients take less than a second.
 //!
 //! These cases are slow. Each additional operation can double the time and the memory:
 //!
-//! - **Many overlapping changes.** Twenty increments at the same time have 2²⁰ configurations, if no order explains
-//!   what follows. Use several keys.
-//! - **Many pending changes.** Each may have taken effect before any later operation, or not. Let clients wait longer
-//!   for their answers, and use new keys from time to time.
+//! - **Many overlapping changes.** Twenty increments at the same time have 2²⁰ configurations, if no order
+//!   explains what follows. Use several keys.
+//! - **Many pending changes.** Each may have taken effect before any later operation, or not. Let clients
+//!   wait longer for their answers, and use new keys from time to time.
 //!
 //! [`check_within`] stops at a limit, and then returns [`Verdict::Unknown`]. The search keeps a copy of the
-//! [`State`](Model::State) for each operation of the history. If the state is large, its copies should share the
-//! unchanged parts.
+//! [`State`](Model::State) for each operation of the history. If the state is large, its copies should share
+//! the unchanged parts.
 
 mod remaining;
 mod search;
@@ -125,21 +128,23 @@ pub use verdict::{NotLinearizable, Verdict};
 pub trait Model {
     /// The state of the object.
     type State: Clone + Eq + Hash + Debug;
-    /// An operation together with the client's result. A pending operation has no result, so its action must be
-    /// complete without one.
+    /// An operation together with the client's result. A pending operation has no result, so its action must
+    /// be complete without one.
     type Action: Clone + Eq + Hash + Debug;
 
-    /// Returns the state after `action`, or `None` if the object would have given another result in this state.
+    /// Returns the state after `action`, or `None` if the object would have given another result in this
+    /// state.
     fn step(state: &Self::State, action: &Self::Action) -> Option<Self::State>;
 
-    /// Returns whether the action never changes the state. This is optional, and makes the search much faster.
+    /// Returns whether the action never changes the state. This is optional, and makes the search much
+    /// faster.
     fn is_read(action: &Self::Action) -> bool {
         let _ = action;
         false
     }
 
-    /// Returns whether the action is possible in every state, and always leads to the same new state, like a write.
-    /// This is optional, and makes the search faster if there are pending operations.
+    /// Returns whether the action is possible in every state, and always leads to the same new state, like a
+    /// write. This is optional, and makes the search faster if there are pending operations.
     fn overwrites(action: &Self::Action) -> bool {
         let _ = action;
         false
@@ -176,11 +181,11 @@ impl<A> Operation<A> {
 pub struct Limits {
     /// The maximum time of the search. By default there is no limit.
     pub time: Duration,
-    /// The maximum number of configurations. A configuration is a set of operations that have taken effect, with the
-    /// resulting state. By default there is no limit.
+    /// The maximum number of configurations. A configuration is a set of operations that have taken effect,
+    /// with the resulting state. By default there is no limit.
     ///
-    /// This also limits the memory, because each configuration takes about 50 bytes. Unlike a time limit, it leads to
-    /// the same verdict on every machine.
+    /// This also limits the memory, because each configuration takes about 50 bytes. Unlike a time limit, it
+    /// leads to the same verdict on every machine.
     pub configurations: usize,
 }
 
@@ -215,14 +220,16 @@ pub fn check_within<M: Model>(
     interleave([history], initial, limits)
 }
 
-/// Checks the history of many independent objects, which all begin in the state `initial`. `key` returns the object of an
-/// action.
+/// Checks the history of many independent objects, which all begin in the state `initial`. `key` returns the
+/// object of an action.
 ///
-/// The searches of the objects take turns, and the first violation ends all of them. So an object that is hard to check
-/// does not hide the violation of another one. The violation only lists operations on its own object.
+/// The searches of the objects take turns, and the first violation ends all of them. So an object that is
+/// hard to check does not hide the violation of another one. The violation only lists operations on its own
+/// object.
 ///
-/// The limits apply to all searches together. If they have too many configurations, the largest search is given up and the
-/// others continue. The verdict is then [`Verdict::Unknown`], unless one of them finds a violation.
+/// The limits apply to all searches together. If they have too many configurations, the largest search is
+/// given up and the others continue. The verdict is then [`Verdict::Unknown`], unless one of them finds a
+/// violation.
 #[must_use]
 pub fn check_by_key<M: Model, K: Ord>(
     history: &[Operation<M::Action>],
@@ -285,8 +292,8 @@ pub fn is_linearizable<M: Model>(history: &[Operation<M::Action>], initial: &[M:
     initial.iter().any(|state| check::<M>(history, state).is_ok())
 }
 
-/// Returns the history as it was at the time `end`, ordered by the calls. Operations that were not answered by then are
-/// pending. Pending reads are left out, because they have no result.
+/// Returns the history as it was at the time `end`, ordered by the calls. Operations that were not answered
+/// by then are pending. Pending reads are left out, because they have no result.
 fn prefix<M: Model>(history: &[Operation<M::Action>], end: Duration) -> Vec<Operation<M::Action>> {
     let called = history.iter().filter(|operation| operation.call <= end);
     let mut prefix: Vec<_> = called

@@ -2,10 +2,11 @@
 
 /// The indices below a length, except for those that were removed.
 ///
-/// This is a doubly linked list ("dancing links"). Removing an index and putting it back takes constant time. Indices
-/// must be put back in reverse order, which is natural for a search with backtracking.
+/// This is a doubly linked list ("dancing links"). Removing an index and putting it back takes constant time.
+/// Indices must be put back in reverse order, which is natural for a search with backtracking.
 pub(super) struct Remaining {
-    /// The index after each. The list is a ring. It has one additional entry at its end, which is not an index.
+    /// The index after each. The list is a ring. It has one additional entry at its end, which is not an
+    /// index.
     next: Vec<usize>,
     /// The index before each.
     previous: Vec<usize>,

@@ -1,18 +1,18 @@
-//! Searches for an order of the operations. It is a depth-first search that remembers the configurations that it has
-//! visited.
+//! Searches for an order of the operations. It is a depth-first search that remembers the configurations that
+//! it has visited.
 //!
-//! A configuration says which operations are in the order so far, and the resulting state of the object. Two equal
-//! configurations have the same future, so each is visited once (Lowe). In each step, the candidates for the next place
-//! are the operations that were called before the first answer of any operation that is not in the order yet (Wing and
-//! Gong).
+//! A configuration says which operations are in the order so far, and the resulting state of the object. Two
+//! equal configurations have the same future, so each is visited once (Lowe). In each step, the candidates
+//! for the next place are the operations that were called before the first answer of any operation that is
+//! not in the order yet (Wing and Gong).
 //!
-//! Three rules make the search fast for long histories and pending operations. If there are valid orders, each rule
-//! keeps at least one of them:
+//! Three rules make the search fast for long histories and pending operations. If there are valid orders,
+//! each rule keeps at least one of them:
 //!
 //! 1. A read whose result matches the current state takes effect at once, because it changes nothing.
 //! 2. Among pending operations with the same action, the one that was called first comes first.
-//! 3. A pending operation only takes effect if that is visible: it must change the state, and the next operation must
-//!    not overwrite its effect. Otherwise the order is also valid without it.
+//! 3. A pending operation only takes effect if that is visible: it must change the state, and the next
+//!    operation must not overwrite its effect. Otherwise the order is also valid without it.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -36,8 +36,8 @@ pub(super) enum End<S> {
 pub(super) struct Stuck<S> {
     /// The time of the answer that cannot be explained. All earlier answers can be explained.
     pub(super) answered: Duration,
-    /// The state of the object when the operation should take effect, in one of the orders that explain all earlier
-    /// answers.
+    /// The state of the object when the operation should take effect, in one of the orders that explain all
+    /// earlier answers.
     pub(super) state: S,
     /// The operation, as an index into the history.
     pub(super) operation: usize,
@@ -93,7 +93,8 @@ pub(super) struct Search<'a, M: Model> {
     reads: Vec<usize>,
     /// The fingerprints of the visited configurations.
     visited: HashSet<u128>,
-    /// The operation that the previous step has removed from the order. The next step tries the candidates after it.
+    /// The operation that the previous step has removed from the order. The next step tries the candidates
+    /// after it.
     tried: Option<Choice>,
     stuck: Option<Stuck<M::State>>,
 }
@@ -178,8 +179,8 @@ impl<'a, M: Model> Search<'a, M> {
         false
     }
 
-    /// Returns the time of the first answer among the operations that are not in the order. Operations that were called
-    /// after it take effect later.
+    /// Returns the time of the first answer among the operations that are not in the order. Operations that
+    /// were called after it take effect later.
     fn first_answer(&self) -> Duration {
         let mut deadline = Duration::MAX;
         for index in self.answered_left.iter() {
@@ -198,7 +199,8 @@ impl<'a, M: Model> Search<'a, M> {
         self.answered_left.iter().take_while(move |index| self.answered[*index].call <= deadline)
     }
 
-    /// Adds an operation to the order. Returns false if this is impossible, or leads to a visited configuration.
+    /// Adds an operation to the order. Returns false if this is impossible, or leads to a visited
+    /// configuration.
     fn place(&mut self, choice: Choice) -> bool {
         let Some(after) = self.state_after(choice) else { return false };
         let before = std::mem::replace(&mut self.state, after);
@@ -273,24 +275,25 @@ impl<'a, M: Model> Search<'a, M> {
         }
     }
 
-    /// Returns 128 bits that identify the current configuration, so that a long search needs little memory. A collision
-    /// is less likely than a memory error.
+    /// Returns 128 bits that identify the current configuration, so that a long search needs little memory. A
+    /// collision is less likely than a memory error.
     fn fingerprint(&self) -> u128 {
         let mut halves = [DefaultHasher::new(), DefaultHasher::new()];
         for (half, number) in halves.iter_mut().zip(0_u8..) {
             (number, &self.state, &self.pending_placed).hash(half);
-            // The candidates determine which answered operations are in the order: all others that were called before
-            // the first answer. There are never more candidates than operations that overlap.
+            // The candidates determine which answered operations are in the order: all others that were
+            // called before the first answer. There are never more candidates than operations that overlap.
             self.candidates().for_each(|index| index.hash(half));
         }
         let [high, low] = halves.map(|half| u128::from(half.finish()));
         high << 64 | low
     }
 
-    /// Remembers the current configuration, from which there is no way on, if no other has explained as many answers.
+    /// Remembers the current configuration, from which there is no way on, if no other has explained as many
+    /// answers.
     ///
-    /// If the last operation is a pending one without a visible effect, it is left out, because the configuration
-    /// before it explains the same answers.
+    /// If the last operation is a pending one without a visible effect, it is left out, because the
+    /// configuration before it explains the same answers.
     fn note_stuck(&mut self) {
         let answered = self.first_answer();
         if self.is_after_pending() || self.stuck.as_ref().is_some_and(|stuck| stuck.answered >= answered) {

@@ -22,13 +22,13 @@ pub enum Verdict<M: Model> {
 ///
 /// `Display` and `Debug` both show this answer, and list the latest operations before it.
 pub struct NotLinearizable<M: Model> {
-    /// The history up to that answer, ordered by the calls. At every earlier time it was linearizable. Operations that
-    /// were not answered by then are pending. Pending reads are left out.
+    /// The history up to that answer, ordered by the calls. At every earlier time it was linearizable.
+    /// Operations that were not answered by then are pending. Pending reads are left out.
     pub operations: Vec<Operation<M::Action>>,
     /// The operation with that answer.
     pub unexplained: Operation<M::Action>,
-    /// The state of the object when the operation should take effect, in one of the orders that explain all earlier
-    /// answers. Other orders may lead to other states, but the answer is wrong in all of them.
+    /// The state of the object when the operation should take effect, in one of the orders that explain all
+    /// earlier answers. Other orders may lead to other states, but the answer is wrong in all of them.
     pub state: M::State,
 }
 

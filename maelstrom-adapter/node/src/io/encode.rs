@@ -80,8 +80,8 @@ pub(crate) fn append_body<T: Serialize + ?Sized>(
     Ok(())
 }
 
-/// The error for a value that cannot be the body of a message, because it is not an object or cannot be written as
-/// JSON.
+/// The error for a value that cannot be the body of a message, because it is not an object or cannot be
+/// written as JSON.
 #[derive(Debug)]
 pub(crate) struct NotAnObject;
 

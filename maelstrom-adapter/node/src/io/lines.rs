@@ -10,8 +10,8 @@ const CHUNK_BYTES: usize = 256 << 10;
 /// A line that is longer than the limit is skipped and counted, without using more memory than the limit.
 pub(crate) struct LineReader<R> {
     source: R,
-    /// `buffer[..filled]` contains input that was read. It begins with a line, or with the rest of a line that is being
-    /// skipped.
+    /// `buffer[..filled]` contains input that was read. It begins with a line, or with the rest of a line
+    /// that is being skipped.
     buffer: Vec<u8>,
     filled: usize,
     line_bytes_max: usize,
@@ -25,8 +25,8 @@ impl<R: Read> LineReader<R> {
         Self { source, buffer, filled: 0, line_bytes_max, is_skipping: false, skipped: 0 }
     }
 
-    /// Waits for more input, and calls `on_line` for every complete line, without its line end. Returns false at the
-    /// end of the stream.
+    /// Waits for more input, and calls `on_line` for every complete line, without its line end. Returns false
+    /// at the end of the stream.
     ///
     /// If there is input after the last line end, it counts as a line.
     ///
@@ -58,8 +58,8 @@ impl<R: Read> LineReader<R> {
         self.skipped
     }
 
-    /// Calls `on_line` for the complete lines. There is no line end before `searched`. Returns where the incomplete
-    /// line begins.
+    /// Calls `on_line` for the complete lines. There is no line end before `searched`. Returns where the
+    /// incomplete line begins.
     fn split(&mut self, searched: usize, mut on_line: impl FnMut(&[u8])) -> usize {
         let mut start = 0;
         let mut from = searched;

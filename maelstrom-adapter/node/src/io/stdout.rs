@@ -8,8 +8,8 @@ use std::{
 
 use crate::sync::{lock, wait};
 
-/// If more than this waits to be written, messages that may be lost are dropped. Answers to clients are never dropped.
-/// There are no more of them than unanswered requests.
+/// If more than this waits to be written, messages that may be lost are dropped. Answers to clients are never
+/// dropped. There are no more of them than unanswered requests.
 const WAITING_BYTES_MAX: usize = 64 << 20;
 
 /// If a buffer is larger than this after it was written, its memory is freed.
@@ -46,8 +46,8 @@ impl Outbox {
         self.push_below(usize::MAX, lines);
     }
 
-    /// Does the same as [`push`](Self::push), for messages that may be lost. If the queue is full, it drops them and
-    /// returns false.
+    /// Does the same as [`push`](Self::push), for messages that may be lost. If the queue is full, it drops
+    /// them and returns false.
     pub fn push_unless_full(&self, lines: &[u8]) -> bool {
         self.push_below(WAITING_BYTES_MAX, lines)
     }
@@ -86,8 +86,8 @@ impl Outbox {
                 }
                 lines = wait(&self.shared.news, lines);
                 drop(lines);
-                // A thread that has just sent one line often sends more. If the processor is busy, this lets the thread
-                // continue first.
+                // A thread that has just sent one line often sends more. If the processor is busy, this lets
+                // the thread continue first.
                 std::thread::yield_now();
                 lines = lock(&self.shared.lines);
             }

@@ -73,7 +73,8 @@ impl Conversation {
         self.lines.recv_timeout(PATIENCE).expect("the node says nothing more")
     }
 
-    /// Sends a request as the client `c1`, and returns the answer without its number. It must be the next message.
+    /// Sends a request as the client `c1`, and returns the answer without its number. It must be the next
+    /// message.
     pub(crate) fn call(&mut self, body: Value) -> Value {
         let id = self.ask(body);
         self.answer_to(id)

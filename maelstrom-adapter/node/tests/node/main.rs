@@ -1,5 +1,5 @@
-//! Tests whole nodes with lines of input and output, as Maelstrom does. The tests play the clients, the other nodes,
-//! and the services.
+//! Tests whole nodes with lines of input and output, as Maelstrom does. The tests play the clients, the other
+//! nodes, and the services.
 
 #![expect(
     clippy::unwrap_used,

@@ -70,7 +70,8 @@ impl Cluster {
         }
     }
 
-    /// Kills all nodes, and starts them again with the same directories. All messages on the network are lost.
+    /// Kills all nodes, and starts them again with the same directories. All messages on the network are
+    /// lost.
     pub(crate) fn kill_all_and_start_again(&mut self) {
         self.nodes.clear();
         let (sender, lines) = crossbeam_channel::unbounded();
@@ -108,9 +109,9 @@ impl Cluster {
         self.reply(id)
     }
 
-    /// Does the same as [`call`](Self::call), and repeats the request while it is not possible now, or while its
-    /// outcome is unknown. That can happen on a busy machine, when the leader has to step down. Only for requests that
-    /// may be executed twice.
+    /// Does the same as [`call`](Self::call), and repeats the request while it is not possible now, or while
+    /// its outcome is unknown. That can happen on a busy machine, when the leader has to step down. Only for
+    /// requests that may be executed twice.
     pub(crate) fn insist(&mut self, node: &str, body: &Value) -> Value {
         loop {
             let reply = self.call(node, body);

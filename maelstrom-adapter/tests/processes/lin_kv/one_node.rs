@@ -284,8 +284,8 @@ fn node_exits_with_an_error_when_stdout_is_closed() {
     let mut child = spawn();
     drop(child.stdout.take());
     let mut stdin = child.stdin.take().unwrap();
-    // The input of the node stays open. The request is repeated, because a reply may succeed once: while another test
-    // starts a process, that process has a copy of the pipe for a moment.
+    // The input of the node stays open. The request is repeated, because a reply may succeed once: while
+    // another test starts a process, that process has a copy of the pipe for a moment.
     let asking = thread::spawn(move || {
         let line = r#"{"src":"c1","dest":"n1","body":{"type":"init","msg_id":1}}"#;
         while writeln!(stdin, "{line}").is_ok() {

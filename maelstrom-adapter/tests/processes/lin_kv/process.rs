@@ -37,14 +37,15 @@ fn spawn_with(arguments: &[&str]) -> Child {
         .unwrap()
 }
 
-/// Returns a function that parses lines. If a line is not JSON, the test fails, because the thread panics and the later
-/// replies are missing.
+/// Returns a function that parses lines. If a line is not JSON, the test fails, because the thread panics and
+/// the later replies are missing.
 fn parsed(mut on_line: impl FnMut(Value)) -> impl FnMut(&str) {
     move |line| on_line(serde_json::from_str(line).unwrap())
 }
 
 impl Process {
-    /// Starts a process with these arguments. `on_line` is called for each line that it writes, in a separate thread.
+    /// Starts a process with these arguments. `on_line` is called for each line that it writes, in a separate
+    /// thread.
     pub(crate) fn start_with(arguments: &[&str], on_line: impl FnMut(Value) + Send + 'static) -> Self {
         Self::run(spawn_with(arguments), parsed(on_line))
     }

@@ -67,7 +67,8 @@ impl Lone {
         reply
     }
 
-    /// Does the same as [`call`](Self::call), and repeats the request while the answer is that it is not possible now.
+    /// Does the same as [`call`](Self::call), and repeats the request while the answer is that it is not
+    /// possible now.
     pub(crate) fn insist(&mut self, body: &Value) -> Value {
         loop {
             let reply = self.call(body);

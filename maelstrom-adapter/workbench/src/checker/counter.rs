@@ -1,8 +1,8 @@
 //! Checks `g-counter` and `pn-counter`: every node must have the right sum in the end.
 //!
-//! An addition with an unknown outcome may count or not, so several sums can be right. Before the end, a node may lack
-//! some additions. But no answer can be less than the sum of all subtractions up to then, or more than the sum of all
-//! additions.
+//! An addition with an unknown outcome may count or not, so several sums can be right. Before the end, a node
+//! may lack some additions. But no answer can be less than the sum of all subtractions up to then, or more
+//! than the sum of all additions.
 
 use super::describe::{SHOWN, count, line};
 use crate::{

@@ -7,8 +7,8 @@ use crate::{
     workload::echo::{Reply, Request},
 };
 
-/// Compares each answer with its request. As in Maelstrom, an error or a timeout is a wrong answer too. A node that was
-/// killed is excused, and so are all timeouts if nodes `are_paused`.
+/// Compares each answer with its request. As in Maelstrom, an error or a timeout is a wrong answer too. A
+/// node that was killed is excused, and so are all timeouts if nodes `are_paused`.
 pub(crate) fn check(history: &[Operation<Request, Reply>], names: &Names, are_paused: bool) -> Findings {
     let mut wrong = Vec::new();
     let mut explanation = String::new();

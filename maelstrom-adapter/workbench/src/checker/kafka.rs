@@ -1,7 +1,7 @@
 //! Checks `kafka`: logs must keep every message, each at its own offset, and clients must read them in order.
 //!
-//! The problems have the same names as in Jepsen's checker. The answers to `send` and `poll` of the whole run show
-//! which message is at which offset.
+//! The problems have the same names as in Jepsen's checker. The answers to `send` and `poll` of the whole run
+//! show which message is at which offset.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,7 +1,8 @@
-//! The checkers of histories, one for each kind of workload. They are pure functions, without clocks, files or nodes.
+//! The checkers of histories, one for each kind of workload. They are pure functions, without clocks, files
+//! or nodes.
 //!
-//! A history contains what the clients saw: when each operation was called and answered, and the answer. The checkers
-//! find the same problems as those of Maelstrom, and use the same names.
+//! A history contains what the clients saw: when each operation was called and answered, and the answer. The
+//! checkers find the same problems as those of Maelstrom, and use the same names.
 
 pub(crate) mod counter;
 mod describe;

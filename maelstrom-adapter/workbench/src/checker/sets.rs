@@ -1,9 +1,9 @@
-//! Checks `broadcast` and `g-set`: all elements that were added must be there in the end. This follows Jepsen's
-//! `set-full`.
+//! Checks `broadcast` and `g-set`: all elements that were added must be there in the end. This follows
+//! Jepsen's `set-full`.
 //!
-//! An element is **known** after a client was told that it was added, or has read it. Later reads without it are
-//! **stale**, which is allowed, because it takes time to inform all nodes. But if the latest reads lack it, or the last
-//! read of any node, it is **lost**.
+//! An element is **known** after a client was told that it was added, or has read it. Later reads without it
+//! are **stale**, which is allowed, because it takes time to inform all nodes. But if the latest reads lack
+//! it, or the last read of any node, it is **lost**.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,7 +29,8 @@ pub(crate) enum Reply {
 
 type History = [Operation<Request, Reply>];
 
-/// The state of an element. Operations are identified by their positions in the history, which is ordered by the calls.
+/// The state of an element. Operations are identified by their positions in the history, which is ordered by
+/// the calls.
 #[derive(Default)]
 struct Element {
     added_by: Option<usize>,

@@ -1,4 +1,5 @@
-//! Checks `txn-list-append` and `txn-rw-register`: the transactions must satisfy the requested consistency models.
+//! Checks `txn-list-append` and `txn-rw-register`: the transactions must satisfy the requested consistency
+//! models.
 //!
 //! The crate [`isolation`] finds the anomalies. This module converts the messages for it.
 

@@ -32,8 +32,8 @@ pub(crate) fn judge(
     findings
 }
 
-/// Checks that there were successful operations, and also some after the last fault. A system that never answers is not
-/// correct.
+/// Checks that there were successful operations, and also some after the last fault. A system that never
+/// answers is not correct.
 fn check_responsiveness(finished: &Finished) -> Option<String> {
     let statistics = &finished.statistics;
     if statistics.last_success.is_none() && finished.is_service_due {
@@ -45,8 +45,8 @@ fn check_responsiveness(finished: &Finished) -> Option<String> {
     }
 }
 
-/// Checks that each kind of request has succeeded at least once, as Jepsen's `stats` checker does. Otherwise, a node could
-/// pass by refusing every request whose answer might show a mistake.
+/// Checks that each kind of request has succeeded at least once, as Jepsen's `stats` checker does. Otherwise,
+/// a node could pass by refusing every request whose answer might show a mistake.
 fn check_kinds(finished: &Finished) -> Option<String> {
     let never = finished.statistics.kinds.iter().filter(|(_, counts)| counts.ok == 0);
     let never: Vec<_> =

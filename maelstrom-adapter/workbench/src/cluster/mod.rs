@@ -78,7 +78,8 @@ struct Acknowledgement {
 }
 
 impl Cluster {
-    /// Starts all nodes, and sends them `init` and then the `setup_request`. They end with the calling thread.
+    /// Starts all nodes, and sends them `init` and then the `setup_request`. They end with the calling
+    /// thread.
     pub(crate) fn start(
         program: NodeProgram,
         setup_request: Option<Body>,
@@ -109,8 +110,8 @@ impl Cluster {
         self.inbox.take(deadline)
     }
 
-    /// Queues a line for a node; `flush` sends it. Returns false if it is dropped, because the node was killed, or is
-    /// paused and has too many waiting messages.
+    /// Queues a line for a node; `flush` sends it. Returns false if it is dropped, because the node was
+    /// killed, or is paused and has too many waiting messages.
     pub(crate) fn send(&mut self, node: usize, line: &[u8]) -> bool {
         let node = &mut self.nodes[node];
         node.state != State::Killed && node.process.send(line)
@@ -176,7 +177,8 @@ impl Cluster {
         node.process.send(line.as_bytes());
     }
 
-    /// Handles a node's answer to `init` or to the introduction. Returns true when the node has confirmed everything.
+    /// Handles a node's answer to `init` or to the introduction. Returns true when the node has confirmed
+    /// everything.
     ///
     /// # Errors
     ///
@@ -222,8 +224,8 @@ impl Cluster {
         self.nodes.iter().position(|node| matches!(node.state, State::Starting { .. }))
     }
 
-    /// Returns the next deadline for a starting node, with the node. A paused node has no deadline, because it cannot
-    /// answer.
+    /// Returns the next deadline for a starting node, with the node. A paused node has no deadline, because
+    /// it cannot answer.
     pub(crate) fn next_deadline(&self) -> Option<(Instant, usize)> {
         let deadline = |(number, node): (usize, &Node)| match node.state {
             State::Starting { deadline, .. } if !node.process.is_paused() => Some((deadline, number)),

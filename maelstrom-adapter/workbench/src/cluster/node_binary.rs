@@ -1,5 +1,5 @@
-//! Finds the node program to test: the one of `--bin`, or this project's own for the workload, which is built if
-//! necessary.
+//! Finds the node program to test: the one of `--bin`, or this project's own for the workload, which is built
+//! if necessary.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -28,8 +28,8 @@ fn executable(path: &Path) -> std::io::Result<PathBuf> {
     if is_executable { Ok(absolute) } else { Err(std::io::Error::other("it is no executable file")) }
 }
 
-/// Returns the package, the kind of target, and the name of the project's own node for a workload. Nodes that need no
-/// consensus are in a small package that is built in seconds.
+/// Returns the package, the kind of target, and the name of the project's own node for a workload. Nodes that
+/// need no consensus are in a small package that is built in seconds.
 fn own_node(workload: Workload) -> [&'static str; 3] {
     const SMALL: &str = "quorate-maelstrom";
     const REPLICATED: &str = "maelstrom-adapter";

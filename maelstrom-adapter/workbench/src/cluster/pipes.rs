@@ -1,7 +1,8 @@
-//! The threads for the pipes of a node: one reads its stdout, one writes its stdin, and one stores its stderr.
+//! The threads for the pipes of a node: one reads its stdout, one writes its stdin, and one stores its
+//! stderr.
 //!
-//! The router never uses a pipe directly. So a node that does not read, because it is paused or slow, cannot block the
-//! others.
+//! The router never uses a pipe directly. So a node that does not read, because it is paused or slow, cannot
+//! block the others.
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, Read, Write};
@@ -38,8 +39,8 @@ pub(crate) struct Origin {
     pub(crate) life: u64,
 }
 
-/// The queue from all reader threads to the router. It is a plain queue, because a channel that spins before it sleeps
-/// would take processor time from the nodes.
+/// The queue from all reader threads to the router. It is a plain queue, because a channel that spins before
+/// it sleeps would take processor time from the nodes.
 #[derive(Default)]
 pub(crate) struct Inbox {
     news: Mutex<Vec<FromNode>>,

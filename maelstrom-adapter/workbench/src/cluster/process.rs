@@ -1,8 +1,8 @@
 //! A node process, with the threads for its pipes.
 //!
-//! No node keeps running when the workbench ends, even if that is killed by Ctrl-C or SIGKILL, and even if the node is
-//! paused. For this, the workbench starts itself with a hidden subcommand, which asks the kernel for a SIGKILL on the
-//! death of its parent, and then executes the node program.
+//! No node keeps running when the workbench ends, even if that is killed by Ctrl-C or SIGKILL, and even if
+//! the node is paused. For this, the workbench starts itself with a hidden subcommand, which asks the kernel
+//! for a SIGKILL on the death of its parent, and then executes the node program.
 
 use std::fs::File;
 use std::io;
@@ -35,8 +35,8 @@ pub(crate) struct NodeProgram {
     pub(crate) names: Names,
 }
 
-/// While a node is paused, this many messages wait for it, in addition to those in its pipe. Further ones are lost.
-/// Maelstrom does the same, with the same number.
+/// While a node is paused, this many messages wait for it, in addition to those in its pipe. Further ones are
+/// lost. Maelstrom does the same, with the same number.
 const MESSAGES_FOR_PAUSED_MAX: usize = 10;
 
 /// How often to check whether a process has ended.
@@ -177,7 +177,8 @@ impl Drop for Process {
     }
 }
 
-/// Returns the command that starts `program` as a node. The thread that spawns it must exist as long as the node.
+/// Returns the command that starts `program` as a node. The thread that spawns it must exist as long as the
+/// node.
 fn node_command(program: &Path, arguments: &[String]) -> io::Result<Command> {
     let mut command = Command::new(std::env::current_exe()?);
     command.arg(SUBCOMMAND).arg("--").arg(program).args(arguments);

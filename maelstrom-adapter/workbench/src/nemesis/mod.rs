@@ -1,12 +1,12 @@
 //! The nemesis decides which faults begin and end, and when. The run carries them out.
 //!
-//! Faults can [overlap](StopMode::Overlapping), which finds more bugs, or happen [in turn](StopMode::InTurn), so that the
-//! cluster can work most of the time. A schedule alternates between the start and the end of a fault. With overlapping
-//! faults, each kind has its own schedule, and kills have two, so that a node may be killed while another one is
-//! already down. With faults in turn, all kinds share one schedule.
+//! Faults can [overlap](StopMode::Overlapping), which finds more bugs, or happen [in turn](StopMode::InTurn),
+//! so that the cluster can work most of the time. A schedule alternates between the start and the end of a
+//! fault. With overlapping faults, each kind has its own schedule, and kills have two, so that a node may be
+//! killed while another one is already down. With faults in turn, all kinds share one schedule.
 //!
-//! To add a new kind of fault, add a variant to [`FaultKind`] and to [`Fault`] and a line to `Fault::draw`, and
-//! implement its start and end in the run.
+//! To add a new kind of fault, add a variant to [`FaultKind`] and to [`Fault`] and a line to `Fault::draw`,
+//! and implement its start and end in the run.
 
 pub(crate) mod partition;
 
@@ -41,15 +41,15 @@ impl Fault {
             FaultKind::Pause => {
                 let mut nodes: Vec<usize> = (0..node_count).collect();
                 nodes.shuffle(random);
-                // Usually this is a minority. Sometimes there are more nodes, even all of them. Then the cluster cannot
-                // answer anything.
+                // Usually this is a minority. Sometimes there are more nodes, even all of them. Then the
+                // cluster cannot answer anything.
                 let most = if random.random_bool(0.75) { (node_count - 1) / 2 } else { node_count };
                 nodes.truncate(random.random_range(1..=most.max(1)));
                 Self::Pause { nodes }
             }
             FaultKind::Kill => {
-                // If one node is killed, the others continue. Without a majority, the cluster stops. If all nodes are
-                // killed, only the data on their disks is left.
+                // If one node is killed, the others continue. Without a majority, the cluster stops. If all
+                // nodes are killed, only the data on their disks is left.
                 let count = [1, 1, node_count / 2 + 1, node_count][random.random_range(0..4)];
                 alive.shuffle(random);
                 alive.truncate(count);
@@ -151,14 +151,14 @@ impl Nemesis {
         nemesis
     }
 
-    /// Returns the time between a step that concerns this fault and the next step of its schedule. Without a fault,
-    /// returns the time until the next one begins.
-    // Deviation: Maelstrom draws a time from zero to twice the interval. Ours has the same mean, but even a short run
-    // always has a fault.
+    /// Returns the time between a step that concerns this fault and the next step of its schedule. Without a
+    /// fault, returns the time until the next one begins.
+    // Deviation: Maelstrom draws a time from zero to twice the interval. Ours has the same mean, but even a
+    // short run always has a fault.
     fn pause(&mut self, fault: Option<&Fault>) -> Duration {
         let is_short = fault.is_some_and(|fault| match self.stop_mode {
-            // With such a short time, a node is killed during its start, or is started again before the others have
-            // noticed that it was gone.
+            // With such a short time, a node is killed during its start, or is started again before the
+            // others have noticed that it was gone.
             StopMode::Overlapping => fault.kind() == FaultKind::Kill && self.random.random_bool(0.25),
             StopMode::InTurn => fault.stops_all(self.names.count()),
         });
@@ -179,8 +179,8 @@ impl Nemesis {
     /// Returns the next step that is due at `now`.
     pub(crate) fn step(&mut self, now: Instant) -> Option<Step> {
         loop {
-            // The steps are taken in the order of their times, even if they are late, because the random numbers depend
-            // on this order.
+            // The steps are taken in the order of their times, even if they are late, because the random
+            // numbers depend on this order.
             let index = (0..self.schedules.len()).min_by_key(|index| self.schedules[*index].next)?;
             let due = self.schedules[index].next;
             if due > now {

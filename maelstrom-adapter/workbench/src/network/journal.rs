@@ -1,4 +1,5 @@
-//! The journal of all messages. They are counted, shown on stderr if the options say so, and stored for the diagram.
+//! The journal of all messages. They are counted, shown on stderr if the options say so, and stored for the
+//! diagram.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;

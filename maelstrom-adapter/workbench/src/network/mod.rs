@@ -1,8 +1,8 @@
-//! The simulated network between nodes, with latency, loss, duplication, and cut links. Messages to and from services
-//! have latency too, but no faults or losses.
+//! The simulated network between nodes, with latency, loss, duplication, and cut links. Messages to and from
+//! services have latency too, but no faults or losses.
 //!
-//! Clients are considered to be on the same machine as their node, so their messages do not pass through the network.
-//! Latency for clients would only hide anomalies (Maelstrom, net.clj).
+//! Clients are considered to be on the same machine as their node, so their messages do not pass through the
+//! network. Latency for clients would only hide anomalies (Maelstrom, net.clj).
 
 pub(crate) mod journal;
 pub(crate) mod wire;
@@ -137,8 +137,8 @@ impl Network {
         self.journal.count(message.from, message.to, kind);
         self.note(now, &mut message);
         let (Place::Node(_), Place::Node(_)) = (message.from, message.to) else {
-            // Services have no losses and no duplicates, because a node could not handle a service that executes a
-            // request twice.
+            // Services have no losses and no duplicates, because a node could not handle a service that
+            // executes a request twice.
             return self.enqueue(now, message);
         };
         if self.happens(self.loss) {
@@ -171,9 +171,9 @@ impl Network {
         self.delayed.push(Reverse(Delayed { due: now + latency, sequence: self.sequence, message }));
     }
 
-    /// Returns the next message that a node receives now, and the node. As in Maelstrom, links are checked on arrival:
-    /// if a link is cut while a message is on it, the message is lost, and if the link is repaired before it arrives,
-    /// it is not.
+    /// Returns the next message that a node receives now, and the node. As in Maelstrom, links are checked on
+    /// arrival: if a link is cut while a message is on it, the message is lost, and if the link is repaired
+    /// before it arrives, it is not.
     pub(crate) fn due(&mut self, now: Instant) -> Option<(usize, Message)> {
         loop {
             let message = match self.ready.pop_front() {

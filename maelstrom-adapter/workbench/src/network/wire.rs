@@ -1,7 +1,7 @@
 //! The lines of the protocol. Lines of nodes are only parsed as far as necessary.
 //!
-//! A message between nodes is passed on unchanged. A reply to a client must match the schema of the workload exactly,
-//! because an unexpected field is a bug of the node.
+//! A message between nodes is passed on unchanged. A reply to a client must match the schema of the workload
+//! exactly, because an unexpected field is a bug of the node.
 
 use std::{borrow::Cow, ops::Range};
 
@@ -74,8 +74,9 @@ struct Reference {
     in_reply_to: u64,
 }
 
-/// Parses a line of node `node`, which begins at `start` in its batch. Returns `None` if the node does not know its
-/// name yet: it has answered another node that was faster, and the sender of the answer cannot be expressed.
+/// Parses a line of node `node`, which begins at `start` in its batch. Returns `None` if the node does not
+/// know its name yet: it has answered another node that was faster, and the sender of the answer cannot be
+/// expressed.
 ///
 /// # Errors
 ///
@@ -90,7 +91,8 @@ pub(crate) fn parse_line(
     let envelope: Envelope<'_> = serde_json::from_str(line)
         .map_err(|error| format!("{name} wrote a line that is no message ({error}): {}", excerpt(line)))?;
     let Some(src) = envelope.src else { return Ok(None) };
-    // A node may forward a client's request, as in Maelstrom's `raft.rb`. Then the leader answers the client directly.
+    // A node may forward a client's request, as in Maelstrom's `raft.rb`. Then the leader answers the client
+    // directly.
     let is_passed_on = names.find(&envelope.dest).is_some() && client_number(&src).is_some();
     if src != name && !is_passed_on {
         return Err(format!("{name} wrote a message with another src than its own: {}", excerpt(line)));
@@ -147,8 +149,8 @@ struct ErrorReply {
     text: Option<String>,
 }
 
-/// Parses the body of a reply to a request of type `asked`. Unless it is an error, it must have exactly the fields of
-/// `A`, in addition to `in_reply_to` and, optionally, `msg_id`.
+/// Parses the body of a reply to a request of type `asked`. Unless it is an error, it must have exactly the
+/// fields of `A`, in addition to `in_reply_to` and, optionally, `msg_id`.
 ///
 /// # Errors
 ///

@@ -1,4 +1,5 @@
-//! The command line: the options of `maelstrom test` with the same meanings and defaults, and a few additional ones.
+//! The command line: the options of `maelstrom test` with the same meanings and defaults, and a few
+//! additional ones.
 
 mod limits;
 mod values;
@@ -92,8 +93,8 @@ pub struct TestOptions {
     /// The mean time in seconds between two steps of a fault (start, stop, start, …).
     #[arg(long, value_name = "SECONDS", default_value_t = 10.0)]
     pub nemesis_interval: f64,
-    /// Whether several faults can happen at the same time. This finds more bugs, but stops the cluster for a long time.
-    /// Otherwise, they happen in turn [default: true in runs of a minute or more].
+    /// Whether several faults can happen at the same time. This finds more bugs, but stops the cluster for a
+    /// long time. Otherwise, they happen in turn [default: true in runs of a minute or more].
     #[arg(long, value_name = "BOOL")]
     pub nemesis_overlap: Option<bool>,
     /// Show the stderr of the nodes.
@@ -106,8 +107,8 @@ pub struct TestOptions {
     #[arg(long)]
     pub log_net_recv: bool,
     /// Give each node a directory for its data, with this option of the node program, such as
-    /// `--data-dir-flag=--data-dir`. Nodes that are killed need one [default, if nodes are killed: the option of this
-    /// project's own node].
+    /// `--data-dir-flag=--data-dir`. Nodes that are killed need one [default, if nodes are killed: the option
+    /// of this project's own node].
     #[arg(long, value_name = "FLAG", allow_hyphen_values = true)]
     pub data_dir_flag: Option<String>,
     /// The seed of operations and faults [default: a random one, which is printed].
@@ -119,7 +120,8 @@ pub struct TestOptions {
     /// The probability that a message between nodes arrives twice.
     #[arg(long, value_name = "P", default_value_t = 0.0)]
     pub duplicate: f64,
-    /// The time in seconds without faults and requests, before clients send the final requests of the workload.
+    /// The time in seconds without faults and requests, before clients send the final requests of the
+    /// workload.
     #[arg(long, value_name = "SECONDS", default_value_t = 10.0)]
     pub recovery_time: f64,
     /// Arguments for the node program, after `--`.
@@ -160,15 +162,16 @@ impl TestOptions {
         if overlap { StopMode::Overlapping } else { StopMode::InTurn }
     }
 
-    /// Returns how long a client waits for an answer. After that, the outcome is unknown. These are the times of Maelstrom.
+    /// Returns how long a client waits for an answer. After that, the outcome is unknown. These are the times
+    /// of Maelstrom.
     #[must_use]
     pub fn request_timeout(&self) -> Duration {
         let is_lin_kv = self.workload == Workload::LinKv;
         Duration::from_secs_f64(if is_lin_kv { (10.0 * self.latency / 1000.0).max(1.0) } else { 5.0 })
     }
 
-    /// Returns how long clients continue after the last fault, to show that the cluster recovers. This is only used if
-    /// the workload has no final requests.
+    /// Returns how long clients continue after the last fault, to show that the cluster recovers. This is
+    /// only used if the workload has no final requests.
     #[must_use]
     pub fn quiet_time(&self) -> Duration {
         Duration::from_secs_f64(self.time_limit / 2.0).min(RECOVERY)

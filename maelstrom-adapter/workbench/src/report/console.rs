@@ -1,4 +1,5 @@
-//! The output for the user: a status line during the run, and the report at its end. Only this module prints anything.
+//! The output for the user: a status line during the run, and the report at its end. Only this module prints
+//! anything.
 
 use std::io::{self, IsTerminal as _, Write as _};
 use std::time::{Duration, Instant};

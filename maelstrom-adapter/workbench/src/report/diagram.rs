@@ -1,5 +1,5 @@
-//! The message diagram: a web page in a single file that shows all messages between nodes. Time goes from top to
-//! bottom, and each node has a line.
+//! The message diagram: a web page in a single file that shows all messages between nodes. Time goes from top
+//! to bottom, and each node has a line.
 
 use std::io::{self, Write};
 use std::time::Instant;
@@ -57,8 +57,8 @@ fn message(entry: &Entry, start: Instant, names: &Names) -> Value {
     json!([places[0], places[1], microseconds(start, entry.sent), received, entry.body()])
 }
 
-/// Returns the column of a participant. Nodes are counted from 0, the services come after them, and a client `c7` is
-/// -7.
+/// Returns the column of a participant. Nodes are counted from 0, the services come after them, and a client
+/// `c7` is -7.
 fn column(place: Place, names: &Names) -> Value {
     match place {
         Place::Node(node) => node.into(),

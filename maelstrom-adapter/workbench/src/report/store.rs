@@ -65,8 +65,8 @@ impl Store {
         self.directory.join("node-data")
     }
 
-    /// Removes the data directories of the nodes, if there are any. They take the most space, and are not needed after
-    /// a valid run.
+    /// Removes the data directories of the nodes, if there are any. They take the most space, and are not
+    /// needed after a valid run.
     pub(crate) fn remove_data(&self) -> Result<(), Error> {
         let path = self.data();
         match fs::remove_dir_all(&path) {
@@ -132,7 +132,8 @@ pub(crate) fn write_history(
     faults.try_for_each(|(_, line)| writeln!(out, "{line}"))
 }
 
-/// Returns the call or the end of an operation. It has the fields of the request. The end also has those of the reply.
+/// Returns the call or the end of an operation. It has the fields of the request. The end also has those of
+/// the reply.
 fn event(operation: Operation<Body, Body>, is_end: bool) -> Value {
     let time = if is_end { operation.end } else { operation.call };
     let mut fields = operation.request;

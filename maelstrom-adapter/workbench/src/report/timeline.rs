@@ -1,7 +1,9 @@
-//! The timeline: a web page in a single file that shows every operation as a bar, with the faults in the background.
+//! The timeline: a web page in a single file that shows every operation as a bar, with the faults in the
+//! background.
 //!
-//! The page is a template with the data of the run as JSON. It draws on a canvas, so it can show hundreds of thousands
-//! of operations. If there are more, some of the successful ones are left out, and the page says so.
+//! The page is a template with the data of the run as JSON. It draws on a canvas, so it can show hundreds of
+//! thousands of operations. If there are more, some of the successful ones are left out, and the page says
+//! so.
 
 use std::{
     collections::BTreeSet,
@@ -72,8 +74,8 @@ pub(crate) fn as_script(value: &Value) -> String {
     value.to_string().replace('<', "\\u003c")
 }
 
-/// Returns the faults, and the restarts until the node had answered `init`, each with start and end in microseconds and
-/// a description.
+/// Returns the faults, and the restarts until the node had answered `init`, each with start and end in
+/// microseconds and a description.
 pub(crate) fn bands(finished: &Finished, names: &Names) -> Vec<Value> {
     let fault = |fault: &FaultRecord| json!([fault.start / 1000, fault.end / 1000, fault.description]);
     let restart = |restart: &RestartRecord| {
@@ -84,8 +86,8 @@ pub(crate) fn bands(finished: &Finished, names: &Names) -> Vec<Value> {
     finished.faults.iter().map(fault).chain(finished.restarts.iter().map(restart)).collect()
 }
 
-/// Returns the operations to draw: all with errors or unknown outcomes, all that show a problem, and an evenly
-/// distributed selection of the rest.
+/// Returns the operations to draw: all with errors or unknown outcomes, all that show a problem, and an
+/// evenly distributed selection of the rest.
 fn chosen(operations: &[Operation<(), ()>], suspects: &BTreeSet<usize>) -> Vec<usize> {
     let is_special = |place: &usize| !operations[*place].outcome.is_served() || suspects.contains(place);
     let special = (0..operations.len()).filter(is_special).count();
@@ -102,8 +104,8 @@ fn chosen(operations: &[Operation<(), ()>], suspects: &BTreeSet<usize>) -> Vec<u
     (0..operations.len()).filter(is_chosen).collect()
 }
 
-/// Returns the row, the start and the length in microseconds, the outcome, the client, whether it shows a problem, and
-/// a description.
+/// Returns the row, the start and the length in microseconds, the outcome, the client, whether it shows a
+/// problem, and a description.
 fn bar(operation: &Operation<Body, Body>, is_suspect: bool) -> Value {
     let outcome = match operation.outcome {
         Outcome::Ok(_) => 0,
@@ -133,8 +135,8 @@ fn kind(body: &Body) -> &str {
     body.get("type").and_then(Value::as_str).unwrap_or_default()
 }
 
-/// Describes the fields of a message, such as `key 9, value 1`. If a field has the same name as the message, as in
-/// `echo` and `txn`, the name is left out.
+/// Describes the fields of a message, such as `key 9, value 1`. If a field has the same name as the message,
+/// as in `echo` and `txn`, the name is left out.
 fn words(body: &Body) -> String {
     let fields = body.iter().filter(|(name, _)| *name != "type");
     let word = |(name, value): (&String, &Value)| {

@@ -1,4 +1,5 @@
-//! One run, from the first request to the last answer. It routes all messages, and decides when clients and faults act.
+//! One run, from the first request to the last answer. It routes all messages, and decides when clients and
+//! faults act.
 //!
 //! A single thread does all of this. In each turn of its loop, it
 //!
@@ -39,8 +40,8 @@ use crate::{
 };
 use phase::Phase;
 
-/// Timers that are due within this time are handled in the same turn of the loop, so that their messages are written
-/// together.
+/// Timers that are due within this time are handled in the same turn of the loop, so that their messages are
+/// written together.
 const TIMER_GRAIN: Duration = Duration::from_micros(100);
 
 /// The results of a run, except for its history.
@@ -81,7 +82,8 @@ pub(crate) fn random_stream(seed: u64, purpose: u64) -> Pcg64Mcg {
     Pcg64Mcg::seed_from_u64(seed.wrapping_mul(31).wrapping_add(purpose))
 }
 
-/// Runs clients and faults with initialized nodes, until the time is over and the outcome of every request is known.
+/// Runs clients and faults with initialized nodes, until the time is over and the outcome of every request is
+/// known.
 pub(crate) fn run(
     options: &TestOptions,
     seed: u64,

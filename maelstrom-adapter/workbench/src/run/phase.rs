@@ -1,8 +1,8 @@
 //! The phases of a run, and when clients send requests in each of them.
 //!
-//! Some workloads have final requests, for example to read the contents of a set. In this case, clients stop, all
-//! faults end, the nodes have time to exchange what they have missed, and then the clients send their final requests.
-//! Other workloads only have one phase.
+//! Some workloads have final requests, for example to read the contents of a set. In this case, clients stop,
+//! all faults end, the nodes have time to exchange what they have missed, and then the clients send their
+//! final requests. Other workloads only have one phase.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -33,8 +33,8 @@ const LAST_PHASE: Duration = Duration::from_secs(10);
 /// How many requests each client sends per second in the last phase, on average.
 const LAST_RATE: f64 = 10.0;
 
-/// The exact time of a request does not matter, so requests that are due within this time are handled in the same turn
-/// of the loop.
+/// The exact time of a request does not matter, so requests that are due within this time are handled in the
+/// same turn of the loop.
 const REQUEST_GRAIN: Duration = Duration::from_micros(500);
 
 /// If requests are late by more than this, they are left out.

@@ -10,7 +10,8 @@ use crate::{
 };
 
 impl Run<'_> {
-    /// Kills a node. The open requests of its clients are never answered, and the clients wait until the node is back.
+    /// Kills a node. The open requests of its clients are never answered, and the clients wait until the node
+    /// is back.
     pub(super) fn kill(&mut self, node: usize, now: Instant) {
         self.cluster.kill(node);
         for outstanding in self.clients.rest(node) {

@@ -1,8 +1,8 @@
 //! The services that nodes can use, as in Maelstrom (doc/services.md): three key-value stores and a source of
 //! timestamps.
 //!
-//! Each store is as inconsistent as its specification allows, at random. So if a node relies on more than that, the
-//! test fails.
+//! Each store is as inconsistent as its specification allows, at random. So if a node relies on more than
+//! that, the test fails.
 
 mod requests;
 mod stores;
@@ -19,10 +19,11 @@ use stores::{LastWriteWins, Linearizable, Sequential};
 pub(crate) enum Service {
     /// A linearizable store.
     LinKv,
-    /// A sequentially consistent store: a node may see an old state, but never one that is older than what it has
-    /// already seen.
+    /// A sequentially consistent store: a node may see an old state, but never one that is older than what it
+    /// has already seen.
     SeqKv,
-    /// An eventually consistent store: if there are two writes to a key, the one with the higher timestamp wins.
+    /// An eventually consistent store: if there are two writes to a key, the one with the higher timestamp
+    /// wins.
     LwwKv,
     /// Timestamps. Each is higher than all earlier ones.
     LinTso,

@@ -26,9 +26,9 @@ impl Linearizable {
 /// How many states the sequential store keeps.
 const STATES: u64 = 32;
 
-/// A request that changes nothing may see any of the stored states, unless the node has already seen a later one. Every
-/// other request sees the latest state. So there is an order of all requests in which the requests of each node keep
-/// their order.
+/// A request that changes nothing may see any of the stored states, unless the node has already seen a later
+/// one. Every other request sees the latest state. So there is an order of all requests in which the requests
+/// of each node keep their order.
 #[derive(Default)]
 pub(super) struct Sequential {
     /// The number of the latest state. The first one, which is empty, is 0.
@@ -93,7 +93,8 @@ struct Replica {
 impl LastWriteWins {
     pub(super) fn answer(&mut self, key: String, request: &Request, random: &mut Pcg64Mcg) -> Body {
         let [left, right] = &mut self.0;
-        // Maelstrom chooses the source and the destination at random. Half of the time they are the same replica.
+        // Maelstrom chooses the source and the destination at random. Half of the time they are the same
+        // replica.
         match random.random_range(0..4) {
             0 => left.learn_from(right),
             1 => right.learn_from(left),

@@ -1,5 +1,5 @@
-//! Connects a run, which only knows clients and messages, with a workload, which has its own types for requests and
-//! replies.
+//! Connects a run, which only knows clients and messages, with a workload, which has its own types for
+//! requests and replies.
 
 use serde::Serialize;
 use serde_json::Value;

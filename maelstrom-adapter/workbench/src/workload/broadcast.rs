@@ -39,8 +39,8 @@ pub enum Reply {
     },
 }
 
-/// The requests of the clients. Half of them send messages, and half of them read. At the end, each client reads once
-/// more.
+/// The requests of the clients. Half of them send messages, and half of them read. At the end, each client
+/// reads once more.
 pub(crate) struct Broadcast {
     random: Pcg64Mcg,
     /// The neighbours of every node.

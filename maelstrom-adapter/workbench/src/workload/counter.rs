@@ -38,7 +38,8 @@ pub enum Reply {
     },
 }
 
-/// The requests of the clients. Half of them add, and half of them read. At the end, each client reads once more.
+/// The requests of the clients. Half of them add, and half of them read. At the end, each client reads once
+/// more.
 pub(crate) struct Counter {
     random: Pcg64Mcg,
     /// The range of numbers that are added.

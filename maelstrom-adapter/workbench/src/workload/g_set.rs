@@ -37,8 +37,8 @@ pub enum Reply {
     },
 }
 
-/// The requests of the clients. Half of them add elements, and half of them read. At the end, each client reads once
-/// more.
+/// The requests of the clients. Half of them add elements, and half of them read. At the end, each client
+/// reads once more.
 pub(crate) struct GSet {
     random: Pcg64Mcg,
     next_element: u32,

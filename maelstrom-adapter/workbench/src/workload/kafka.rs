@@ -78,15 +78,15 @@ fn lists_or_nulls<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
 }
 
 /// The probability that a client begins to read other logs.
-// Deviation: in Jepsen, the probability is 1/64, and the client then reads a single log. A short run would read almost
-// nothing.
+// Deviation: in Jepsen, the probability is 1/64, and the client then reads a single log. A short run would
+// read almost nothing.
 const NEW_LOGS: f64 = 1.0 / 8.0;
 
 /// The number of logs that it chooses.
 const LOGS: usize = 4;
 
-/// The requests of the clients. Half of them send messages, and half of them read logs. At the end, each client reads
-/// all logs from the beginning.
+/// The requests of the clients. Half of them send messages, and half of them read logs. At the end, each
+/// client reads all logs from the beginning.
 pub(crate) struct Kafka {
     random: Pcg64Mcg,
     keys: Keys,

@@ -1,5 +1,5 @@
-//! Chooses the keys that clients use. After a certain number of writes, a new key replaces the old one, so that the
-//! history of a key does not become too long to check.
+//! Chooses the keys that clients use. After a certain number of writes, a new key replaces the old one, so
+//! that the history of a key does not become too long to check.
 
 use rand::Rng as _;
 use rand_pcg::Pcg64Mcg;

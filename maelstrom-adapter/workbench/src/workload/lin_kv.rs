@@ -1,9 +1,10 @@
 //! `lin-kv`: reads, writes and compare-and-swaps on a few keys at a time. New keys replace old ones.
 //!
-//! This follows Jepsen's linearizable-register. Two clients of each node use the same key. One of them reads, and the
-//! other sends one write for every two compare-and-swaps. There are few values, so that some compare-and-swaps succeed.
-//! Each key has a limited number of operations and clients, so that its history stays short. Some reads go to earlier
-//! keys that do not change any more, because a crash may have lost something there too.
+//! This follows Jepsen's linearizable-register. Two clients of each node use the same key. One of them reads,
+//! and the other sends one write for every two compare-and-swaps. There are few values, so that some
+//! compare-and-swaps succeed. Each key has a limited number of operations and clients, so that its history
+//! stays short. Some reads go to earlier keys that do not change any more, because a crash may have lost
+//! something there too.
 
 use rand::Rng as _;
 use rand_pcg::Pcg64Mcg;
@@ -70,12 +71,12 @@ pub enum Reply {
 /// The values are 0 to 4.
 const VALUE_COUNT: u8 = 5;
 
-/// The approximate number of operations for each key. It varies a little, so that keys are not replaced at the same
-/// time.
+/// The approximate number of operations for each key. It varies a little, so that keys are not replaced at
+/// the same time.
 const OPERATIONS_PER_KEY: u32 = 100;
 
-/// The maximum number of clients for each key. A client is replaced if its request stays open forever, and open
-/// requests make the check slow.
+/// The maximum number of clients for each key. A client is replaced if its request stays open forever, and
+/// open requests make the check slow.
 const CLIENTS_PER_KEY: u32 = 20;
 
 /// The probability that a read goes to an earlier key.
@@ -121,8 +122,8 @@ impl LinKv {
         row / (2 * self.node_count)
     }
 
-    /// Returns whether the client only reads. This is the first half of a group. Nodes take turns, so each has clients
-    /// of both kinds. If there is no second half, all clients read and write.
+    /// Returns whether the client only reads. This is the first half of a group. Nodes take turns, so each
+    /// has clients of both kinds. If there is no second half, all clients read and write.
     fn is_reader(&mut self, row: usize) -> bool {
         let second_half = 2 * self.node_count * self.group_of(row) + self.node_count;
         if self.client_count > second_half { row < second_half } else { self.random.random_bool(0.5) }

@@ -1,7 +1,8 @@
-//! The workloads: the requests of clients, the valid replies of nodes, and the checker for them. Each has its own file.
+//! The workloads: the requests of clients, the valid replies of nodes, and the checker for them. Each has its
+//! own file.
 //!
-//! Requests and replies are enums with serde, which serve as the schema: each variant is a `type` of message, and a
-//! reply with missing or additional fields is refused. The requests are the same as in Maelstrom
+//! Requests and replies are enums with serde, which serve as the schema: each variant is a `type` of message,
+//! and a reply with missing or additional fields is refused. The requests are the same as in Maelstrom
 //! (`src/maelstrom/workload` there).
 
 pub(crate) mod adapter;
@@ -28,8 +29,8 @@ use crate::{
 };
 pub(crate) use keys::KeyOptions;
 
-/// A workload. Each client has a row. The client in row `i` sends its requests to node `i mod n`. If it is replaced,
-/// the new client gets the same row.
+/// A workload. Each client has a row. The client in row `i` sends its requests to node `i mod n`. If it is
+/// replaced, the new client gets the same row.
 pub(crate) trait Workload {
     /// The requests of clients.
     type Request: Serialize;
@@ -48,8 +49,8 @@ pub(crate) trait Workload {
     /// Returns the next request of the client in this row.
     fn next(&mut self, row: usize) -> Self::Request;
 
-    /// Returns the next final request of the client in this row, after `_answers` answers to earlier ones. Returns
-    /// `None` if there are no more.
+    /// Returns the next final request of the client in this row, after `_answers` answers to earlier ones.
+    /// Returns `None` if there are no more.
     fn last(&mut self, _row: usize, _answers: usize) -> Option<Self::Request> {
         None
     }
@@ -66,8 +67,8 @@ pub(crate) trait Workload {
     /// Is called with each operation that has ended.
     fn ended(&mut self, _operation: &Operation<Self::Request, Self::Reply>) {}
 
-    /// Checks all operations, which are ordered by their calls. The descriptions of problems use the names of the
-    /// nodes.
+    /// Checks all operations, which are ordered by their calls. The descriptions of problems use the names of
+    /// the nodes.
     fn check(&self, history: &[Operation<Self::Request, Self::Reply>], names: &Names) -> Findings;
 }
 
@@ -104,7 +105,8 @@ pub(crate) fn adapter(options: &TestOptions, names: &Names, random: Pcg64Mcg) ->
     }
 }
 
-/// Reads a list. Maelstrom's schemas accept `null` for an empty one, which is what Go writes for a slice that is `nil`.
+/// Reads a list. Maelstrom's schemas accept `null` for an empty one, which is what Go writes for a slice that
+/// is `nil`.
 fn list_or_null<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Vec<T>, D::Error> {
     Option::deserialize(deserializer).map(Option::unwrap_or_default)
 }

@@ -1,4 +1,5 @@
-//! The data that a node needs after it was killed. The machine keeps running, so the file does not have to be synced.
+//! The data that a node needs after it was killed. The machine keeps running, so the file does not have to be
+//! synced.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};

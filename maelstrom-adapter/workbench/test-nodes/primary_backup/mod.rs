@@ -1,8 +1,9 @@
-//! A small `lin-kv` cluster that survives faults. It is correct by default, and can have one of several known bugs.
+//! A small `lin-kv` cluster that survives faults. It is correct by default, and can have one of several known
+//! bugs.
 //!
-//! One node is the primary and has the store. The others forward their requests to it. With `--rotate-ms`, the primary
-//! regularly passes its store to the next node. There is no consensus: if the primary is paused or cut off, the cluster
-//! waits. With `--data-dir`, a killed node continues with its earlier data.
+//! One node is the primary and has the store. The others forward their requests to it. With `--rotate-ms`,
+//! the primary regularly passes its store to the next node. There is no consensus: if the primary is paused
+//! or cut off, the cluster waits. With `--data-dir`, a killed node continues with its earlier data.
 
 mod memory;
 mod node;
@@ -23,8 +24,8 @@ pub(crate) struct Options {
     /// The bug of the node [default: none].
     #[arg(long, value_enum)]
     bug: Option<Bug>,
-    /// After this number of milliseconds, the next node becomes the primary [default: never, or 300 with a bug that
-    /// needs it].
+    /// After this number of milliseconds, the next node becomes the primary [default: never, or 300 with a
+    /// bug that needs it].
     #[arg(long)]
     rotate_ms: Option<u64>,
     /// The directory for the data that the node needs after it was killed [default: none].
@@ -38,8 +39,8 @@ enum Bug {
     LostOnLeaderChange,
     /// A node stores nothing in its directory.
     ForgetsAll,
-    /// A node stores the data while it is the primary, but not that it has passed this role on. This is as if a Raft
-    /// node stored its log and forgot its vote.
+    /// A node stores the data while it is the primary, but not that it has passed this role on. This is as if
+    /// a Raft node stored its log and forgot its vote.
     ForgetsHandOver,
 }
 

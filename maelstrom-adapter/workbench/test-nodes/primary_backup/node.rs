@@ -1,4 +1,5 @@
-//! The node: it forwards requests, serves them as the primary, passes the store on, and has the requested bug.
+//! The node: it forwards requests, serves them as the primary, passes the store on, and has the requested
+//! bug.
 
 use std::time::{Duration, Instant};
 
@@ -8,7 +9,8 @@ use super::Bug;
 use super::memory::Memory;
 use super::store::{Request, Store};
 
-/// If the next primary does not confirm that it has received the store, the store is sent again after this time.
+/// If the next primary does not confirm that it has received the store, the store is sent again after this
+/// time.
 const RETRY: Duration = Duration::from_millis(100);
 
 pub(crate) struct Node {
@@ -58,7 +60,8 @@ impl Node {
         self.handing_over = handing_over.map(|message| (message, Instant::now()));
     }
 
-    /// Returns the data that must be stored before the next messages are sent, or `None` if it has not changed.
+    /// Returns the data that must be stored before the next messages are sent, or `None` if it has not
+    /// changed.
     pub(crate) fn memory(&self) -> Option<Memory> {
         let is_forgotten = self.bug == Some(Bug::ForgetsHandOver) && self.store.is_none();
         let is_worth_it = !self.out.is_empty() && !is_forgotten;
@@ -140,8 +143,8 @@ impl Node {
 
     /// Executes a request as the primary. The answer is sent back through `forwarder`, if there is one.
     fn serve(&mut self, request: &Request, forwarder: &str) {
-        // This node is not the primary, or not any more. The request may have been executed before, so the client must
-        // not get an error. It waits until its timeout.
+        // This node is not the primary, or not any more. The request may have been executed before, so the
+        // client must not get an error. It waits until its timeout.
         let Some(store) = &mut self.store else { return };
         let known = store.known_answer(request);
         if known == Some(Value::Null) {

@@ -1,5 +1,5 @@
-//! Tests nodes that are killed and started again: nodes that keep their data, nodes that lose it, and nodes that do not
-//! start again.
+//! Tests nodes that are killed and started again: nodes that keep their data, nodes that lose it, and nodes
+//! that do not start again.
 
 use std::path::Path;
 
@@ -36,7 +36,8 @@ fn durable_cluster_is_valid_under_kills_and_the_report_lists_them() {
     assert!((0..3).any(is_logged));
 }
 
-/// Checks that the workbench notices with at least one of several seeds that this node loses data when it is killed.
+/// Checks that the workbench notices with at least one of several seeds that this node loses data when it is
+/// killed.
 fn assert_found_out(directory: &Path, node: &str, flags: &str) {
     let is_caught = (1..=5).any(|seed| {
         let arguments = format!("{KILLS} --bin {node} --time-limit 4 --seed {seed} {flags}");

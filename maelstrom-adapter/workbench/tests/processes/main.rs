@@ -1,8 +1,8 @@
-//! Tests the workbench with real processes: a correct cluster, the same cluster with known bugs, and programs that are
-//! not nodes.
+//! Tests the workbench with real processes: a correct cluster, the same cluster with known bugs, and programs
+//! that are not nodes.
 //!
-//! Most of these tests wait for time to pass or for another process. They are in one program, so that they wait at the
-//! same time.
+//! Most of these tests wait for time to pass or for another process. They are in one program, so that they
+//! wait at the same time.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot start a process fails")]
 
@@ -17,7 +17,8 @@ use std::{
 const WORKBENCH: &str = env!("CARGO_BIN_EXE_workbench");
 const TEST_NODE: &str = env!("CARGO_BIN_EXE_test-node");
 
-/// Returns this project's own node, which is in another package. `cargo test --workspace` has already built it.
+/// Returns this project's own node, which is in another package. `cargo test --workspace` has already built
+/// it.
 fn lin_kv() -> String {
     let path = Path::new(WORKBENCH).with_file_name("lin-kv");
     if !path.exists() {

@@ -1,5 +1,5 @@
-//! Tests the checkers with nodes for every workload, each correct or with one bug. The checkers must report exactly
-//! that bug, and nothing for correct nodes.
+//! Tests the checkers with nodes for every workload, each correct or with one bug. The checkers must report
+//! exactly that bug, and nothing for correct nodes.
 //!
 //! `cargo test -p maelstrom-workbench flawed -- --nocapture` prints all of them with their verdicts.
 

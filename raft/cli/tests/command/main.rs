@@ -110,8 +110,8 @@ fn run(command: &mut Command) -> Ran {
     Ran { code: status.code().unwrap(), output: text(stdout), errors: text(stderr) }
 }
 
-/// Returns addresses on which no process listens, in the order of the node ids that the initial members get. On Linux, each
-/// call uses another loopback address, so that tests do not reach each other's servers.
+/// Returns addresses on which no process listens, in the order of the node ids that the initial members get.
+/// On Linux, each call uses another loopback address, so that tests do not reach each other's servers.
 fn free_addresses(count: usize) -> Vec<String> {
     static CALLS: AtomicU8 = AtomicU8::new(1);
     let ip = if cfg!(target_os = "linux") {

@@ -1,7 +1,7 @@
 //! The implementations of serde's traits that cannot be derived, and the checks for fields of derived ones.
 //!
-//! Fields name the functions here in `deserialize_with`. So a value is checked wherever it is deserialized, alone or
-//! inside another one.
+//! Fields name the functions here in `deserialize_with`. So a value is checked wherever it is deserialized,
+//! alone or inside another one.
 
 use alloc::{boxed::Box, vec::Vec};
 
@@ -63,7 +63,8 @@ impl<'de> Deserialize<'de> for Proposal {
     }
 }
 
-/// An entry is serialized as a pair of its id and a [`Proposal`], which does not depend on its layout in memory.
+/// An entry is serialized as a pair of its id and a [`Proposal`], which does not depend on its layout in
+/// memory.
 impl Serialize for Entry {
     fn serialize<S: Serializer>(&self, output: S) -> Result<S::Ok, S::Error> {
         let kind = self.kind();

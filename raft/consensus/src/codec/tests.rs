@@ -244,7 +244,8 @@ fn zero_means_none_in_a_vote_and_in_a_commit_index() {
     assert_eq!(response(Some(EntryId::new(3, 0))).decoded(), Some(response(None)));
 }
 
-/// A follower that has lost entries proposes a no-op with a context. It must not reach the state machine as a command.
+/// A follower that has lost entries proposes a no-op with a context. It must not reach the state machine as a
+/// command.
 #[test]
 fn a_forwarded_noop_stays_a_noop() {
     for context in [Context::NONE, ForwardId { origin: NodeId(1), sequence: 7 }.to_context()] {

@@ -110,8 +110,8 @@ pub(super) fn log_from(storage: &impl Storage, first: u64) -> Finding<String> {
     ids(&storage.entries(LogIndex(first), last, usize::MAX)?)
 }
 
-/// Returns the ids of all entries in the log, for example `1@1 2@1`. Reads them one by one, and checks that ids and
-/// terms agree.
+/// Returns the ids of all entries in the log, for example `1@1 2@1`. Reads them one by one, and checks that
+/// ids and terms agree.
 pub(super) fn log(storage: &impl Storage) -> Finding<String> {
     let first = storage.first_index()?;
     let last = storage.last_index()?;

@@ -1,4 +1,5 @@
-//! Checks whether your own storage fulfills the contracts of [`Storage`](crate::Storage) and [`StorageWriter`].
+//! Checks whether your own storage fulfills the contracts of [`Storage`](crate::Storage) and
+//! [`StorageWriter`].
 //!
 //! This module needs the feature `conformance`.
 //!
@@ -9,8 +10,8 @@
 //! quorate_consensus::conformance::check(MemStorage::with_membership).unwrap();
 //! ```
 //!
-//! For a durable storage, the closure gets a name. If it is called again with the same name, it must open the same
-//! storage again:
+//! For a durable storage, the closure gets a name. If it is called again with the same name, it must open the
+//! same storage again:
 //!
 //! ```
 //! # use std::collections::HashMap;
@@ -23,9 +24,10 @@
 //! quorate_consensus::conformance::check_durable(&mut open).unwrap();
 //! ```
 //!
-//! Every rule of the contract is checked with a new storage. The result lists all rules that are broken, and what was
-//! seen instead. If the storage panics, the rule that was being checked counts as broken. Terms and commit indexes never
-//! go down in these checks, and committed entries are never replaced. Some checks make calls that a storage must refuse.
+//! Every rule of the contract is checked with a new storage. The result lists all rules that are broken, and
+//! what was seen instead. If the storage panics, the rule that was being checked counts as broken. Terms and
+//! commit indexes never go down in these checks, and committed entries are never replaced. Some checks make
+//! calls that a storage must refuse.
 //!
 //! These checks do not simulate power failures, full disks or damage. Use
 //! `SimulatedFileSystem` of the crate `quorate-simulator` for that.
@@ -48,8 +50,8 @@ use subject::Subject;
 
 use crate::{Membership, StorageWriter};
 
-/// Checks a storage that keeps nothing when it is dropped. `new` creates an empty one, for a cluster with these
-/// initial members.
+/// Checks a storage that keeps nothing when it is dropped. `new` creates an empty one, for a cluster with
+/// these initial members.
 ///
 /// # Errors
 /// Returns the rules that the storage breaks. `unwrap` prints them in a readable form.
@@ -57,11 +59,11 @@ pub fn check<W: StorageWriter>(mut new: impl FnMut(Membership) -> W) -> Result<(
     run(false, &mut |_, initial_members| new(initial_members))
 }
 
-/// Checks a durable storage. `open` opens the storage with this name, or creates it for a cluster with these initial
-/// members. The name is short and can be used for a directory.
+/// Checks a durable storage. `open` opens the storage with this name, or creates it for a cluster with these
+/// initial members. The name is short and can be used for a directory.
 ///
-/// A storage is opened again only after the earlier one and all its readers were dropped. It must then keep the members
-/// with which it was created, even if others are passed.
+/// A storage is opened again only after the earlier one and all its readers were dropped. It must then keep
+/// the members with which it was created, even if others are passed.
 ///
 /// # Errors
 /// Returns the rules that the storage breaks. `unwrap` prints them in a readable form.

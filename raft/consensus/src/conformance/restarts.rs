@@ -1,4 +1,5 @@
-//! The rules of the contract for the state with which a node starts. A durable storage is also opened again for them.
+//! The rules of the contract for the state with which a node starts. A durable storage is also opened again
+//! for them.
 
 use crate::{
     ChangeStep, ConfChange, Config, Entries, EntryId, EntryKind, HardState, LogIndex, Membership, NodeId,
@@ -64,7 +65,8 @@ fn lost_entries<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
     Ok(())
 }
 
-/// Node 4 joins with empty storage. Its state machine has applied two of three changes, and there is no snapshot.
+/// Node 4 joins with empty storage. Its state machine has applied two of three changes, and there is no
+/// snapshot.
 fn node<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
     let mut storage = subject.create(Membership::default());
     let voters = |count| Membership::of_voters((1..=count).map(NodeId));

@@ -117,7 +117,8 @@ fn nothing_staged<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
     same("the hard state", &reader.initial_state()?.hard_state, &hard_state(2, Some(1), 1))
 }
 
-/// The node asks these two when a write is reported, and stops if they do not show it. It makes no other call before.
+/// The node asks these two when a write is reported, and stops if they do not show it. It makes no other call
+/// before.
 fn visible<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
     let mut storage = subject.open();
     let reader = storage.reader();

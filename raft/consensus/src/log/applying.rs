@@ -1,4 +1,5 @@
-//! Hands out committed entries to be applied, and keeps track of those that the state machine has not applied yet.
+//! Hands out committed entries to be applied, and keeps track of those that the state machine has not applied
+//! yet.
 
 use alloc::{boxed::Box, vec::Vec};
 
@@ -26,9 +27,9 @@ impl Log {
         self.awaits_retry = false;
     }
 
-    /// Whether a snapshot is durable, and waits to be handed to the state machine. If it were restored before, a crash could
-    /// leave the state machine ahead of its log. It also waits for an earlier one, so that snapshots do not
-    /// pile up in front of a slow state machine.
+    /// Whether a snapshot is durable, and waits to be handed to the state machine. If it were restored
+    /// before, a crash could leave the state machine ahead of its log. It also waits for an earlier one, so
+    /// that snapshots do not pile up in front of a slow state machine.
     pub(crate) fn has_restore(&self) -> bool {
         self.restore.is_some() && !self.is_installing() && self.applied >= self.last_restore
     }
@@ -47,8 +48,8 @@ impl Log {
         self.restoring.is_some()
     }
 
-    /// Hands out the next committed entries: at most `max_bytes`, but at least one. They are added to `entries`. If
-    /// they cannot be read, none of them counts as handed out.
+    /// Hands out the next committed entries: at most `max_bytes`, but at least one. They are added to
+    /// `entries`. If they cannot be read, none of them counts as handed out.
     pub(crate) fn take_applicable(
         &mut self,
         max_bytes: usize,
@@ -117,8 +118,9 @@ impl Log {
         self.memory.release(self.applicable(), self.max_applying_bytes.max(self.max_bytes_in_memory));
     }
 
-    /// Handles `error`, with which the next entries could not be read. If storage has compacted them, for example because
-    /// one was damaged, the state machine is restored from the stored snapshot instead. Returns that snapshot.
+    /// Handles `error`, with which the next entries could not be read. If storage has compacted them, for
+    /// example because one was damaged, the state machine is restored from the stored snapshot instead.
+    /// Returns that snapshot.
     #[cold]
     pub(crate) fn restore_stored(&mut self, error: StorageError) -> Result<Snapshot, StorageError> {
         let StorageError::Compacted(_) = error else { return Err(error) };
@@ -146,8 +148,8 @@ impl Log {
         if index >= self.last_work { self.applying } else { index }
     }
 
-    /// The state machine has applied everything up to `index`. Releases the memory of entries that are not needed any
-    /// more.
+    /// The state machine has applied everything up to `index`. Releases the memory of entries that are not
+    /// needed any more.
     pub(crate) fn on_applied(&mut self, index: LogIndex) {
         debug_assert!(
             index <= self.applying,

@@ -150,8 +150,8 @@ impl InMemoryLog {
         self.push_run(entries);
     }
 
-    /// Removes everything after `previous`. If that is before the base, entries that are only in storage are replaced
-    /// too.
+    /// Removes everything after `previous`. If that is before the base, entries that are only in storage are
+    /// replaced too.
     fn truncate_after(&mut self, previous: EntryId) {
         while self.closed_last.index > previous.index
             && let Some(run) = self.closed.pop_back()
@@ -205,8 +205,8 @@ impl InMemoryLog {
 
     /// Returns closed entries from `first` on as one run, of at most `max_bytes` but at least one entry.
     ///
-    /// Usually these are a part of one run, and nothing is copied. When a follower catches up over many small runs,
-    /// they are copied into one larger run. Only the entries are copied, and not their payloads.
+    /// Usually these are a part of one run, and nothing is copied. When a follower catches up over many small
+    /// runs, they are copied into one larger run. Only the entries are copied, and not their payloads.
     pub(crate) fn gather(&self, first: LogIndex, max_bytes: usize) -> Entries {
         let run = self.run_at(first).slice(first, self.closed_last.index);
         if run.last_index() == Some(self.closed_last.index) || run.bytes() > max_bytes {
@@ -255,7 +255,8 @@ impl InMemoryLog {
             self.base = last;
             self.closed_bytes -= self.closed.pop_front().map_or(0, |run| run.bytes());
         }
-        // There may be many runs, and this is called often, so only the case in which the sum is obvious is checked.
+        // There may be many runs, and this is called often, so only the case in which the sum is obvious is
+        // checked.
         debug_assert!(
             !self.closed.is_empty() || self.closed_bytes == 0,
             "there are no closed runs, and {} bytes are left",
@@ -376,8 +377,8 @@ mod tests {
         assert_eq!((runs.base(), runs.last_id()), (EntryId::new(3, 17), EntryId::new(3, 17)));
     }
 
-    /// H6: Entries that had been written and applied were never freed, because the remaining entries were stored in the
-    /// same buffer.
+    /// H6: Entries that had been written and applied were never freed, because the remaining entries were
+    /// stored in the same buffer.
     /// <https://github.com/etcd-io/etcd/issues/7746>
     #[test]
     fn h6_release_drops_the_oldest_entries_up_to_the_limit() {

@@ -1,5 +1,5 @@
-//! The log of a node: what is in storage, what is not written yet, and how far the log is durable, committed and
-//! applied.
+//! The log of a node: what is in storage, what is not written yet, and how far the log is durable, committed
+//! and applied.
 //!
 //! ```text
 //!   storage only         in memory (also in storage)        in memory only
@@ -7,11 +7,12 @@
 //!  first                base+1      applied ≤ committed     durable        last
 //! ```
 //!
-//! `applied ≤ applying ≤ min(committed, durable)`, and `committed ≤ last`. A leader may commit entries that are not
-//! durable here, if they are durable on a quorum of other nodes. Recent entries stay in memory as shared
-//! [runs](in_memory), so that writing, sending and applying them copies nothing. [`unstable`] tracks which of them are
-//! being written, and [`applying`] which of them the state machine has not applied yet. `Log::check` states what is true
-//! of these positions. If the state machine is far behind, its next entries are in storage only.
+//! `applied ≤ applying ≤ min(committed, durable)`, and `committed ≤ last`. A leader may commit entries that
+//! are not durable here, if they are durable on a quorum of other nodes. Recent entries stay in memory as
+//! shared [runs](in_memory), so that writing, sending and applying them copies nothing. [`unstable`] tracks
+//! which of them are being written, and [`applying`] which of them the state machine has not applied yet.
+//! `Log::check` states what is true of these positions. If the state machine is far behind, its next entries
+//! are in storage only.
 
 mod applying;
 mod changes;
@@ -32,8 +33,8 @@ use super::{
 };
 use in_memory::InMemoryLog;
 
-/// How much of the log is read at a time. This way, a long log that waits to be applied is never in memory as a
-/// whole.
+/// How much of the log is read at a time. This way, a long log that waits to be applied is never in memory as
+/// a whole.
 const CHUNK_BYTES: usize = 1 << 20;
 
 // The fields are in memory in this order, as those of `Raft`, with those first that every commit touches.
@@ -49,7 +50,8 @@ pub(super) struct Log {
     applied: LogIndex,
     /// The last command or snapshot that was handed out. The entries after it give the state machine no work.
     last_work: LogIndex,
-    /// The batches that were handed out and are not applied yet, oldest first: the last entry and the size of each.
+    /// The batches that were handed out and are not applied yet, oldest first: the last entry and the size of
+    /// each.
     batches: VecDeque<(LogIndex, usize)>,
     /// The size of all these batches.
     applying_bytes: usize,
@@ -57,13 +59,13 @@ pub(super) struct Log {
     max_bytes_in_memory: usize,
     /// A snapshot from the leader that the next `Ready` will contain.
     snapshot: Option<Box<Snapshot>>,
-    /// The last entry of a snapshot from the leader, while that snapshot is being written. Meanwhile storage still has
-    /// the old log.
+    /// The last entry of a snapshot from the leader, while that snapshot is being written. Meanwhile storage
+    /// still has the old log.
     installing: Option<EntryId>,
     /// A snapshot that a `Ready` will hand to the state machine, as soon as it is durable.
     restore: Option<Box<Snapshot>>,
-    /// The last entry of that snapshot, until the state machine is restored from it. Entries that were handed out before may
-    /// still be applied meanwhile. Those after the snapshot have to wait.
+    /// The last entry of that snapshot, until the state machine is restored from it. Entries that were handed
+    /// out before may still be applied meanwhile. Those after the snapshot have to wait.
     restoring: Option<LogIndex>,
     /// The last entry of the snapshot that was handed out last.
     last_restore: LogIndex,
@@ -111,8 +113,8 @@ impl Log {
             awaits_retry: false,
             last_restore: LogIndex::ZERO,
             changes,
-            // A snapshot contains only committed entries, and so does the state machine. The commit index on disk may be
-            // lower, since it need not be durable before an entry is applied.
+            // A snapshot contains only committed entries, and so does the state machine. The commit index on
+            // disk may be lower, since it need not be durable before an entry is applied.
             committed: commit.max(snapshot).max(applied),
             applying: applied,
             applied,
@@ -183,8 +185,8 @@ impl Log {
         Ok(id == self.last_id() || self.term(id.index)? == Some(id.term))
     }
 
-    /// Returns the last entry up to `index` with a term of at most `term`. If another log has `term` at `index`, the
-    /// two can be equal up to this entry at most. Entries that were compacted are not searched.
+    /// Returns the last entry up to `index` with a term of at most `term`. If another log has `term` at
+    /// `index`, the two can be equal up to this entry at most. Entries that were compacted are not searched.
     pub(super) fn last_at_most(&self, index: LogIndex, term: Term) -> Result<EntryId, StorageError> {
         let index = index.min(self.last_index());
         // Usually the term at `index` is old enough, and no search is needed.
@@ -192,8 +194,8 @@ impl Log {
         if guess.is_none_or(|found| found <= term) {
             return Ok(EntryId { term: guess.unwrap_or_default(), index });
         }
-        // Terms never decrease along a log. The entries from `high` on are too new. The one at `low` is not, or cannot
-        // be read.
+        // Terms never decrease along a log. The entries from `high` on are too new. The one at `low` is not,
+        // or cannot be read.
         let mut high = index;
         let mut low = self.first_index()?.previous().previous().min(high.previous());
         while low.next() < high {
@@ -233,7 +235,8 @@ impl Log {
         id
     }
 
-    /// Compares `entries`, which follow `previous`, with this log. Returns the last entry up to which they are equal.
+    /// Compares `entries`, which follow `previous`, with this log. Returns the last entry up to which they
+    /// are equal.
     pub(super) fn last_common(&self, previous: EntryId, entries: &Entries) -> Result<EntryId, StorageError> {
         let mut common = previous;
         debug_assert!(previous.index <= self.last_index(), "the log ends before {previous}");
@@ -249,7 +252,8 @@ impl Log {
         Ok(common)
     }
 
-    /// Replaces everything after `previous` by `entries`. This log has `previous`, and nothing after it is committed.
+    /// Replaces everything after `previous` by `entries`. This log has `previous`, and nothing after it is
+    /// committed.
     pub(super) fn replace_tail(&mut self, previous: EntryId, entries: Entries) {
         let committed = self.committed;
         assert!(
@@ -272,8 +276,8 @@ impl Log {
         self.memory.replace_tail(previous, entries);
     }
 
-    /// Advances the commit index to `index`. It never decreases (Figure 2: "increases monotonically"). Returns whether
-    /// it has advanced.
+    /// Advances the commit index to `index`. It never decreases (Figure 2: "increases monotonically").
+    /// Returns whether it has advanced.
     pub(super) fn commit_to(&mut self, index: LogIndex) -> bool {
         let last = self.last_index();
         assert!(index <= last, "the commit index {index} is beyond the last entry {last}");
@@ -336,8 +340,8 @@ impl Log {
         self.snapshot.is_some() || self.writes.dispatched() < self.last_index()
     }
 
-    /// Hands out everything that is to be written with the next `Ready`. The entries are added to `entries`. Returns the
-    /// number of the write, and its snapshot.
+    /// Hands out everything that is to be written with the next `Ready`. The entries are added to `entries`.
+    /// Returns the number of the write, and its snapshot.
     pub(super) fn take_unwritten(&mut self, entries: &mut Vec<Entries>) -> (u64, Option<Box<Snapshot>>) {
         let first = self.writes.dispatched().next();
         let has_entries = first <= self.last_index();
@@ -379,8 +383,8 @@ impl Log {
         self.writes.next_number()
     }
 
-    /// Whether storage certainly lacks a write up to `number` that is not reported yet. Later writes may have been executed
-    /// too. Entries that this log has replaced since then are not looked for.
+    /// Whether storage certainly lacks a write up to `number` that is not reported yet. Later writes may have
+    /// been executed too. Entries that this log has replaced since then are not looked for.
     #[inline]
     pub(super) fn storage_lacks_entries(&self, number: u64) -> bool {
         let mut ends = self.writes.ends_up_to(number);

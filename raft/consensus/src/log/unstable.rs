@@ -6,9 +6,9 @@ use crate::types::{LogIndex, Tick};
 
 /// The writes that were handed out with `Ready`s.
 ///
-/// Writes are numbered, and finish in that order. They are reported by their numbers, and not by the entries that they
-/// contain. Suppose that the end of the log is overwritten, and then overwritten again with the first entries. It has
-/// the same entry ids as at first, but the disk may be two writes behind.
+/// Writes are numbered, and finish in that order. They are reported by their numbers, and not by the entries
+/// that they contain. Suppose that the end of the log is overwritten, and then overwritten again with the
+/// first entries. It has the same entry ids as at first, but the disk may be two writes behind.
 pub(super) struct Unstable {
     next_number: u64,
     /// The last entry that was handed out to be written.
@@ -25,7 +25,8 @@ pub(super) struct Unstable {
 
 struct PendingWrite {
     number: u64,
-    /// The last entry that is durable when this write is done. Entries that a later write replaces do not count.
+    /// The last entry that is durable when this write is done. Entries that a later write replaces do not
+    /// count.
     last: LogIndex,
 }
 
@@ -78,7 +79,8 @@ impl Unstable {
 
     /// Called once for each tick. Returns since when the oldest write has been in progress, if there is one.
     ///
-    /// Only ticks track the time. The writes themselves need not, and there may be thousands of them between two ticks.
+    /// Only ticks track the time. The writes themselves need not, and there may be thousands of them between
+    /// two ticks.
     pub(super) fn tick(&mut self, now: Tick) -> Option<Tick> {
         let number = self.pending.front()?.number;
         let (before, since) = self.oldest;
@@ -121,8 +123,8 @@ impl Unstable {
         self.pending.iter().take_while(move |write| write.number <= number).map(|write| write.last)
     }
 
-    /// All writes up to this number are durable. Numbers may be left out, or be reported twice. Returns whether more of
-    /// the log is durable than before.
+    /// All writes up to this number are durable. Numbers may be left out, or be reported twice. Returns
+    /// whether more of the log is durable than before.
     pub(super) fn finish(&mut self, number: u64) -> bool {
         let before = self.durable;
         while let Some(write) = self.pending.front().filter(|write| write.number <= number) {

@@ -5,8 +5,8 @@ use core::fmt::Debug;
 
 use crate::types::LogIndex;
 
-/// The appends that were sent and are not acknowledged yet. Their number and their size are limited. A follower
-/// limits its forwarded proposals in the same way, with sequence numbers in place of indexes.
+/// The appends that were sent and are not acknowledged yet. Their number and their size are limited. A
+/// follower limits its forwarded proposals in the same way, with sequence numbers in place of indexes.
 #[derive(Clone, Debug)]
 pub(crate) struct Inflight<Index = LogIndex> {
     /// The last index and the size of each append, oldest first.
@@ -70,8 +70,8 @@ impl<Index: Copy + Ord + Debug> Inflight<Index> {
 }
 
 impl Inflight {
-    /// Checks that the appends are those between `matched`, the last entry that the follower has acknowledged, and
-    /// `next`, the next one to send.
+    /// Checks that the appends are those between `matched`, the last entry that the follower has
+    /// acknowledged, and `next`, the next one to send.
     pub(super) fn check(&self, matched: LogIndex, next: LogIndex) {
         let len = self.len();
         let max = self.max_appends;

@@ -1,4 +1,5 @@
-//! What a leader knows about each follower's log, and what it has sent to it (Figure 2, `nextIndex`, `matchIndex`).
+//! What a leader knows about each follower's log, and what it has sent to it (Figure 2, `nextIndex`,
+//! `matchIndex`).
 
 mod inflight;
 mod tracker;
@@ -56,14 +57,14 @@ pub(crate) enum ProgressState {
         /// The last entry of the append that was sent. The next append has to wait for its answer.
         sent: Option<LogIndex>,
     },
-    /// The logs are equal up to `matched`. Appends are sent without waiting for answers, as long as the window has
-    /// room.
+    /// The logs are equal up to `matched`. Appends are sent without waiting for answers, as long as the
+    /// window has room.
     Replicate {
         /// The appends that are not answered yet.
         inflight: Inflight,
     },
-    /// The leader has compacted the entries that the follower needs, and has sent [`Progress::snapshot`] instead. No
-    /// appends are sent meanwhile.
+    /// The leader has compacted the entries that the follower needs, and has sent [`Progress::snapshot`]
+    /// instead. No appends are sent meanwhile.
     Snapshot {
         /// When the snapshot was sent, or the transport last reported that it is arriving.
         heard: Tick,
@@ -83,16 +84,16 @@ pub enum SnapshotStatus {
 
 /// Whether the leader has to find out what became of an append that a follower has not answered.
 ///
-/// If there is no answer, the append may be lost, or the acknowledgement, or the follower may still be writing. To find
-/// out, the leader sends an append without entries after the last entry that it has sent. If the follower has that
-/// entry, it acknowledges it when it is durable. If not, it rejects the append at once. So entries are sent again only
-/// if they were really lost.
+/// If there is no answer, the append may be lost, or the acknowledgement, or the follower may still be
+/// writing. To find out, the leader sends an append without entries after the last entry that it has sent. If
+/// the follower has that entry, it acknowledges it when it is durable. If not, it rejects the append at once.
+/// So entries are sent again only if they were really lost.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum EmptyAppend {
     /// No append is overdue.
     Unneeded,
-    /// The append up to this entry was not answered when the last regular heartbeat was sent. If the heartbeat is
-    /// answered first, the leader asks.
+    /// The append up to this entry was not answered when the last regular heartbeat was sent. If the
+    /// heartbeat is answered first, the leader asks.
     IfHeartbeatReturns(LogIndex),
     /// The heartbeat was answered first. The leader asks with the next `Ready`.
     Due,
@@ -168,14 +169,14 @@ impl Progress {
         has_advanced
     }
 
-    /// Whether an acknowledgement up to `matched` can be the answer to the probe. If so, the follower has the entry
-    /// before the probe.
+    /// Whether an acknowledgement up to `matched` can be the answer to the probe. If so, the follower has the
+    /// entry before the probe.
     pub(crate) fn answers_probe(&self, matched: LogIndex) -> bool {
         matches!(self.state, ProgressState::Probe { .. }) && matched >= self.next.previous()
     }
 
-    /// The follower has rejected an append because it does not have the entry at `rejected`. The logs can be equal up
-    /// to `candidate` at most.
+    /// The follower has rejected an append because it does not have the entry at `rejected`. The logs can be
+    /// equal up to `candidate` at most.
     pub(crate) fn on_rejected(&mut self, rejected: LogIndex, candidate: LogIndex) -> Rejection {
         let latest = self.next.previous();
         let is_answer = match &self.state {
@@ -205,14 +206,15 @@ impl Progress {
         Rejection::Behind
     }
 
-    /// The follower has confirmed that it has lost entries. The logs can be equal up to `candidate` at most. Returns
-    /// whether this is news, and not another report of a loss that was handled already.
+    /// The follower has confirmed that it has lost entries. The logs can be equal up to `candidate` at most.
+    /// Returns whether this is news, and not another report of a loss that was handled already.
     pub(crate) fn on_entries_lost(&mut self, losses: u32, candidate: LogIndex) -> bool {
         if losses != self.losses {
             return false;
         }
         self.losses = self.losses.wrapping_add(1);
-        // None of its acknowledgements counts any longer, because its disk may now have other entries at any index.
+        // None of its acknowledgements counts any longer, because its disk may now have other entries at any
+        // index.
         self.matched = LogIndex::ZERO;
         // A snapshot that is in progress replaces the follower's log anyway.
         if !matches!(self.state, ProgressState::Snapshot { .. }) {
@@ -240,11 +242,11 @@ impl Progress {
             self.oldest_unanswered().map_or(EmptyAppend::Unneeded, EmptyAppend::IfHeartbeatReturns);
     }
 
-    /// The follower has answered a heartbeat, so the connection works. If an append was not answered when the last
-    /// regular heartbeat was due, and still is not, it is overdue.
+    /// The follower has answered a heartbeat, so the connection works. If an append was not answered when the
+    /// last regular heartbeat was due, and still is not, it is overdue.
     ///
-    /// The leader asks once for each regular heartbeat, and not for each answer. With many reads there are many more
-    /// heartbeats, and a follower that is still writing answers all of them.
+    /// The leader asks once for each regular heartbeat, and not for each answer. With many reads there are
+    /// many more heartbeats, and a follower that is still writing answers all of them.
     pub(crate) fn on_heartbeat_answered(&mut self) {
         if let EmptyAppend::IfHeartbeatReturns(append) = self.empty_append {
             let is_overdue = self.oldest_unanswered() == Some(append);
@@ -289,21 +291,22 @@ impl Progress {
         self.empty_append = EmptyAppend::Unneeded;
     }
 
-    /// The last entry that the follower has, or will have when the snapshot has arrived. It still needs the leader's
-    /// log after this entry.
+    /// The last entry that the follower has, or will have when the snapshot has arrived. It still needs the
+    /// leader's log after this entry.
     pub(crate) fn covered(&self) -> LogIndex {
         self.snapshot.as_ref().map_or(self.matched, |snapshot| snapshot.last.index.max(self.matched))
     }
 
-    /// Drops a snapshot that was lost if the leader's log, which begins at `first`, does not continue after it any
-    /// more.
+    /// Drops a snapshot that was lost if the leader's log, which begins at `first`, does not continue after
+    /// it any more.
     pub(crate) fn forget_outdated_snapshot(&mut self, first: LogIndex) {
         if !matches!(self.state, ProgressState::Snapshot { .. }) {
             self.snapshot.take_if(|snapshot| snapshot.last.index.next() < first);
         }
     }
 
-    /// The logs are equal up to `matched`. From now on, appends need not wait for the answers to earlier ones.
+    /// The logs are equal up to `matched`. From now on, appends need not wait for the answers to earlier
+    /// ones.
     pub(crate) fn replicate(&mut self, window: Inflight) {
         self.snapshot = None;
         self.snapshot_attempts = 0;
@@ -328,16 +331,16 @@ impl Progress {
         self.state = ProgressState::Snapshot { heard: now };
     }
 
-    /// Called once for each tick. If the transport has reported nothing about a snapshot for too long, it counts as
-    /// lost.
+    /// Called once for each tick. If the transport has reported nothing about a snapshot for too long, it
+    /// counts as lost.
     pub(crate) fn tick_snapshot(&mut self, now: Tick, snapshot_ticks: u32) {
         if matches!(self.state, ProgressState::Snapshot { heard } if now >= heard + snapshot_ticks) {
             self.on_snapshot_status(SnapshotStatus::Failure, now);
         }
     }
 
-    /// The transport has reported the progress of the snapshot. If it has arrived or is lost, the leader asks the
-    /// follower which entry it needs next.
+    /// The transport has reported the progress of the snapshot. If it has arrived or is lost, the leader asks
+    /// the follower which entry it needs next.
     pub(crate) fn on_snapshot_status(&mut self, status: SnapshotStatus, now: Tick) {
         let ProgressState::Snapshot { heard } = &mut self.state else { return };
         let held = match status {
@@ -353,8 +356,8 @@ impl Progress {
         self.wait();
     }
 
-    /// Checks what is true of a follower at any time. `last` is the leader's last entry, and `committed` its commit
-    /// index.
+    /// Checks what is true of a follower at any time. `last` is the leader's last entry, and `committed` its
+    /// commit index.
     pub(crate) fn check(&self, last: LogIndex, committed: LogIndex) {
         let Self { matched, next, commit_sent, .. } = self;
         assert!(
@@ -410,8 +413,8 @@ pub(crate) enum Rejection {
     Stale,
     /// The follower's log ends earlier than the leader had assumed, or has other entries.
     Behind,
-    /// The follower has acknowledged the same entry. Either the rejection is older than that acknowledgement, or the
-    /// follower has lost the entry. The rejection does not show which, so the leader has to ask.
+    /// The follower has acknowledged the same entry. Either the rejection is older than that acknowledgement,
+    /// or the follower has lost the entry. The rejection does not show which, so the leader has to ask.
     Acknowledged,
 }
 

@@ -5,7 +5,8 @@ use alloc::vec::Vec;
 use super::Progress;
 use crate::types::NodeId;
 
-/// The progress of each follower, in a sorted vector. There are few followers, and the leader iterates over them often.
+/// The progress of each follower, in a sorted vector. There are few followers, and the leader iterates over
+/// them often.
 #[derive(Clone, Default)]
 pub(crate) struct ProgressTracker {
     followers: Vec<(NodeId, Progress)>,
@@ -17,8 +18,8 @@ impl ProgressTracker {
         for (node, progress) in followers {
             set.insert(node, progress);
         }
-        // The membership changes rarely, so give back the memory that is not needed. A program may have thousands of
-        // idle leaders.
+        // The membership changes rarely, so give back the memory that is not needed. A program may have
+        // thousands of idle leaders.
         set.followers.shrink_to_fit();
         set
     }

@@ -9,9 +9,9 @@ use crate::{entry::Entry, error::UsageError, ready::AppliedConfChange, types::No
 
 /// A change of membership, as it stands in the log.
 ///
-/// A single step changes at most one voter. It can take effect at once, because every majority before it overlaps with
-/// every majority after it (thesis §4.1). Any other change goes through a joint configuration, in which both the old
-/// and the new majority must agree (§6).
+/// A single step changes at most one voter. It can take effect at once, because every majority before it
+/// overlaps with every majority after it (thesis §4.1). Any other change goes through a joint configuration,
+/// in which both the old and the new majority must agree (§6).
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct ConfChange {
@@ -23,9 +23,9 @@ pub struct ConfChange {
     pub context: Bytes,
     /// The membership to which the change applies. Leave this `None` in a proposal: the leader fills it in.
     ///
-    /// The initial members are in no entry of the log. So this is how a node that has joined with empty storage learns
-    /// who the members are. A change that a leader of raft-rs has appended does not have it, and neither
-    /// does the automatic end of a joint configuration.
+    /// The initial members are in no entry of the log. So this is how a node that has joined with empty
+    /// storage learns who the members are. A change that a leader of raft-rs has appended does not have it,
+    /// and neither does the automatic end of a joint configuration.
     #[cfg_attr(feature = "serde", serde(deserialize_with = "crate::codec::serde::base"))]
     pub base: Option<Box<Membership>>,
     /// How nodes of raft-rs see a change of a single step. Other changes are always a `ConfChangeV2`.
@@ -61,13 +61,14 @@ const SINGLE_WITH_ID: u8 = 4;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum Transition {
-    /// A single step takes effect at once. Several steps go through a joint configuration, which the leader leaves by
-    /// itself.
+    /// A single step takes effect at once. Several steps go through a joint configuration, which the leader
+    /// leaves by itself.
     #[default]
     Auto = 0,
     /// Always through a joint configuration, which the leader leaves by itself.
     Implicit = 1,
-    /// Always through a joint configuration, which stays in effect until [`ConfChange::leave_joint`] is proposed.
+    /// Always through a joint configuration, which stays in effect until [`ConfChange::leave_joint`] is
+    /// proposed.
     Explicit = 2,
 }
 
@@ -96,8 +97,8 @@ pub enum ChangeError {
     /// The change would leave no voters.
     #[error("the change would remove the last voter")]
     NoVoters,
-    /// The membership is empty, and the change has no [`base`](ConfChange::base) because a leader of raft-rs has
-    /// appended it. The change would make the node that it adds a cluster of its own.
+    /// The membership is empty, and the change has no [`base`](ConfChange::base) because a leader of raft-rs
+    /// has appended it. The change would make the node that it adds a cluster of its own.
     #[error("nobody votes here yet: start this node from the initial membership, or wait for a snapshot")]
     NotBootstrapped,
     /// 0 is not a valid id.
@@ -306,8 +307,8 @@ impl Membership {
     fn take(&mut self, step: ChangeStep) {
         let (ChangeStep::AddVoter(node) | ChangeStep::AddLearner(node) | ChangeStep::Remove(node)) = step;
         if node.0 == 0 {
-            // 0 is not a valid id. raft-rs skips such a step and continues with the others, so this library has to do
-            // the same.
+            // 0 is not a valid id. raft-rs skips such a step and continues with the others, so this library
+            // has to do the same.
             return;
         }
         let mut voters = self.voters.incoming.nodes().to_vec();
@@ -316,8 +317,8 @@ impl Membership {
         self.learners_next.retain(|learner| *learner != node);
         match step {
             ChangeStep::AddVoter(_) => voters.push(node),
-            // Thesis §4.2.2: this node is still needed as one of the outgoing voters. So it becomes a learner when the
-            // joint configuration is left.
+            // Thesis §4.2.2: this node is still needed as one of the outgoing voters. So it becomes a learner
+            // when the joint configuration is left.
             ChangeStep::AddLearner(_) if self.voters.outgoing.contains(node) => self.learners_next.push(node),
             ChangeStep::AddLearner(_) => self.learners.push(node),
             ChangeStep::Remove(_) => {}

@@ -44,13 +44,14 @@ impl JointConfig {
         match (incoming, outgoing) {
             (Some(incoming), Some(outgoing)) => incoming.min(outgoing),
             (Some(agreed), None) | (None, Some(agreed)) => agreed,
-            // Deviation: an empty set agrees to everything, but a cluster without voters must not commit anything.
+            // Deviation: an empty set agrees to everything, but a cluster without voters must not commit
+            // anything.
             (None, None) => 0,
         }
     }
 
-    /// The state of an election. It is won if both sets have a majority, and lost if one of them cannot have one any
-    /// more.
+    /// The state of an election. It is won if both sets have a majority, and lost if one of them cannot have
+    /// one any more.
     pub(crate) fn vote_result(&self, mut answer: impl FnMut(NodeId) -> Option<bool>) -> VoteResult {
         if self.is_quorum(|node| answer(node) == Some(true)) {
             VoteResult::Won

@@ -1,8 +1,8 @@
 //! The membership of a cluster, and what a quorum of its voters has agreed on (§5.2, §5.3, §6).
 //!
-//! [`MajorityConfig`] is a set of voters, in which any majority can decide. [`JointConfig`] is one such set, or two. While a change
-//! of membership is in progress, every decision needs a majority of the old voters and a majority of the new ones.
-//! [`Membership`] adds the learners, which receive the log but do not vote.
+//! [`MajorityConfig`] is a set of voters, in which any majority can decide. [`JointConfig`] is one such set,
+//! or two. While a change of membership is in progress, every decision needs a majority of the old voters and
+//! a majority of the new ones. [`Membership`] adds the learners, which receive the log but do not vote.
 
 mod change;
 mod joint;

@@ -6,8 +6,8 @@ use crate::types::NodeId;
 
 /// A set of voters, in which any majority can decide.
 ///
-/// An empty set agrees to everything: every election is won. The outgoing half of a [`JointConfig`](super::JointConfig)
-/// configuration is empty unless a change of membership is in progress.
+/// An empty set agrees to everything: every election is won. The outgoing half of a
+/// [`JointConfig`](super::JointConfig) configuration is empty unless a change of membership is in progress.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(transparent))]
 pub struct MajorityConfig {
@@ -77,8 +77,8 @@ impl MajorityConfig {
             *value = reached(*voter);
         }
         values.sort_unstable();
-        // The values are in ascending order. So the value at `count - majority` is reached by a majority: by this voter
-        // and all after it.
+        // The values are in ascending order. So the value at `count - majority` is reached by a majority: by
+        // this voter and all after it.
         let agreed = values[count - self.majority()];
         let reached = values.iter().filter(|value| **value >= agreed).count();
         debug_assert!(2 * reached > count, "{reached} of {count} voters have reached {agreed}");
@@ -102,8 +102,9 @@ mod tests {
         MajorityConfig::new((1..=count).map(NodeId).collect())
     }
 
-    /// B8: The commit index was computed incorrectly: with too few voters in clusters of even size, from an unsorted
-    /// list of positions, up to an index that no voter had reached, or with learners counted as voters.
+    /// B8: The commit index was computed incorrectly: with too few voters in clusters of even size, from an
+    /// unsorted list of positions, up to an index that no voter had reached, or with learners counted as
+    /// voters.
     /// <https://github.com/databendlabs/openraft/issues/1802>
     /// <https://github.com/hashicorp/raft/commit/163a55f>
     /// <https://github.com/databendlabs/openraft/commit/d60f1e85>

@@ -11,22 +11,23 @@ impl Raft {
     pub(crate) fn advance_commit(&mut self, reached: LogIndex) {
         let last = self.log.last_index();
         debug_assert!(reached <= last, "a copy has entry {reached}, and the leader's log ends at {last}");
-        // Usually this acknowledgement comes from the slowest follower, and the entry is already committed. Then there
-        // is nothing to do.
+        // Usually this acknowledgement comes from the slowest follower, and the entry is already committed.
+        // Then there is nothing to do.
         if self.is_leader() && reached > self.log.committed() {
             self.count_copies();
         }
     }
 
-    // Kept out of its callers, as `RawNode::verify_and_count_write` is. The two save 2 % of the instructions for a single entry.
+    // Kept out of its callers, as `RawNode::verify_and_count_write` is. The two save 2 % of the instructions
+    // for a single entry.
     #[inline(never)]
     fn count_copies(&mut self) {
         let Role::Leader(leader) = &mut self.role else { return };
         let id = self.id;
         let own = self.log.durable();
         let before = self.log.committed();
-        // Usually the leader's own disk is the first that has a new entry. A single copy is no majority, unless there
-        // is only one voter.
+        // Usually the leader's own disk is the first that has a new entry. A single copy is no majority,
+        // unless there is only one voter.
         let is_first = leader.progress.iter().all(|(_, progress)| progress.matched <= before);
         if is_first && self.membership.voters.incoming.majority() > 1 {
             return;
@@ -36,8 +37,8 @@ impl Raft {
             if node == id { own.0 } else { leader.progress.of(node).map_or(0, |progress| progress.matched.0) }
         };
         let held = LogIndex(self.membership.voters.quorum_value(held_by));
-        // §5.4.2: only entries of the leader's own term are committed by counting copies. Earlier entries are committed
-        // together with them.
+        // §5.4.2: only entries of the leader's own term are committed by counting copies. Earlier entries are
+        // committed together with them.
         if held <= before || held < leader.first_of_term {
             return;
         }
@@ -67,7 +68,8 @@ impl Raft {
         self.log.has_writes_in_progress() || self.awaits_own_vote() || self.vote_write.is_some()
     }
 
-    /// The write with this number is durable, and so are all earlier ones. Returns whether this has produced new work.
+    /// The write with this number is durable, and so are all earlier ones. Returns whether this has produced
+    /// new work.
     #[inline]
     pub(crate) fn on_persisted(&mut self, number: u64) -> bool {
         let is_more_durable = self.log.on_persisted(number);

@@ -1,16 +1,16 @@
 //! Changes of membership: how they are proposed, and how they take effect (§6; thesis §4).
 //!
-//! Deviation: in the paper, a change takes effect when it is appended to the log. Here, as in etcd and raft-rs, it
-//! takes effect when it is **applied**, which begins when a `Ready` hands out the committed entry. This is just as safe
-//! under two conditions: the log has at most one change that is not applied yet, and a node that has not applied a
-//! committed change does not start an election.
+//! Deviation: in the paper, a change takes effect when it is appended to the log. Here, as in etcd and
+//! raft-rs, it takes effect when it is **applied**, which begins when a `Ready` hands out the committed
+//! entry. This is just as safe under two conditions: the log has at most one change that is not applied yet,
+//! and a node that has not applied a committed change does not start an election.
 //!
-//! When the leader has applied a change, the change is not done yet. If the leader dies at that moment, the other nodes
-//! may still use the old membership, and wait for servers that were switched off. So a change counts as done when it is
-//! **settled**: after the leader has applied it, the leader appends one more entry, and that entry is committed by the
-//! new voters. Each append with that entry also says that the change is committed, and a follower writes both to disk
-//! together. So then a majority of the new voters has the new membership on disk. `docs/design.md` compares this
-//! with other ways.
+//! When the leader has applied a change, the change is not done yet. If the leader dies at that moment, the
+//! other nodes may still use the old membership, and wait for servers that were switched off. So a change
+//! counts as done when it is **settled**: after the leader has applied it, the leader appends one more entry,
+//! and that entry is committed by the new voters. Each append with that entry also says that the change is
+//! committed, and a follower writes both to disk together. So then a majority of the new voters has the new
+//! membership on disk. `docs/design.md` compares this with other ways.
 
 use alloc::boxed::Box;
 
@@ -41,8 +41,8 @@ impl Raft {
             return Err(ConfChangeError::InFlight { index, applied });
         }
         // A leader that has committed nothing in its term does not know whether an earlier leader's change is
-        // committed. Two different changes of the same membership, each with a majority of its own, would make two
-        // clusters (thesis §4.1).
+        // committed. Two different changes of the same membership, each with a majority of its own, would
+        // make two clusters (thesis §4.1).
         if self.log.committed() < leader.first_of_term {
             return Err(ConfChangeError::TermNotCommitted);
         }
@@ -71,8 +71,8 @@ impl Raft {
         Ok(id)
     }
 
-    /// Handles a change that a follower of another library has forwarded. Followers of this library refuse changes
-    /// instead, because they could not find out what became of them.
+    /// Handles a change that a follower of another library has forwarded. Followers of this library refuse
+    /// changes instead, because they could not find out what became of them.
     pub(crate) fn on_forwarded_change(&mut self, from: NodeId, proposal: &Proposal) {
         let Some(change) = ConfChange::from_data(&proposal.data) else {
             self.ignore(from, "propose", "it is no change of membership");
@@ -83,8 +83,8 @@ impl Raft {
         }
     }
 
-    /// A leader proposes no change before this entry is applied. It is the latest change in the log, or the last entry
-    /// of earlier leaders, whatever that is.
+    /// A leader proposes no change before this entry is applied. It is the latest change in the log, or the
+    /// last entry of earlier leaders, whatever that is.
     fn change_barrier(&self, leader: &Leader) -> LogIndex {
         self.log.latest_change().max(leader.first_of_term.previous())
     }
@@ -142,8 +142,8 @@ impl Raft {
         leader.progress.retain(|node| membership.contains(node));
         for node in membership.members().filter(|node| *node != id) {
             if leader.progress.of(node).is_none() {
-                // The new member counts as active at first. Otherwise, CheckQuorum could make the leader step down
-                // before it has reached that member.
+                // The new member counts as active at first. Otherwise, CheckQuorum could make the leader step
+                // down before it has reached that member.
                 leader.progress.insert(node, Progress { recent_active: true, ..Progress::new(next) });
             }
         }
@@ -154,7 +154,8 @@ impl Raft {
         );
     }
 
-    /// Begins to use the membership as of the entry at `index`. Everything that waits for a quorum is checked again.
+    /// Begins to use the membership as of the entry at `index`. Everything that waits for a quorum is checked
+    /// again.
     pub(crate) fn put_in_effect(&mut self, membership: Membership, index: LogIndex) {
         self.membership = membership;
         self.adjust_progress();
@@ -177,8 +178,8 @@ impl Raft {
         }
     }
 
-    /// The index up to which all changes of membership are settled. If this node does not lead, this is as of the time
-    /// when it last led.
+    /// The index up to which all changes of membership are settled. If this node does not lead, this is as of
+    /// the time when it last led.
     pub(crate) fn settled(&self) -> LogIndex {
         let is_all_settled = self.role.as_leader().is_some_and(|leader| leader.settling.is_none());
         if is_all_settled { self.log.applying() } else { self.settled }
@@ -200,11 +201,11 @@ impl Raft {
         }
     }
 
-    /// Makes the leader leave a joint configuration as soon as the change into it is applied. Returns whether that was
-    /// due.
+    /// Makes the leader leave a joint configuration as soon as the change into it is applied. Returns whether
+    /// that was due.
     ///
-    /// This is checked whenever something is applied or committed. So it does not depend on the leader that has made
-    /// the change: if that fails, the next one does it.
+    /// This is checked whenever something is applied or committed. So it does not depend on the leader that
+    /// has made the change: if that fails, the next one does it.
     pub(crate) fn leave_joint_if_due(&mut self) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         let is_due = self.membership.auto_leave

@@ -1,7 +1,7 @@
 //! Elections: who becomes the leader of a term (§5.2, §5.4.1), and pre-votes (thesis §9.6).
 //!
-//! In the order of an election: the election timer, the candidate's requests, the voters' answers, the result; and then
-//! how a leader finds out that it should step down.
+//! In the order of an election: the election timer, the candidate's requests, the voters' answers, the
+//! result; and then how a leader finds out that it should step down.
 
 use alloc::vec::Vec;
 
@@ -33,8 +33,8 @@ impl Raft {
         }
         if let Err(error) = self.campaign() {
             debug!(self.logger, "{error} -> do not stand for election");
-            // This node cannot start an election, but its leader is silent. So it forgets that leader, and can vote for
-            // others.
+            // This node cannot start an election, but its leader is silent. So it forgets that leader, and
+            // can vote for others.
             self.become_follower(self.term, None);
         }
     }
@@ -42,9 +42,9 @@ impl Raft {
     /// Starts an election, or first a round of pre-votes.
     pub(crate) fn campaign(&mut self) -> Result<(), CampaignError> {
         self.require_electable()?;
-        // The leader's lease relies on this node not to vote for others, and a candidate votes for itself. This also
-        // matters if a change of membership has just made this node the only voter, because the leader may not have
-        // applied that change yet.
+        // The leader's lease relies on this node not to vote for others, and a candidate votes for itself.
+        // This also matters if a change of membership has just made this node the only voter, because the
+        // leader may not have applied that change yet.
         if self.is_bound_by_lease() {
             return Err(CampaignError::BoundByLease);
         }
@@ -76,8 +76,8 @@ impl Raft {
         if self.has_lost_entries() {
             return Err(CampaignError::LostEntries);
         }
-        // The log is being replaced by a snapshot. At this moment, neither the old log nor the new one is completely on
-        // disk.
+        // The log is being replaced by a snapshot. At this moment, neither the old log nor the new one is
+        // completely on disk.
         if self.log.is_installing() {
             return Err(CampaignError::InstallingSnapshot);
         }
@@ -115,8 +115,8 @@ impl Raft {
         let priority = if transfer { i64::MAX } else { priority };
         debug_assert!(self.vote == Some(self.id), "asks for votes, and has voted for {:?}", self.vote);
         for voter in self.other_voters() {
-            // The requests wait until this node's vote for itself is durable. Otherwise, it could crash, forget that
-            // vote, and vote for another candidate in the same term.
+            // The requests wait until this node's vote for itself is durable. Otherwise, it could crash,
+            // forget that vote, and vote for another candidate in the same term.
             let request = Message::VoteRequest { last, priority, committed, transfer };
             self.send_after_write(voter, request);
         }
@@ -127,8 +127,8 @@ impl Raft {
         matches!(self.role, Role::Candidate(_))
     }
 
-    /// §5.2: a candidate votes for itself. As any other vote, this one counts when it is durable. Returns whether it is
-    /// durable now.
+    /// §5.2: a candidate votes for itself. As any other vote, this one counts when it is durable. Returns
+    /// whether it is durable now.
     pub(crate) fn count_own_vote(&mut self, written: u64) -> bool {
         let Role::Candidate(candidate) = &self.role else { return false };
         let is_durable = written >= candidate.vote_write;
@@ -146,40 +146,42 @@ impl Raft {
         Candidacy { last, priority: self.priority(), committed }
     }
 
-    /// A leader with a full disk could accept no proposals, so every other node is preferred. But it can lead if there
-    /// is no other choice, for example if all disks are full: then at least reads go on.
+    /// A leader with a full disk could accept no proposals, so every other node is preferred. But it can lead
+    /// if there is no other choice, for example if all disks are full: then at least reads go on.
     fn priority(&self) -> i64 {
         if self.is_storage_full { i64::MIN } else { self.config.priority }
     }
 
-    /// §5.4.1: the candidate's log must be at least as up to date as the voter's. If the two are equally up to date,
-    /// the voter refuses a candidate of lower priority than its own. A node that has no vote, as far as it knows, does
-    /// not do that, because it will never be a candidate itself.
+    /// §5.4.1: the candidate's log must be at least as up to date as the voter's. If the two are equally up
+    /// to date, the voter refuses a candidate of lower priority than its own. A node that has no vote, as far
+    /// as it knows, does not do that, because it will never be a candidate itself.
     pub(crate) fn accepts(&self, candidacy: Candidacy) -> bool {
         let own = self.log.last_id();
         let is_preferred = candidacy.priority >= self.priority() || !self.membership.voters.contains(self.id);
         candidacy.last > own || (candidacy.last == own && is_preferred)
     }
 
-    /// Whether this node has asked for pre-votes in the same tick as `candidate`, and has precedence because its id is
-    /// greater. This applies only if their logs and priorities are equal.
+    /// Whether this node has asked for pre-votes in the same tick as `candidate`, and has precedence because
+    /// its id is greater. This applies only if their logs and priorities are equal.
     ///
-    /// Without this rule, both nodes could grant each other the pre-vote, start an election, and vote for themselves.
-    /// If both votes are needed for a majority, nobody is elected, and the cluster waits for another election timeout.
+    /// Without this rule, both nodes could grant each other the pre-vote, start an election, and vote for
+    /// themselves. If both votes are needed for a majority, nobody is elected, and the cluster waits for
+    /// another election timeout.
     ///
-    /// The precedence ends with the tick. Otherwise, a node whose own requests are lost could keep others from being
-    /// elected. In a failover it lasts until the election timeout, because the next voter asks only a few ticks later.
+    /// The precedence ends with the tick. Otherwise, a node whose own requests are lost could keep others
+    /// from being elected. In a failover it lasts until the election timeout, because the next voter asks
+    /// only a few ticks later.
     fn has_precedence(&self, candidate: NodeId, candidacy: Candidacy) -> bool {
         let asks_now = matches!(self.role, Role::PreCandidate(_)) && self.now == self.election_timer;
         let is_caught_up = candidacy.last == self.log.last_id() && candidacy.priority == self.priority();
         (asks_now || self.is_taking_turn()) && is_caught_up && self.id > candidate
     }
 
-    /// Whether a candidate is certainly not a member: it is not in this node's membership, and it does not know of a
-    /// later one.
+    /// Whether a candidate is certainly not a member: it is not in this node's membership, and it does not
+    /// know of a later one.
     ///
-    /// A voter that was added recently knows that the entry which has added it is committed, and this node has not
-    /// applied that entry yet. A node that was removed, or never was a member, knows no such entry.
+    /// A voter that was added recently knows that the entry which has added it is committed, and this node
+    /// has not applied that entry yet. A node that was removed, or never was a member, knows no such entry.
     pub(crate) fn is_known_non_member(&self, candidate: NodeId, committed: Option<EntryId>) -> bool {
         let knows_more = committed.is_some_and(|committed| committed.index > self.log.applied());
         self.membership.is_known() && !knows_more && !self.membership.contains(candidate)
@@ -189,9 +191,9 @@ impl Raft {
         self.membership.voters.nodes().filter(|voter| *voter != self.id).collect()
     }
 
-    /// Whether this node has heard from its leader within an election timeout, or is a leader that a quorum answers.
-    /// Then the cluster needs no other leader (thesis §4.2.3). So a node that has only lost its own connection gets no
-    /// votes.
+    /// Whether this node has heard from its leader within an election timeout, or is a leader that a quorum
+    /// answers. Then the cluster needs no other leader (thesis §4.2.3). So a node that has only lost its own
+    /// connection gets no votes.
     pub(crate) fn has_active_leader(&self) -> bool {
         let follows = self.config.check_quorum
             && self.leader().is_some()
@@ -199,8 +201,9 @@ impl Raft {
         follows || self.is_bound_by_lease()
     }
 
-    /// Thesis §6.4.1: a leader's lease relies on this node not to vote for an election timeout after each heartbeat.
-    /// This also holds if this node has heard of a newer term since then, because the leader may not have.
+    /// Thesis §6.4.1: a leader's lease relies on this node not to vote for an election timeout after each
+    /// heartbeat. This also holds if this node has heard of a newer term since then, because the leader may
+    /// not have.
     fn is_bound_by_lease(&self) -> bool {
         self.config.lease_reads && self.now < self.leader_heard + self.config.election_ticks
     }
@@ -227,12 +230,13 @@ impl Raft {
         let is_granted = vote_is_free && candidate_is_current && may_vote;
         if is_granted {
             debug!(self.logger, "{candidate} could win term {term} -> grant pre-vote");
-            // The answer carries the term of the request. Otherwise the candidate would take it for a late answer.
+            // The answer carries the term of the request. Otherwise the candidate would take it for a late
+            // answer.
             self.send_in_term(candidate, term, Message::PreVoteResponse { granted: true, committed: None });
             self.on_pre_vote_granted();
         } else {
-            // A refusal carries this node's own term, so that a candidate that is behind catches up and can win the
-            // next election.
+            // A refusal carries this node's own term, so that a candidate that is behind catches up and can
+            // win the next election.
             self.explain_refusal(candidate, candidacy);
             let committed = self.last_committed();
             self.send(candidate, Message::PreVoteResponse { granted: false, committed });
@@ -292,12 +296,12 @@ impl Raft {
         term.map(|term| EntryId { term, index })
     }
 
-    /// A candidate, or a voter that refuses, has told its last committed entry. If this node has the same entry, its
-    /// log is equal up to there, and also committed.
+    /// A candidate, or a voter that refuses, has told its last committed entry. If this node has the same
+    /// entry, its log is equal up to there, and also committed.
     ///
-    /// Without this, two nodes that need each other's votes could wait for ever: the one with the longer log cannot be
-    /// a candidate, and does not learn why. For example, the longer log may be that of a leader that has removed
-    /// itself, and the other node does not know that the change is committed.
+    /// Without this, two nodes that need each other's votes could wait for ever: the one with the longer log
+    /// cannot be a candidate, and does not learn why. For example, the longer log may be that of a leader
+    /// that has removed itself, and the other node does not know that the change is committed.
     pub(crate) fn learn_commit(&mut self, from: NodeId, committed: Option<EntryId>) -> Result<(), StepError> {
         let Some(committed) = committed.filter(|id| id.index > self.log.committed()) else { return Ok(()) };
         if self.is_leader() || !self.log.contains(committed)? {
@@ -313,8 +317,8 @@ impl Raft {
         Ok(())
     }
 
-    /// Resets the election timer when a vote is durable, because that is when the vote is sent. Otherwise, a node with
-    /// a slow disk would start an election against the leader that it has just helped to elect.
+    /// Resets the election timer when a vote is durable, because that is when the vote is sent. Otherwise, a
+    /// node with a slow disk would start an election against the leader that it has just helped to elect.
     pub(crate) fn on_vote_persisted(&mut self, written: u64) {
         let next = self.log.next_write();
         debug_assert!(
@@ -400,7 +404,8 @@ impl Raft {
         self.recount_votes();
     }
 
-    /// Checks whether the election is decided. This is called after each answer, and when the voters have changed.
+    /// Checks whether the election is decided. This is called after each answer, and when the voters have
+    /// changed.
     pub(crate) fn recount_votes(&mut self) {
         match &self.role {
             Role::PreCandidate(ballot) => match ballot.result(&self.membership.voters) {
@@ -440,8 +445,8 @@ impl Raft {
         }
     }
 
-    /// A leader whose disk hangs can commit little or nothing, but its heartbeats would keep the followers from
-    /// electing another one. So it steps down.
+    /// A leader whose disk hangs can commit little or nothing, but its heartbeats would keep the followers
+    /// from electing another one. So it steps down.
     pub(crate) fn step_down_if_disk_stalls(&mut self) {
         let limit = self.config.write_stall_ticks();
         let oldest = self.log.tick_writes(self.now);

@@ -1,7 +1,7 @@
 //! Transfer of leadership (thesis §3.10).
 //!
-//! This file follows the order of events: a transfer is requested, the target catches up, it receives the message to
-//! start an election, and the outcome is reported.
+//! This file follows the order of events: a transfer is requested, the target catches up, it receives the
+//! message to start an election, and the outcome is reported.
 
 use slog::{debug, info};
 
@@ -16,8 +16,8 @@ use crate::{
 /// A transfer that is in progress.
 pub(crate) struct PendingTransfer {
     pub(crate) to: NodeId,
-    /// When the target has this entry, it has nearly caught up. From then on the leader refuses new proposals, until
-    /// the target has the rest too.
+    /// When the target has this entry, it has nearly caught up. From then on the leader refuses new
+    /// proposals, until the target has the rest too.
     catch_up: LogIndex,
     /// Whether the leader refuses new proposals.
     pub(crate) is_closing: bool,
@@ -26,8 +26,8 @@ pub(crate) struct PendingTransfer {
 }
 
 impl Raft {
-    /// Starts a transfer to `to`, and cancels another one that is in progress. If the leader names itself, the transfer
-    /// is only cancelled. A follower can ask its leader for a transfer to itself.
+    /// Starts a transfer to `to`, and cancels another one that is in progress. If the leader names itself,
+    /// the transfer is only cancelled. A follower can ask its leader for a transfer to itself.
     pub(crate) fn transfer_leader(&mut self, to: NodeId) -> Result<(), TransferError> {
         let id = self.id;
         let last = self.log.last_index();
@@ -67,10 +67,11 @@ impl Raft {
         }
     }
 
-    /// Continues a transfer when the target has acknowledged more entries. If it has nearly caught up, the leader
-    /// refuses new proposals. If it has the whole log, the leader tells it to start an election.
+    /// Continues a transfer when the target has acknowledged more entries. If it has nearly caught up, the
+    /// leader refuses new proposals. If it has the whole log, the leader tells it to start an election.
     ///
-    /// So clients can go on writing while a target that is far behind catches up. They only wait for the last entries.
+    /// So clients can go on writing while a target that is far behind catches up. They only wait for the last
+    /// entries.
     pub(crate) fn advance_transfer(&mut self) {
         let last = self.log.last_index();
         let Role::Leader(leader) = &mut self.role else { return };
@@ -141,7 +142,8 @@ impl Raft {
         }
     }
 
-    /// After this node has stepped down for a transfer, there is a leader again. Reports whether it is the target.
+    /// After this node has stepped down for a transfer, there is a leader again. Reports whether it is the
+    /// target.
     pub(crate) fn conclude_transfer(&mut self) {
         let (Some(awaited_transfer), Some(leader)) = (&self.awaited_transfer, self.leader()) else { return };
         let to = awaited_transfer.to;

@@ -1,22 +1,23 @@
-//! A node that has lost entries which it had acknowledged, because its disk was replaced by an empty one, or by an
-//! older copy.
+//! A node that has lost entries which it had acknowledged, because its disk was replaced by an empty one, or
+//! by an older copy.
 //!
-//! The leader has counted these acknowledgements, so an entry may be committed only because this node had it. If the
-//! node voted now, it could help to elect a leader without that entry. So it does not vote until it has everything
-//! again. It remembers this across restarts ([`HardState::has_lost_entries`](crate::HardState::has_lost_entries)).
+//! The leader has counted these acknowledgements, so an entry may be committed only because this node had it.
+//! If the node voted now, it could help to elect a leader without that entry. So it does not vote until it
+//! has everything again. It remembers this across restarts
+//! ([`HardState::has_lost_entries`](crate::HardState::has_lost_entries)).
 //!
 //! In the order of events:
 //!
-//! 1. The node notices the loss. Either a heartbeat says that an entry is committed here, and the log ends before it.
-//!    Or an append shows that the log has another entry there.
-//! 2. It asks the leader to append an entry for it, a **marker**. Everything that this node has ever acknowledged is
-//!    before the marker in the leader's log.
-//! 3. The leader suspects the loss when the node refuses an append after an entry that it had acknowledged. But the
-//!    network may have delayed that rejection. So the leader asks the node whether it still has the entry
-//!    ([`Message::VerifyMatch`]). If the node has not noticed the loss yet, it does now. Only if it answers that the entry
-//!    is lost, the leader discards its acknowledgements, and sends the entries again.
-//! 4. When the marker arrives, nothing is missing any more. The same is true when an entry of a later term arrives: the
-//!    leader of that term was elected without this node's vote, so it has all committed entries.
+//! 1. The node notices the loss. Either a heartbeat says that an entry is committed here, and the log ends
+//!    before it. Or an append shows that the log has another entry there.
+//! 2. It asks the leader to append an entry for it, a **marker**. Everything that this node has ever
+//!    acknowledged is before the marker in the leader's log.
+//! 3. The leader suspects the loss when the node refuses an append after an entry that it had acknowledged.
+//!    But the network may have delayed that rejection. So the leader asks the node whether it still has the
+//!    entry ([`Message::VerifyMatch`]). If the node has not noticed the loss yet, it does now. Only if it
+//!    answers that the entry is lost, the leader discards its acknowledgements, and sends the entries again.
+//! 4. When the marker arrives, nothing is missing any more. The same is true when an entry of a later term
+//!    arrives: the leader of that term was elected without this node's vote, so it has all committed entries.
 
 use alloc::{boxed::Box, vec};
 
@@ -46,8 +47,8 @@ impl MatchedPrefix {
         self.verified = self.verified.max(index);
     }
 
-    /// The leader has replaced everything after `index`. It had shown that the logs are equal beyond that only if it is
-    /// faulty.
+    /// The leader has replaced everything after `index`. It had shown that the logs are equal beyond that
+    /// only if it is faulty.
     pub(crate) fn truncate_to(&mut self, index: LogIndex) {
         self.verified = self.verified.min(index);
     }
@@ -55,7 +56,8 @@ impl MatchedPrefix {
 
 /// What a node remembers about its own loss.
 pub(crate) struct LostEntries {
-    /// The term in which the node has noticed the loss, or in which it has started again before the loss was repaired.
+    /// The term in which the node has noticed the loss, or in which it has started again before the loss was
+    /// repaired.
     since: Term,
     /// The marker that it has asked the leader for, and when it has asked.
     marker: Option<(ForwardId, Tick)>,
@@ -89,8 +91,8 @@ impl Raft {
         Ok(())
     }
 
-    /// The leader says that this node has acknowledged `matched`. That was before the leader sent the message, so it
-    /// does not matter how late the message is: if the entry is missing now, it was lost.
+    /// The leader says that this node has acknowledged `matched`. That was before the leader sent the
+    /// message, so it does not matter how late the message is: if the entry is missing now, it was lost.
     pub(crate) fn on_verify_match(
         &mut self,
         leader: NodeId,
@@ -102,8 +104,8 @@ impl Raft {
         }
         self.on_loss(leader, matched.index);
         let hint = self.log.last_at_most(matched.index, matched.term)?;
-        // After this answer, the leader will not tell this node about the loss again. So the node must not forget the
-        // loss in a crash.
+        // After this answer, the leader will not tell this node about the loss again. So the node must not
+        // forget the loss in a crash.
         self.send_after_write(leader, Message::EntriesLost { hint, losses });
         Ok(())
     }
@@ -179,8 +181,8 @@ impl Raft {
         self.send(leader, Message::Propose { proposals });
     }
 
-    /// `entries` are about to be appended, of which the last one has `last_term`. Checks whether the log is complete
-    /// again with them.
+    /// `entries` are about to be appended, of which the last one has `last_term`. Checks whether the log is
+    /// complete again with them.
     pub(crate) fn finish_repair(&mut self, last_term: Term, entries: &Entries) {
         let Some(LostEntries { since, marker }) = self.lost_entries.as_deref() else { return };
         let is_marker = |id| marker.is_some_and(|(marker, _)| marker == id);

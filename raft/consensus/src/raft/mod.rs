@@ -42,8 +42,9 @@ use role::Role;
 
 /// The state of one node.
 ///
-/// The fields are in memory in this order, with those first that every commit touches. A program may have thousands of
-/// nodes. When a node has its turn, each of its cache lines that is touched has to be fetched from main memory.
+/// The fields are in memory in this order, with those first that every commit touches. A program may have
+/// thousands of nodes. When a node has its turn, each of its cache lines that is touched has to be fetched
+/// from main memory.
 #[repr(C)]
 pub(super) struct Raft {
     pub(super) id: NodeId,
@@ -59,8 +60,8 @@ pub(super) struct Raft {
     pub(super) election_timeout: u32,
     /// The node's clock.
     pub(super) now: Tick,
-    /// When the election timer was last reset: by a message from the leader, by a vote, or by an election of this
-    /// node's own. On a leader, this is when it last checked that a quorum still answers.
+    /// When the election timer was last reset: by a message from the leader, by a vote, or by an election of
+    /// this node's own. On a leader, this is when it last checked that a quorum still answers.
     pub(super) election_timer: Tick,
     /// When this node last heard from a leader. The lease of that leader may depend on it.
     pub(super) leader_heard: Tick,
@@ -84,7 +85,8 @@ pub(super) struct Raft {
     pub(super) vote: Option<NodeId>,
     /// Up to this index, changes of membership were settled when this node last led: see `conf_change.rs`.
     pub(super) settled: LogIndex,
-    /// The transfer that was in progress when this node stepped down. Its outcome is known when there is a leader again.
+    /// The transfer that was in progress when this node stepped down. Its outcome is known when there is a
+    /// leader again.
     pub(super) awaited_transfer: Option<PendingTransfer>,
     pub(super) failover: Option<Box<Failover>>,
     pub(super) logger: Logger,
@@ -108,8 +110,8 @@ impl Raft {
         if term < last_term {
             return Err(NewError::TermBehindLog { term, last_term });
         }
-        // A snapshot may end at the last valid index, and some entries may follow it. More than this shows that the
-        // storage is damaged.
+        // A snapshot may end at the last valid index, and some entries may follow it. More than this shows
+        // that the storage is damaged.
         if term > Term::LAST || log.last_index().0 > LogIndex::LAST.0 / 2 * 3 {
             return Err(NewError::BeyondLast { term, last: log.last_index() });
         }
@@ -132,8 +134,8 @@ impl Raft {
             election_timer: Tick::default(),
             election_timeout: config.election_ticks,
             vote_write: None,
-            // This node may have answered a heartbeat right before it restarted, and a leader's lease may depend on
-            // that answer. So it behaves as if it had just heard that leader.
+            // This node may have answered a heartbeat right before it restarted, and a leader's lease may
+            // depend on that answer. So it behaves as if it had just heard that leader.
             leader_heard: Tick::default(),
             forwards: PendingForwards::new(&config, random.random()),
             reads: PendingReads::starting_at(random.random()),
@@ -185,7 +187,8 @@ impl Raft {
         self.reads.has_ended() || self.forwards.has_ended() || !self.transfers.is_empty()
     }
 
-    /// §5.2: the election timeout is drawn at random each time, so that split votes are rare and do not repeat.
+    /// §5.2: the election timeout is drawn at random each time, so that split votes are rare and do not
+    /// repeat.
     pub(super) fn restart_election_timer(&mut self) {
         let shortest = self.config.election_ticks;
         self.failover = None;

@@ -9,8 +9,8 @@ use crate::message::Envelope;
 pub(crate) struct Outbox {
     /// Messages for the next `Ready`.
     pub(crate) immediate: Vec<Envelope>,
-    /// Votes and acknowledgements, oldest first, each with the number of the write that makes it true. On a follower, this
-    /// usually is one acknowledgement.
+    /// Votes and acknowledgements, oldest first, each with the number of the write that makes it true. On a
+    /// follower, this usually is one acknowledgement.
     pub(crate) held: VecDeque<(u64, Envelope)>,
     /// All writes up to this number are durable.
     pub(crate) persisted: u64,
@@ -34,8 +34,8 @@ impl Outbox {
         self.held.iter().filter(move |(number, _)| *number == write).map(|(_, envelope)| envelope)
     }
 
-    /// Drops the messages for `write` that also wait for an earlier write. A leader repeats its question to a follower whose
-    /// disk hangs, and the same answers would pile up for as long as that takes.
+    /// Drops the messages for `write` that also wait for an earlier write. A leader repeats its question to a
+    /// follower whose disk hangs, and the same answers would pile up for as long as that takes.
     #[cold]
     pub(crate) fn drop_repeated(&mut self, write: u64) {
         let mut all = core::mem::take(&mut self.held);

@@ -1,8 +1,8 @@
 //! Tells whether a node is idle, so that its driver may stop ticking it.
 //!
-//! A driver with many groups does not tick those in which nothing happens. For the core this is like a process that is
-//! suspended for a while: nothing changes, and afterwards the node continues. So the core only answers whether a node
-//! is idle. The driver decides when a group may pause, and what ends the pause.
+//! A driver with many groups does not tick those in which nothing happens. For the core this is like a
+//! process that is suspended for a while: nothing changes, and afterwards the node continues. So the core
+//! only answers whether a node is idle. The driver decides when a group may pause, and what ends the pause.
 
 use super::{
     Raft,
@@ -46,8 +46,8 @@ impl Raft {
         can_quiesce
     }
 
-    /// Whether all followers that answer have the whole log and know that it is committed, and are a quorum together
-    /// with this leader.
+    /// Whether all followers that answer have the whole log and know that it is committed, and are a quorum
+    /// together with this leader.
     fn is_fully_replicated(
         &self,
         leader: &Leader,
@@ -63,7 +63,8 @@ impl Raft {
     }
 }
 
-/// Whether a follower has acknowledged everything up to `last`, knows that it is committed, and no answer is due.
+/// Whether a follower has acknowledged everything up to `last`, knows that it is committed, and no answer is
+/// due.
 fn is_caught_up(progress: &Progress, last: LogIndex) -> bool {
     progress.matched == last
         && progress.commit_sent == last

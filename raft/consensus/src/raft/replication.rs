@@ -1,7 +1,7 @@
 //! Log replication: how a leader makes the logs of its followers equal to its own (§5.3).
 //!
-//! In the order of the conversation: what the leader sends, how a follower answers, and how the leader handles the
-//! answers.
+//! In the order of the conversation: what the leader sends, how a follower answers, and how the leader
+//! handles the answers.
 
 use alloc::boxed::Box;
 
@@ -44,9 +44,9 @@ impl Raft {
         }
         forget_outdated_snapshots(leader, &self.log);
         if now >= leader.heartbeat_sent + heartbeat_ticks {
-            // This belongs to the regular heartbeats only, and not to those for reads. The leader looks for lost
-            // appends with each regular heartbeat. Reads may cause a round of heartbeats in every tick, and would
-            // restart that search each time.
+            // This belongs to the regular heartbeats only, and not to those for reads. The leader looks for
+            // lost appends with each regular heartbeat. Reads may cause a round of heartbeats in every tick,
+            // and would restart that search each time.
             leader.heartbeat_sent = now;
             for (_, progress) in &mut leader.progress {
                 progress.on_heartbeat_due();
@@ -57,8 +57,8 @@ impl Raft {
         }
     }
 
-    /// §5.2: sends heartbeats, so that no follower starts an election. Each one also says how far the log of its
-    /// receiver is committed.
+    /// §5.2: sends heartbeats, so that no follower starts an election. Each one also says how far the log of
+    /// its receiver is committed.
     fn send_heartbeats(&mut self) {
         let committed = self.log.committed();
         let Role::Leader(leader) = &mut self.role else { return };
@@ -69,8 +69,8 @@ impl Raft {
         let echo = leader.reads.echo();
         let leader_commit = committed.max(leader.first_of_term.previous());
         for (node, progress) in leader.progress.iter_mut() {
-            // Beyond `matched`, the log of the follower may differ from the leader's, so nothing beyond it may be
-            // called committed.
+            // Beyond `matched`, the log of the follower may differ from the leader's, so nothing beyond it
+            // may be called committed.
             let commit = committed.min(progress.matched);
             progress.commit_sent = progress.commit_sent.max(commit);
             let message = Message::Heartbeat { commit, leader_commit, echo: echo.clone() };
@@ -78,8 +78,8 @@ impl Raft {
         }
     }
 
-    /// Tells every follower how far its log is committed. A leader does this before it steps down, since it will send
-    /// no more heartbeats.
+    /// Tells every follower how far its log is committed. A leader does this before it steps down, since it
+    /// will send no more heartbeats.
     pub(crate) fn announce_commit(&mut self) {
         let committed = self.log.committed();
         let Role::Leader(leader) = &mut self.role else { return };
@@ -106,10 +106,11 @@ impl Raft {
 
     /// Sends every follower the entries that it lacks, as far as its window has room.
     ///
-    /// This happens once for each `Ready`. So everything that was proposed and committed since the last one goes into
-    /// one message.
+    /// This happens once for each `Ready`. So everything that was proposed and committed since the last one
+    /// goes into one message.
     pub(crate) fn replicate(&mut self) -> Result<(), StorageError> {
-        // Reads since the last `Ready` need a round of heartbeats, unless the regular ones were sent in the meantime.
+        // Reads since the last `Ready` need a round of heartbeats, unless the regular ones were sent in the
+        // meantime.
         if self.role.as_leader().is_some_and(|leader| leader.reads.has_unsent_round()) {
             self.send_heartbeats();
         }
@@ -164,8 +165,8 @@ impl Raft {
                 self.acknowledge(leader, committed);
                 return Ok(());
             }
-            // The later entries must not be dropped. The appends after them would be rejected, and on a slow link the
-            // leader would send everything again and again.
+            // The later entries must not be dropped. The appends after them would be rejected, and on a slow
+            // link the leader would send everything again and again.
             previous = theirs;
             entries = entries.slice(committed.next(), last.index);
         }
@@ -181,8 +182,8 @@ impl Raft {
         self.divergence = None;
         let last_new = entries.last_id().unwrap_or(previous).index;
         let common = self.log.last_common(previous, &entries)?;
-        // §5.3: only conflicting entries are removed. A request that comes late, or twice, may end before the end of
-        // this log. That is no reason to remove anything.
+        // §5.3: only conflicting entries are removed. A request that comes late, or twice, may end before the
+        // end of this log. That is no reason to remove anything.
         if common.index < last_new {
             let new = if common == previous { entries } else { entries.slice(common.index.next(), last_new) };
             if self.forwards.are_awaited() {
@@ -202,8 +203,8 @@ impl Raft {
 
     /// Acknowledges that this log is equal to the leader's up to `matched`.
     ///
-    /// §5.3, and thesis §10.2.1: the acknowledgement is sent when the entries are durable. They may not be durable yet
-    /// even if they were in the log before.
+    /// §5.3, and thesis §10.2.1: the acknowledgement is sent when the entries are durable. They may not be
+    /// durable yet even if they were in the log before.
     pub(crate) fn acknowledge(&mut self, leader: NodeId, matched: LogIndex) {
         let last = self.log.last_index();
         debug_assert!(matched <= last, "entry {matched} is acknowledged, and the log ends at {last}");
@@ -217,9 +218,9 @@ impl Raft {
 
     /// Checks that the leader's entry `theirs` fits the committed part of this log, in which its index lies.
     ///
-    /// The entries can differ only if a node has voted for this leader after it had lost entries, and before any leader
-    /// had told it about the loss. This node cannot follow such a leader. It tells the leader about the difference, and
-    /// returns an error.
+    /// The entries can differ only if a node has voted for this leader after it had lost entries, and before
+    /// any leader had told it about the loss. This node cannot follow such a leader. It tells the leader
+    /// about the difference, and returns an error.
     pub(crate) fn require_same_committed(
         &mut self,
         leader: NodeId,
@@ -234,8 +235,8 @@ impl Raft {
             return Ok(());
         }
         self.divergence = Some(Box::new((self.term, theirs)));
-        // Normally the hint is not beyond the rejected index. If it is, it tells the leader that this entry is
-        // committed here.
+        // Normally the hint is not beyond the rejected index. If it is, it tells the leader that this entry
+        // is committed here.
         let rejected = ours.index.previous();
         self.send(leader, Message::AppendRejected { rejected, hint: ours });
         Err(StepError::CommittedDiffers { leader, theirs, ours })
@@ -252,9 +253,9 @@ impl Raft {
     }
 
     fn reject_append(&mut self, leader: NodeId, previous: EntryId) -> Result<(), StorageError> {
-        // §5.3: the hint lets the leader skip a whole conflicting term in one round trip. The leader's log up to
-        // `previous` has no entries with a later term than `previous`. So if this log has such entries there, they
-        // conflict, and the hint goes back before them.
+        // §5.3: the hint lets the leader skip a whole conflicting term in one round trip. The leader's log up
+        // to `previous` has no entries with a later term than `previous`. So if this log has such entries
+        // there, they conflict, and the hint goes back before them.
         let hint = self.log.last_at_most(previous.index, previous.term)?;
         // The leader would take a later hint for a committed entry that it does not have.
         debug_assert!(hint.index <= previous.index, "{previous} is rejected with the later hint {hint}");
@@ -278,7 +279,8 @@ impl Raft {
             "{leader} sends heartbeats in term {}, and does not lead it",
             self.term
         );
-        // Without a response, the leader sends no more entries or snapshots, which this node would only refuse.
+        // Without a response, the leader sends no more entries or snapshots, which this node would only
+        // refuse.
         if let Some(&(_, theirs)) = self.divergence.as_deref().filter(|(term, _)| *term == self.term) {
             self.require_same_committed(leader, theirs)?;
         }
@@ -302,12 +304,12 @@ impl Raft {
         Ok(())
     }
 
-    /// Asks the leader for an append, because it assumes that this log is equal to its own further than any append has
-    /// shown since this node has started.
+    /// Asks the leader for an append, because it assumes that this log is equal to its own further than any
+    /// append has shown since this node has started.
     ///
-    /// The logs were equal when this node acknowledged the entries. But if its disk was restored from an older copy
-    /// since then, another entry may be there now, and must not be taken for committed. The rejection here makes the
-    /// leader send an append after the last entry of this log.
+    /// The logs were equal when this node acknowledged the entries. But if its disk was restored from an
+    /// older copy since then, another entry may be there now, and must not be taken for committed. The
+    /// rejection here makes the leader send an append after the last entry of this log.
     fn ask_for_append(&mut self, leader: NodeId) {
         let hint = self.log.last_id();
         self.send(leader, Message::AppendRejected { rejected: hint.index.next(), hint });
@@ -338,7 +340,8 @@ impl Raft {
             let window = Inflight::new(self.config.max_inflight_messages, self.config.max_inflight_bytes);
             progress.replicate(window);
         } else if has_snapshot {
-            // The log was compacted further while the snapshot was on its way, so the follower needs a newer snapshot.
+            // The log was compacted further while the snapshot was on its way, so the follower needs a newer
+            // snapshot.
             progress.on_snapshot_status(SnapshotStatus::Finish, now);
         }
         if has_advanced {
@@ -360,13 +363,13 @@ impl Raft {
         if hint.index > rejected {
             return Err(StepError::FollowerDiffers { from, theirs: hint });
         }
-        // The follower has no entry with a later term than `hint.term` up to `hint.index`. So the logs can only be
-        // equal up to the leader's last entry there that has no later term either.
+        // The follower has no entry with a later term than `hint.term` up to `hint.index`. So the logs can
+        // only be equal up to the leader's last entry there that has no later term either.
         //
-        // For example, let the leader's log have the terms 1 1 1 4 4 5 5 6 6 6, and the follower's log the terms 1 1 1
-        // 2 2 2 3 3 3 3 3. The leader asks for entry 10 of term 6. The follower answers with the hint 10 of term 3. The
-        // leader's last entry up to there with a term of at most 3 is entry 3, so it goes on from there, and not from
-        // entry 9.
+        // For example, let the leader's log have the terms 1 1 1 4 4 5 5 6 6 6, and the follower's log the
+        // terms 1 1 1 2 2 2 3 3 3 3 3. The leader asks for entry 10 of term 6. The follower answers with the
+        // hint 10 of term 3. The leader's last entry up to there with a term of at most 3 is entry 3, so it
+        // goes on from there, and not from entry 9.
         let candidate = self.log.last_at_most(hint.index, hint.term)?;
         debug_assert!(
             candidate.index <= hint.index,
@@ -393,8 +396,8 @@ impl Raft {
         self.advance_transfer();
     }
 
-    /// Records that a follower has answered, and returns its progress. Returns `None` if it is not a member: the answers of a
-    /// node may arrive after it was removed.
+    /// Records that a follower has answered, and returns its progress. Returns `None` if it is not a member:
+    /// the answers of a node may arrive after it was removed.
     pub(crate) fn heard_from(&mut self, from: NodeId) -> Option<&mut Progress> {
         if self.role.progress_mut(from).is_none() {
             self.ignore(from, "an answer", "the sender is no member");
@@ -413,8 +416,8 @@ impl Raft {
         }
     }
 
-    /// The transport could not deliver a message to `node`. Appends that were sent without waiting for answers are
-    /// probably lost, so the leader goes back to one append at a time.
+    /// The transport could not deliver a message to `node`. Appends that were sent without waiting for
+    /// answers are probably lost, so the leader goes back to one append at a time.
     pub(crate) fn report_unreachable(&mut self, node: NodeId) {
         let Some(progress) = self.role.progress_mut(node) else { return };
         if matches!(progress.state, ProgressState::Replicate { .. }) {
@@ -424,8 +427,8 @@ impl Raft {
     }
 }
 
-/// Creates a message that asks a follower whether it has the last entry that was sent to it: an append after that
-/// entry, without any entries of its own.
+/// Creates a message that asks a follower whether it has the last entry that was sent to it: an append after
+/// that entry, without any entries of its own.
 ///
 /// `None` if the leader is about to send entries or a snapshot, because the answer to these tells the same.
 fn empty_append(progress: &mut Progress, last: LogIndex, log: &Log) -> Result<Option<Message>, StorageError> {
@@ -465,11 +468,11 @@ impl AppendBatch {
     }
 }
 
-/// Returns the next append for a follower, or a snapshot if the log no longer has what it needs. `None` if the follower
-/// has to wait.
+/// Returns the next append for a follower, or a snapshot if the log no longer has what it needs. `None` if
+/// the follower has to wait.
 ///
-/// `latest` is the part of the log that was sent last. Usually all followers have the same log, so the same part is
-/// sent to each of them.
+/// `latest` is the part of the log that was sent last. Usually all followers have the same log, so the same
+/// part is sent to each of them.
 fn next_append(
     progress: &mut Progress,
     latest: &mut Option<AppendBatch>,
@@ -496,7 +499,8 @@ fn next_append(
     Ok(Some(Message::AppendRequest { previous: *previous, entries: entries.clone(), commit }))
 }
 
-/// Returns the log after `index`, at most `max_bytes` but at least one entry. `None` if these entries are compacted.
+/// Returns the log after `index`, at most `max_bytes` but at least one entry. `None` if these entries are
+/// compacted.
 fn batch_after(
     index: LogIndex,
     log: &mut Log,

@@ -1,7 +1,8 @@
-//! The roles of a node: follower, pre-candidate, candidate and leader, and the transitions between them (Figure 4).
+//! The roles of a node: follower, pre-candidate, candidate and leader, and the transitions between them
+//! (Figure 4).
 //!
-//! Each role owns its data, so that nothing is left of it when the role ends. The role, the term and the vote change
-//! only in this file, except that `on_loss` restores a lost vote. Nothing is sent here.
+//! Each role owns its data, so that nothing is left of it when the role ends. The role, the term and the vote
+//! change only in this file, except that `on_loss` restores a lost vote. Nothing is sent here.
 
 use alloc::{boxed::Box, vec::Vec};
 
@@ -17,8 +18,8 @@ use crate::{
     types::{LogIndex, NodeId, Term, Tick},
 };
 
-// Every call to a node checks its role. `repr(u8)` gives the enum a tag that is read in one instruction. Otherwise the
-// compiler stores the tag in unused values of a field, from which it has to be decoded.
+// Every call to a node checks its role. `repr(u8)` gives the enum a tag that is read in one instruction.
+// Otherwise the compiler stores the tag in unused values of a field, from which it has to be decoded.
 #[repr(u8)]
 pub(crate) enum Role {
     Follower { leader: Option<NodeId> },
@@ -52,15 +53,17 @@ pub(crate) struct Leader {
     pub(crate) accepted: AcceptedForwards,
     /// The transfer of leadership that is in progress.
     pub(crate) transfer: Option<PendingTransfer>,
-    /// Whether this leader has sent a `TimeoutNow` in this term. The message may arrive long after the transfer was
-    /// given up, and then the voters do not wait until a lease has ended. So from then on this leader has no lease.
+    /// Whether this leader has sent a `TimeoutNow` in this term. The message may arrive long after the
+    /// transfer was given up, and then the voters do not wait until a lease has ended. So from then on this
+    /// leader has no lease.
     pub(crate) has_sent_timeout_now: bool,
     /// Until this entry is committed, the latest changes of membership are not settled: see `conf_change.rs`.
     pub(crate) settling: Option<LogIndex>,
-    /// The no-op entry with which the leader has opened its term. All later entries are of this term too, and all
-    /// earlier ones are not.
+    /// The no-op entry with which the leader has opened its term. All later entries are of this term too, and
+    /// all earlier ones are not.
     pub(crate) first_of_term: LogIndex,
-    /// The size of all entries after `uncommitted_after`. They are not committed yet, or not durable on this node.
+    /// The size of all entries after `uncommitted_after`. They are not committed yet, or not durable on this
+    /// node.
     pub(crate) uncommitted_bytes: usize,
     pub(crate) uncommitted_after: LogIndex,
     /// When the last regular heartbeats were sent.
@@ -101,9 +104,9 @@ impl Role {
 /// The data of a candidate.
 pub(crate) struct Candidate {
     pub(crate) ballot: Ballot,
-    /// The number of the write that makes the candidate's own vote durable. The vote counts only from then on.
-    /// Otherwise, a node that is a quorum by itself could lead a term, crash, forget the term, and lead it again with
-    /// other entries.
+    /// The number of the write that makes the candidate's own vote durable. The vote counts only from then
+    /// on. Otherwise, a node that is a quorum by itself could lead a term, crash, forget the term, and lead
+    /// it again with other entries.
     pub(crate) vote_write: u64,
 }
 
@@ -114,7 +117,8 @@ pub(crate) struct Ballot {
 }
 
 impl Ballot {
-    /// Records an answer. Only the first answer of a node counts, since the network may deliver it more than once.
+    /// Records an answer. Only the first answer of a node counts, since the network may deliver it more than
+    /// once.
     pub(crate) fn record(&mut self, node: NodeId, granted: bool) {
         if self.answer(node).is_none() {
             self.answers.push((node, granted));
@@ -131,10 +135,11 @@ impl Ballot {
 }
 
 impl Raft {
-    /// Becomes a follower in `term`, which is the current term or a newer one. `leader` is its leader, if it is known.
+    /// Becomes a follower in `term`, which is the current term or a newer one. `leader` is its leader, if it
+    /// is known.
     ///
-    /// The vote is reset only together with the term (§5.2, "at most one candidate in a given term"). So a leader that
-    /// steps down within its term still has voted for itself.
+    /// The vote is reset only together with the term (§5.2, "at most one candidate in a given term"). So a
+    /// leader that steps down within its term still has voted for itself.
     pub(crate) fn become_follower(&mut self, term: Term, leader: Option<NodeId>) {
         assert!(term >= self.term, "the term would go back from {} to {term}", self.term);
         // Each term has at most one leader (§5.2, Election Safety).
@@ -153,7 +158,8 @@ impl Raft {
         self.restart_election_timer();
         self.conclude_transfer();
         match leader {
-            // This is not tagged as an election, because a node that was restarted learns of the old leader here too.
+            // This is not tagged as an election, because a node that was restarted learns of the old leader
+            // here too.
             Some(leader) => info!(self.logger, # "follow", "{leader} leads term {term} -> follow"),
             None => debug!(self.logger, "nobody is known to lead term {term} -> follow"),
         }
@@ -247,8 +253,8 @@ impl Raft {
             accepted: AcceptedForwards::default(),
             transfer: None,
             has_sent_timeout_now: false,
-            // Every committed change that this node knows of is applied. Otherwise it would not have started the
-            // election.
+            // Every committed change that this node knows of is applied. Otherwise it would not have started
+            // the election.
             settling: Some(opening.index),
             first_of_term: opening.index,
             uncommitted_bytes: 0,

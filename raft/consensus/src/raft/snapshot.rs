@@ -1,7 +1,7 @@
 //! Snapshots: how a follower catches up if the leader has compacted the entries that it needs (§7).
 //!
-//! In the order of events: the leader sends its latest snapshot, the follower installs it, and the leader's transport
-//! reports the progress.
+//! In the order of events: the leader sends its latest snapshot, the follower installs it, and the leader's
+//! transport reports the progress.
 
 use alloc::{boxed::Box, sync::Arc};
 
@@ -25,8 +25,8 @@ pub(crate) fn snapshot_for(
     log: &Log,
     now: Tick,
 ) -> Result<Option<Message>, StorageError> {
-    // If no snapshot is sent now, the leader tries again when the next heartbeat is answered. It sends none to a
-    // follower that does not answer.
+    // If no snapshot is sent now, the leader tries again when the next heartbeat is answered. It sends none
+    // to a follower that does not answer.
     progress.probe_from(progress.next);
     progress.wait();
     if !progress.recent_active || now < progress.next_snapshot_at {
@@ -52,7 +52,8 @@ pub(crate) fn snapshot_for(
     }
 }
 
-/// Releases snapshots that did not arrive and will not be sent again. Each of them may keep a deleted file on the disk.
+/// Releases snapshots that did not arrive and will not be sent again. Each of them may keep a deleted file on
+/// the disk.
 pub(crate) fn forget_outdated_snapshots(leader: &mut Leader, log: &Log) {
     for (_, progress) in leader.progress.iter_mut().filter(|(_, progress)| progress.snapshot.is_some()) {
         if let Ok(first) = log.first_index() {
@@ -107,7 +108,8 @@ impl Raft {
         if !snapshot.membership.is_known() {
             return Err(StepError::SnapshotWithoutVoters { from: leader, last });
         }
-        // A later snapshot does not show which entries it contains, so only an append can end a known divergence.
+        // A later snapshot does not show which entries it contains, so only an append can end a known
+        // divergence.
         let known = self.divergence.as_deref().map(|(_, theirs)| *theirs);
         if let Some(theirs) = Some(last).filter(|last| last.index <= self.log.committed()).or(known) {
             self.require_same_committed(leader, theirs)?;
@@ -116,8 +118,8 @@ impl Raft {
             debug!(self.logger, "snapshot {last} holds nothing new -> ignore"; "commit" => %self.log.committed());
             self.log.committed()
         } else if self.log.contains(last)? {
-            // Figure 13, 6: the log has the last entry of the snapshot. So it also has all earlier ones, and they are
-            // committed.
+            // Figure 13, 6: the log has the last entry of the snapshot. So it also has all earlier ones, and
+            // they are committed.
             debug!(self.logger, "the log holds {last} already -> only commit up to there");
             self.log.commit_to(last.index);
             last.index

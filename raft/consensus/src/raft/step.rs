@@ -1,4 +1,5 @@
-//! The handling of messages: first the terms are compared, then a table says which function handles the message.
+//! The handling of messages: first the terms are compared, then a table says which function handles the
+//! message.
 
 use bytes::Bytes;
 use slog::{debug, warn};
@@ -11,8 +12,8 @@ use crate::{
 };
 
 impl Raft {
-    /// Handles a message from another node. No message, whatever it contains, can bring this node into an invalid
-    /// state.
+    /// Handles a message from another node. No message, whatever it contains, can bring this node into an
+    /// invalid state.
     pub(crate) fn step(&mut self, envelope: Envelope) -> Result<(), StepError> {
         let Envelope { from, to, term, message } = envelope;
         if to != self.id || from == self.id {
@@ -21,7 +22,8 @@ impl Raft {
         if term > Term::LAST {
             return Err(StepError::BeyondLastTerm { from, term });
         }
-        // Requests to the leader do not change terms. They are only valid in the term in which they were made.
+        // Requests to the leader do not change terms. They are only valid in the term in which they were
+        // made.
         if let Message::Propose { proposals } = message {
             self.on_propose(from, term, &proposals);
             return Ok(());
@@ -35,7 +37,8 @@ impl Raft {
         }
         if term < self.term {
             self.answer_older_term(from, term, &message);
-            // Pre-votes do not raise a voter's term, so it may never be able to tell its commit index in this one.
+            // Pre-votes do not raise a voter's term, so it may never be able to tell its commit index in this
+            // one.
             if let Message::PreVoteResponse { committed, .. } = message
                 && self.membership.voters.contains(from)
             {
@@ -81,9 +84,9 @@ impl Raft {
             self.ignore(from, message.name(), why);
             return false;
         }
-        // Deviation: in the paper, a node adopts any newer term. Then a single message from a node with a damaged disk
-        // could take the cluster to the last valid term, and there could be no more elections. Here, a node that is
-        // really so far behind catches up in several steps.
+        // Deviation: in the paper, a node adopts any newer term. Then a single message from a node with a
+        // damaged disk could take the cluster to the last valid term, and there could be no more elections.
+        // Here, a node that is really so far behind catches up in several steps.
         let next = term.min(Term(self.term.0.saturating_add(Term::STEP_MAX)));
         if next < term {
             warn!(
@@ -103,9 +106,9 @@ impl Raft {
 
     /// Returns why this node ignores a message with a newer term, or `None` if it adopts the term.
     ///
-    /// A sender that is not in this node's membership may be a new voter, or a new leader, because this node may not
-    /// have applied the change yet that has added it (thesis §4.1). So such messages cannot always be ignored. But
-    /// there is no need to trust them as long as this node hears from a leader.
+    /// A sender that is not in this node's membership may be a new voter, or a new leader, because this node
+    /// may not have applied the change yet that has added it (thesis §4.1). So such messages cannot always be
+    /// ignored. But there is no need to trust them as long as this node hears from a leader.
     fn reason_to_keep_term(&self, from: NodeId, message: &Message) -> Option<&'static str> {
         if let Message::VoteRequest { transfer, committed, .. } = message {
             // The current leader may have asked the candidate to start this election.
@@ -115,8 +118,8 @@ impl Raft {
         if self.membership.contains(from) {
             return None;
         }
-        // An unknown node cannot be answering a request of this node. But if it leads, it may be a new member that was
-        // elected.
+        // An unknown node cannot be answering a request of this node. But if it leads, it may be a new member
+        // that was elected.
         let is_ignored = !message.shows_leader() || self.has_active_leader();
         is_ignored.then_some("the sender is no member")
     }
@@ -125,10 +128,10 @@ impl Raft {
     fn answer_older_term(&mut self, from: NodeId, term: Term, message: &Message) {
         debug_assert!(term < self.term, "term {term} is not older than {}", self.term);
         match message {
-            // Deviation: in the paper, the answer is a failed AppendEntries response. That has fields for which there
-            // is no true value here. A heartbeat response is enough, because its envelope carries the newer term. It
-            // also helps a candidate that no leader can reach because it has moved on to a term of its own (thesis
-            // §6.2).
+            // Deviation: in the paper, the answer is a failed AppendEntries response. That has fields for
+            // which there is no true value here. A heartbeat response is enough, because its envelope carries
+            // the newer term. It also helps a candidate that no leader can reach because it has moved on to a
+            // term of its own (thesis §6.2).
             Message::AppendRequest { .. } | Message::SnapshotRequest { .. } | Message::Heartbeat { .. } => {
                 debug!(self.logger, "{from} leads term {term}, before {} -> tell it", self.term);
                 self.send(from, Message::HeartbeatResponse { echo: Bytes::new(), applied: LogIndex::ZERO });
@@ -160,8 +163,8 @@ impl Raft {
         }
     }
 
-    /// Calls the function that handles this kind of message in the current role. The message is of the current term,
-    /// unless it is about a pre-vote.
+    /// Calls the function that handles this kind of message in the current role. The message is of the
+    /// current term, unless it is about a pre-vote.
     fn dispatch(&mut self, from: NodeId, term: Term, message: Message) -> Result<(), StepError> {
         use StateRole::{Candidate, Follower, Leader, PreCandidate};
         let name = message.name();
@@ -235,8 +238,8 @@ impl Raft {
     /// §5.2: a node that hears from the leader of the current term follows it.
     fn follow_leader(&mut self, from: NodeId) -> Result<(), StepError> {
         if let Some(leader) = self.leader() {
-            // Two leaders in one term could create different entries with the same id, so this message must not be
-            // accepted.
+            // Two leaders in one term could create different entries with the same id, so this message must
+            // not be accepted.
             return Err(StepError::SecondLeader { from, leader, term: self.term });
         }
         self.become_follower(self.term, Some(from));

@@ -19,8 +19,8 @@ use crate::{
 
 /// A log in memory. Clones are handles to the same log.
 ///
-/// It can be used again by another [`RawNode`](crate::RawNode), but it ends with the process. A node that starts with
-/// an empty one has forgotten its votes, and must not use its old id.
+/// It can be used again by another [`RawNode`](crate::RawNode), but it ends with the process. A node that
+/// starts with an empty one has forgotten its votes, and must not use its old id.
 #[derive(Clone)]
 pub struct MemStorage {
     inner: Arc<Mutex<Inner>>,
@@ -44,8 +44,8 @@ impl Default for MemStorage {
 }
 
 impl MemStorage {
-    /// Creates empty storage, for a node that joins a running cluster. The node learns who the members are from the
-    /// first change of membership in the log, or from a snapshot.
+    /// Creates empty storage, for a node that joins a running cluster. The node learns who the members are
+    /// from the first change of membership in the log, or from a snapshot.
     #[must_use]
     pub fn new() -> Self {
         Self::with_membership(Membership::default())
@@ -65,8 +65,8 @@ impl MemStorage {
         Self { inner: Arc::new(Mutex::new(inner)) }
     }
 
-    /// Locks the data. If another thread has panicked while it held the lock, that does not matter, because no change
-    /// is ever left half done.
+    /// Locks the data. If another thread has panicked while it held the lock, that does not matter, because
+    /// no change is ever left half done.
     fn inner(&self) -> MutexGuard<'_, Inner> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -15,8 +15,8 @@ use super::StorageError;
 
 /// The state of a state machine as bytes, in memory or elsewhere. Clones share the bytes.
 ///
-/// The core does not interpret them. Storage on disk returns a source that reads from its file. So a snapshot can go
-/// from one disk over the network to another disk, without ever being completely in memory.
+/// The core does not interpret them. Storage on disk returns a source that reads from its file. So a snapshot
+/// can go from one disk over the network to another disk, without ever being completely in memory.
 #[derive(Clone)]
 #[cfg_attr(feature = "serde", derive(serde::Deserialize), serde(from = "Bytes"))]
 pub struct SnapshotData(Contents);
@@ -31,7 +31,8 @@ enum Contents {
 /// A source for the contents of a snapshot.
 ///
 /// The contents must not change, and must be readable as long as this value exists, also when there are newer
-/// snapshots. A leader may take hours to send them over a slow network, and opens them again after each interruption.
+/// snapshots. A leader may take hours to send them over a slow network, and opens them again after each
+/// interruption.
 #[cfg(feature = "std")]
 pub trait SnapshotSource: Send + Sync + 'static {
     /// The size of the contents in bytes.
@@ -40,7 +41,8 @@ pub trait SnapshotSource: Send + Sync + 'static {
     /// Reads them from the first on.
     ///
     /// # Errors
-    /// If the contents cannot be opened. The reader must also return an error if it does not find what was written.
+    /// If the contents cannot be opened. The reader must also return an error if it does not find what was
+    /// written.
     fn open(&self) -> io::Result<Box<dyn Read + Send>>;
 }
 

@@ -122,8 +122,8 @@ fn base(wire: Option<proto::ConfState>) -> Result<Option<Box<Membership>>, WireE
 
 fn step(change_type: i32, node: u64) -> Result<ChangeStep, WireError> {
     use proto::ConfChangeType as Type;
-    // Accept every node id, even 0. An entry that another library has committed must be readable, even if it makes no
-    // sense.
+    // Accept every node id, even 0. An entry that another library has committed must be readable, even if it
+    // makes no sense.
     let node = NodeId(node);
     match Type::try_from(change_type).map_err(|_| WireError::UnknownChangeType(change_type))? {
         Type::AddVoter => Ok(ChangeStep::AddVoter(node)),

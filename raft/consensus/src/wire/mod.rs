@@ -12,15 +12,15 @@
 //!
 //! The bytes contain neither their length nor a checksum. Later releases can read the bytes of earlier ones.
 //!
-//! The format is protobuf. Its messages and field numbers are those of raft-rs (`eraftpb`), and so of etcd's `raftpb`
-//! where the two agree. The file `proto/quorate.proto` in this crate describes it for other languages. Decoding checks
-//! all data, so the rest of the library can rely on the guarantees of the domain types. Anything that these cannot
-//! represent is a [`WireError`].
+//! The format is protobuf. Its messages and field numbers are those of raft-rs (`eraftpb`), and so of etcd's
+//! `raftpb` where the two agree. The file `proto/quorate.proto` in this crate describes it for other
+//! languages. Decoding checks all data, so the rest of the library can rely on the guarantees of the domain
+//! types. Anything that these cannot represent is a [`WireError`].
 //!
-//! The format has no fields for some data, which is therefore sent in `context`: the id of a forwarded proposal (in the
-//! entry), the markers of a [`Message::CommitNotice`] and a [`Message::VerifyMatch`] (which
-//! otherwise look like heartbeats), and the marker of an empty command (which otherwise looks like the no-op entry of a
-//! new leader).
+//! The format has no fields for some data, which is therefore sent in `context`: the id of a forwarded
+//! proposal (in the entry), the markers of a [`Message::CommitNotice`] and a [`Message::VerifyMatch`] (which
+//! otherwise look like heartbeats), and the marker of an empty command (which otherwise looks like the no-op
+//! entry of a new leader).
 
 mod from_wire;
 mod proto;
@@ -59,8 +59,8 @@ pub fn encode(envelope: &Envelope, buffer: &mut BytesMut) -> Result<(), StorageE
     Ok(())
 }
 
-/// Appends the encoded envelope to `buffer`, without the data of a snapshot. This is for transports that send this data
-/// separately.
+/// Appends the encoded envelope to `buffer`, without the data of a snapshot. This is for transports that send
+/// this data separately.
 #[doc(hidden)]
 pub fn encode_without_data(envelope: &Envelope, buffer: &mut BytesMut) {
     append(&to_wire::envelope(envelope), buffer);
@@ -90,7 +90,8 @@ pub fn encode_entry(entry: &Entry) -> Bytes {
 /// Decodes an entry of the log. Its data shares the memory of `bytes`.
 ///
 /// # Errors
-/// Returns a [`WireError`] if the bytes are not an entry, or if the entry contains a malformed change of membership.
+/// Returns a [`WireError`] if the bytes are not an entry, or if the entry contains a malformed change of
+/// membership.
 pub fn decode_entry(bytes: Bytes) -> Result<Entry, WireError> {
     from_wire::entry(proto::Entry::decode(bytes)?)
 }

@@ -129,7 +129,8 @@ pub(super) struct Snapshot {
     pub(super) metadata: Option<SnapshotMetadata>,
 }
 
-/// The types of messages that nodes send to each other. The format has more, for messages that a node sends to itself.
+/// The types of messages that nodes send to each other. The format has more, for messages that a node sends
+/// to itself.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, prost::Enumeration)]
 #[repr(i32)]
 pub(super) enum MessageType {

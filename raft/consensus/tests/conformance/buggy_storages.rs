@@ -233,8 +233,8 @@ impl Flawed {
         let snapshot = snapshot.map(Box::new);
         self.disk.stage(&Ready { entries, hard_state, snapshot, ..Ready::default() })?;
         if let Some(kept) = kept.filter(|_| self.flaw == Flaw::InstallKeepsEntriesBehind && !has_entries) {
-            // The terms of these entries are lower than that of the snapshot, which the correct storage would refuse.
-            // So they get new terms.
+            // The terms of these entries are lower than that of the snapshot, which the correct storage would
+            // refuse. So they get new terms.
             let term = self.disk.term(self.disk.last_index()?)?;
             let kept = kept?;
             let anew = kept.iter().cloned().map(|mut entry| {

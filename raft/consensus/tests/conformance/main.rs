@@ -1,4 +1,5 @@
-//! Tests the conformance suite for storages: `MemStorage` passes, and each storage with a bug fails with the right rule.
+//! Tests the conformance suite for storages: `MemStorage` passes, and each storage with a bug fails with the
+//! right rule.
 
 #![expect(clippy::unwrap_used, reason = "a test should fail at once if an assumption is wrong")]
 
@@ -17,8 +18,8 @@ fn memory_conforms() {
     check(MemStorage::with_membership).unwrap();
 }
 
-/// Returns a function that opens in-memory storages with this bug. A storage that is opened again still has its
-/// contents.
+/// Returns a function that opens in-memory storages with this bug. A storage that is opened again still has
+/// its contents.
 fn with_flaw(flaw: Flaw) -> impl FnMut(&str, Membership) -> Flawed {
     let disks = RefCell::new(HashMap::<String, MemStorage>::new());
     move |place, initial_members| {

@@ -10,8 +10,8 @@ fn outcomes(cluster: &mut Cluster, id: u64) -> Vec<ForwardOutcome> {
     cluster.node(id).forwards.drain(..).map(|forward| forward.outcome).collect()
 }
 
-/// I1: A client received the error "no leader", which suggests that nothing has happened. But its write was committed
-/// later.
+/// I1: A client received the error "no leader", which suggests that nothing has happened. But its write was
+/// committed later.
 /// <https://github.com/RedisLabs/redisraft/issues/23>
 #[test]
 fn i1_proposal_whose_leader_is_gone_is_unknown() {
@@ -34,8 +34,8 @@ fn i1_proposal_whose_leader_is_gone_is_unknown() {
     assert_eq!(outcomes(&mut cut_off, 3), [ForwardOutcome::Unknown]);
 }
 
-/// In another implementation, a proposal was refused and appeared in the log anyway, or was accepted without appearing
-/// there.
+/// In another implementation, a proposal was refused and appeared in the log anyway, or was accepted without
+/// appearing there.
 #[test]
 fn i1_refusals_are_final_and_reported() {
     let mut cluster = Cluster::with_config(3, |config| config.max_uncommitted_bytes = 1);
@@ -53,8 +53,8 @@ fn i1_refusals_are_final_and_reported() {
     assert_eq!(cluster.applied(1), ["fills the leader"]);
 }
 
-/// A forwarded proposal that was not sent yet when the leader is lost cannot be in any log. So the client gets
-/// an immediate refusal, which says that the proposal had no effect.
+/// A forwarded proposal that was not sent yet when the leader is lost cannot be in any log. So the client
+/// gets an immediate refusal, which says that the proposal had no effect.
 #[test]
 fn i1_proposal_that_was_never_sent_is_refused() {
     let mut cluster = Cluster::of(3);
@@ -64,8 +64,8 @@ fn i1_proposal_that_was_never_sent_is_refused() {
     assert_eq!(outcomes(&mut cluster, 3), [ForwardOutcome::Refused]);
 }
 
-/// The follower may have a greater size limit for proposals than its leader, and a malicious peer may forward anything.
-/// The leader applies its own limits.
+/// The follower may have a greater size limit for proposals than its leader, and a malicious peer may forward
+/// anything. The leader applies its own limits.
 #[test]
 fn i1_proposals_from_peers_keep_the_leaders_limits() {
     let mut cluster = Cluster::of(3);
@@ -84,7 +84,8 @@ fn i1_proposals_from_peers_keep_the_leaders_limits() {
     assert!(cluster.network.in_flight.iter().any(refused));
 }
 
-/// I2: A follower forwarded a proposal to the leader, and the message arrived twice. The command was appended twice.
+/// I2: A follower forwarded a proposal to the leader, and the message arrived twice. The command was appended
+/// twice.
 /// <https://github.com/RedisLabs/redisraft/issues/13>
 #[test]
 fn i2_forwarded_proposal_that_comes_twice() {
@@ -117,9 +118,9 @@ fn i2_forwarded_proposal_is_for_one_term() {
     assert_eq!((cluster.term(1), cluster.applied(1).len()), (2, 0));
 }
 
-/// An earlier version of this library had this bug: after a restart, half of the followers began with smaller sequence
-/// numbers than before. The leader treated all their forwarded proposals as duplicates, and ignored them for the rest
-/// of the term.
+/// An earlier version of this library had this bug: after a restart, half of the followers began with smaller
+/// sequence numbers than before. The leader treated all their forwarded proposals as duplicates, and ignored
+/// them for the rest of the term.
 #[test]
 fn i2_proposals_of_a_restarted_follower_are_accepted() {
     let mut cluster = Cluster::of(3);
@@ -142,8 +143,8 @@ fn i2_proposals_of_a_restarted_follower_are_accepted() {
     assert_eq!(cluster.applied(1), expected);
 }
 
-/// I5: A node passed messages addressed to itself to the transport, which could not deliver them or delivered them in
-/// an endless loop.
+/// I5: A node passed messages addressed to itself to the transport, which could not deliver them or delivered
+/// them in an endless loop.
 /// <https://github.com/etcd-io/raft/commit/f215eff>
 #[test]
 fn i5_nobody_sends_to_itself() {
@@ -174,9 +175,9 @@ fn i5_nobody_sends_to_itself() {
     assert!(matches!(cluster.refused.pop(), Some(StepError::Misdirected { .. })));
 }
 
-/// J25: A leader computed a command from its current state. Before the command was appended, another node led for a
-/// while and changed the state, and then the first node was elected again. The outdated command overwrote the other
-/// leader's changes.
+/// J25: A leader computed a command from its current state. Before the command was appended, another node led
+/// for a while and changed the state, and then the first node was elected again. The outdated command
+/// overwrote the other leader's changes.
 /// <https://github.com/nats-io/nats-server/issues/8370>
 ///
 /// A proposal can be limited to one term, with `RawNode::propose_in_term` or `Handle::propose_in_term`.

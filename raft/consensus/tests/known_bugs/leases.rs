@@ -57,8 +57,9 @@ fn f1_lease_before_the_first_commit_of_the_term() {
     assert_eq!(lease_read(&mut cluster), Some(ReadOutcome::At(LogIndex(1))));
 }
 
-/// F3: Leases could be enabled without CheckQuorum. But only with CheckQuorum do followers refuse to vote while they
-/// hear from a leader. So the followers could elect a new leader while the old one still answered reads from its lease.
+/// F3: Leases could be enabled without CheckQuorum. But only with CheckQuorum do followers refuse to vote
+/// while they hear from a leader. So the followers could elect a new leader while the old one still answered
+/// reads from its lease.
 /// <https://github.com/tikv/raft-rs/issues/141>
 #[test]
 fn f3_leases_need_check_quorum() {
@@ -75,9 +76,9 @@ fn f3_leases_need_check_quorum() {
     assert_eq!(without.on(1, RawNode::read_lease), Err(ReadError::LeaseReadsOff));
 }
 
-/// F4: A leader asked another node to start an election, to transfer its leadership, but still trusted its own lease.
-/// In such an election, voters do not wait for the lease to expire. So the old leader answered reads with old data
-/// after the new one had accepted writes.
+/// F4: A leader asked another node to start an election, to transfer its leadership, but still trusted its
+/// own lease. In such an election, voters do not wait for the lease to expire. So the old leader answered
+/// reads with old data after the new one had accepted writes.
 /// <https://github.com/tikv/raft-rs/issues/234>
 /// <https://github.com/etcd-io/etcd/issues/12704>
 /// <https://github.com/databendlabs/openraft/issues/1747>
@@ -97,8 +98,9 @@ fn f4_lease_while_leadership_is_handed_over() {
     assert_eq!(lease_read(&mut cluster), None);
 }
 
-/// F5: A lease lasted longer than the followers respected it. It was measured from the heartbeat response instead of
-/// the request, the leader's clock was slower than the followers' clocks, or the leader's process had been paused.
+/// F5: A lease lasted longer than the followers respected it. It was measured from the heartbeat response
+/// instead of the request, the leader's clock was slower than the followers' clocks, or the leader's process
+/// had been paused.
 /// <https://github.com/tikv/tikv/issues/964>
 /// <https://github.com/sofastack/sofa-jraft/issues/25>
 /// <https://github.com/sofastack/sofa-jraft/issues/26>
@@ -117,8 +119,8 @@ fn f5_lease_begins_when_the_heartbeat_is_sent() {
     assert_eq!(lease_read(&mut cluster), None);
 }
 
-/// In another implementation, the leader's clock was slightly slower than those of the voters. It still answered reads
-/// from its lease when they had already elected another leader.
+/// In another implementation, the leader's clock was slightly slower than those of the voters. It still
+/// answered reads from its lease when they had already elected another leader.
 #[test]
 fn f5_clocks_run_at_different_rates() {
     let mut cluster = cluster_with_lease();
@@ -130,8 +132,8 @@ fn f5_clocks_run_at_different_rates() {
     assert_eq!(lease_read(&mut cluster), None);
 }
 
-/// In another implementation, the leader's process was paused. Afterwards, it answered reads from a lease that had
-/// expired long ago.
+/// In another implementation, the leader's process was paused. Afterwards, it answered reads from a lease
+/// that had expired long ago.
 #[test]
 fn f5_process_was_paused() {
     let mut cluster = cluster_with_lease();
@@ -149,9 +151,9 @@ fn f5_process_was_paused() {
     assert_eq!(lease_read(&mut cluster), None, "what was answered before the pause says nothing of now");
 }
 
-/// F7: An operator told the followers to forget their leader. They elected a new one immediately, while the old leader
-/// still answered reads from its lease. The same can happen when a voter forgets its leader because it has received a
-/// message with a newer term.
+/// F7: An operator told the followers to forget their leader. They elected a new one immediately, while the
+/// old leader still answered reads from its lease. The same can happen when a voter forgets its leader
+/// because it has received a message with a newer term.
 /// <https://github.com/etcd-io/raft/issues/78>
 #[test]
 fn f7_leader_with_a_lease_is_not_forgotten() {
@@ -167,15 +169,15 @@ fn f7_leader_with_a_lease_is_not_forgotten() {
     assert_eq!(lease_read(&mut cluster), Some(ReadOutcome::At(LogIndex(1))));
 }
 
-/// An earlier version of this library had this bug: a voter that received a message with a newer term forgot its
-/// leader, and could vote immediately. But the leader's lease relied on this voter not to do so.
+/// An earlier version of this library had this bug: a voter that received a message with a newer term forgot
+/// its leader, and could vote immediately. But the leader's lease relied on this voter not to do so.
 #[test]
 fn f7_voter_respects_a_lease_despite_a_newer_term() {
     let mut cluster = cluster_with_lease();
     cluster.isolate(1);
     cluster.tick(1, 2 * ELECTION - 3);
-    // n2 asks n3 for its pre-vote, but the message is delayed. Meanwhile, n3 starts an election in term 2, with the
-    // pre-vote of n2.
+    // n2 asks n3 for its pre-vote, but the message is delayed. Meanwhile, n3 starts an election in term 2,
+    // with the pre-vote of n2.
     cluster.tick(2, 2 * ELECTION - 1);
     let question = cluster.network.take(|m| kind(m) == "pre_vote_request").pop().unwrap();
     cluster.tick(3, 2 * ELECTION - 1);
@@ -204,8 +206,8 @@ fn f7_voter_respects_a_lease_despite_a_newer_term() {
     assert!(cluster.leads(2) || cluster.leads(3));
 }
 
-/// F9: During a leadership transfer, the old leader answered reads without checking that the new leader had not been
-/// elected yet.
+/// F9: During a leadership transfer, the old leader answered reads without checking that the new leader had
+/// not been elected yet.
 /// <https://github.com/databendlabs/openraft/issues/1747>
 #[test]
 fn f9_read_while_leadership_is_handed_over() {
@@ -233,8 +235,9 @@ fn f9_read_while_leadership_is_handed_over() {
     }
 }
 
-/// In another implementation, the leader used its lease again after a transfer had failed. But the `TimeoutNow` message
-/// was still in transit, and could make the target start an election in spite of the lease.
+/// In another implementation, the leader used its lease again after a transfer had failed. But the
+/// `TimeoutNow` message was still in transit, and could make the target start an election in spite of the
+/// lease.
 #[test]
 fn g5_lease_is_not_used_while_timeout_now_may_still_arrive() {
     let mut cluster = cluster_with_lease();

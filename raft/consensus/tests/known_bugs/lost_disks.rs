@@ -9,8 +9,8 @@ use crate::snapshots::snapshot;
 
 const ELECTION: u32 = 10;
 
-/// Creates a cluster in which n1 and n2 have committed an entry that n3 does not have. Then n2 loses the entry. The
-/// leader has told n2 about its loss, but has not sent the entry again.
+/// Creates a cluster in which n1 and n2 have committed an entry that n3 does not have. Then n2 loses the
+/// entry. The leader has told n2 about its loss, but has not sent the entry again.
 fn cluster_with_a_loss(lose: impl FnOnce(&mut Cluster)) -> Cluster {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
@@ -25,8 +25,8 @@ fn cluster_with_a_loss(lose: impl FnOnce(&mut Cluster)) -> Cluster {
     cluster
 }
 
-/// C17: A node lost its disk and rejoined under its old id with an empty log. It voted for a candidate that lacked a
-/// committed entry. Before, this node's copy had been part of the majority that committed the entry.
+/// C17: A node lost its disk and rejoined under its old id with an empty log. It voted for a candidate that
+/// lacked a committed entry. Before, this node's copy had been part of the majority that committed the entry.
 /// <https://github.com/rethinkdb/rethinkdb/issues/5289>
 /// <https://github.com/nexi-lab/nexus/issues/3939>
 /// <https://github.com/databendlabs/openraft/issues/2002>
@@ -44,8 +44,8 @@ fn c17_wiped_node_neither_votes_nor_campaigns() {
     assert_eq!((cluster.applied(2), cluster.applied(3)), (cluster.applied(1), cluster.applied(1)));
 }
 
-/// J32: A node had been told that its disk had lost entries, but forgot this after a restart. It voted for a candidate
-/// without a committed entry, and an acknowledged write was lost.
+/// J32: A node had been told that its disk had lost entries, but forgot this after a restart. It voted for a
+/// candidate without a committed entry, and an acknowledged write was lost.
 ///
 /// An earlier version of this library had this bug.
 #[test]
@@ -108,9 +108,9 @@ fn c17_wiped_node_votes_when_a_later_leader_has_restored_it() {
     assert_eq!(cluster.applied(2), ["acknowledged"]);
 }
 
-/// The simulation found this bug in an earlier version of this library: a disk was restored from an older copy, which
-/// had enough entries, but different ones. A heartbeat contains only the commit index, so the node treated its own
-/// entries as committed.
+/// The simulation found this bug in an earlier version of this library: a disk was restored from an older
+/// copy, which had enough entries, but different ones. A heartbeat contains only the commit index, so the
+/// node treated its own entries as committed.
 #[test]
 fn restored_node_does_not_commit_its_conflicting_entries() {
     let mut cluster = Cluster::with_logs(&[&[1, 1, 2], &[1, 1, 2], &[1, 1, 1]]);
@@ -135,9 +135,9 @@ fn restored_node_does_not_commit_its_conflicting_entries() {
     cluster.assert_agreement();
 }
 
-/// If a node votes before a leader has told it about its loss, it can elect a leader without a committed entry. Nothing
-/// can prevent that. But when the node with the committed entry comes back, both sides must report the problem, and the
-/// cluster must continue.
+/// If a node votes before a leader has told it about its loss, it can elect a leader without a committed
+/// entry. Nothing can prevent that. But when the node with the committed entry comes back, both sides must
+/// report the problem, and the cluster must continue.
 #[test]
 fn conflict_after_an_unnoticed_loss_is_reported_by_both_sides() {
     let mut cluster = Cluster::with_logs(&[&[1, 1, 1], &[1, 1], &[1, 1]]);
@@ -210,8 +210,9 @@ fn c17_wiped_node_refuses_the_vote_too() {
     assert_eq!(cluster.take_sent(), ["n2@2 → n3 VoteResponse granted=false"]);
 }
 
-/// An earlier version of this library had this bug: a follower accepted entries from any node that claimed to be the
-/// leader, even from two nodes in the same term. Their entries can have the same ids and different contents.
+/// An earlier version of this library had this bug: a follower accepted entries from any node that claimed to
+/// be the leader, even from two nodes in the same term. Their entries can have the same ids and different
+/// contents.
 #[test]
 fn second_leader_of_a_term_is_refused() {
     let mut cluster = Cluster::of(3);
@@ -249,8 +250,8 @@ fn expect_no_effect(cluster: &mut Cluster, late: &[Envelope]) {
     }
 }
 
-/// An earlier version of this library had this bug: a rejection arrived after the follower had acknowledged the entry.
-/// The leader warned about a lost disk, and sent the log again, or a snapshot.
+/// An earlier version of this library had this bug: a rejection arrived after the follower had acknowledged
+/// the entry. The leader warned about a lost disk, and sent the log again, or a snapshot.
 #[test]
 fn late_rejection_is_not_taken_for_a_lost_disk() {
     for (is_compacted, is_probing) in [(false, false), (false, true), (true, false), (true, true)] {
@@ -273,8 +274,8 @@ fn late_rejection_is_not_taken_for_a_lost_disk() {
     }
 }
 
-/// The messages with which a node has reported a real loss say nothing about the time after the repair. A second loss
-/// is noticed like the first.
+/// The messages with which a node has reported a real loss say nothing about the time after the repair. A
+/// second loss is noticed like the first.
 #[test]
 fn each_loss_is_repaired_once() {
     let mut cluster = Cluster::of(3);
@@ -289,8 +290,8 @@ fn each_loss_is_repaired_once() {
     }
 }
 
-/// No heartbeat shows the loss of an entry that is not committed yet. But the leader counts the acknowledgement, so the
-/// node must not vote until it has the entry again.
+/// No heartbeat shows the loss of an entry that is not committed yet. But the leader counts the
+/// acknowledgement, so the node must not vote until it has the entry again.
 #[test]
 fn loss_of_an_uncommitted_entry_is_noticed_by_both_sides() {
     let mut cluster = Cluster::of(5);

@@ -25,8 +25,8 @@ fn start(disk: MemStorage, applied: u64) -> Result<RawNode, NewError> {
     RawNode::new(config, disk, Logger::root(Discard, o!()))
 }
 
-/// C11: A node refused to start because its state machine had applied entries beyond the stored commit index. This is a
-/// valid state, because the commit index may be stored later than the entries are applied.
+/// C11: A node refused to start because its state machine had applied entries beyond the stored commit index.
+/// This is a valid state, because the commit index may be stored later than the entries are applied.
 /// <https://github.com/qdrant/qdrant/issues/1172>
 /// <https://github.com/tikv/raft-rs/issues/392>
 #[test]
@@ -36,8 +36,8 @@ fn c11_state_machine_is_ahead_of_the_commit_index() {
     assert_eq!((status.hard_state.commit, status.applied), (LogIndex(3), LogIndex(3)));
 }
 
-/// A snapshot on disk contains only committed entries. So the log is committed at least up to there, even if the stored
-/// commit index is smaller.
+/// A snapshot on disk contains only committed entries. So the log is committed at least up to there, even if
+/// the stored commit index is smaller.
 #[test]
 fn c11_snapshot_is_ahead_of_the_commit_index() {
     let disk = disk(&[1, 1, 1], 1, 0);
@@ -47,8 +47,8 @@ fn c11_snapshot_is_ahead_of_the_commit_index() {
     assert_eq!(node.ready().unwrap().restore.unwrap().last, EntryId::new(1, 2));
 }
 
-/// C12: The stored commit index was beyond the end of the log, and the node panicked. It must report an error instead,
-/// because the disk has lost entries.
+/// C12: The stored commit index was beyond the end of the log, and the node panicked. It must report an error
+/// instead, because the disk has lost entries.
 /// <https://github.com/CurvineIO/curvine/issues/1368>
 /// <https://github.com/engula/engula/issues/954>
 #[test]
@@ -59,8 +59,8 @@ fn c12_commit_index_is_ahead_of_the_log() {
     assert!(matches!(start(disk(&[1, 2], 1, 1), 0), Err(NewError::TermBehindLog { .. })));
 }
 
-/// C13: After a restart, a node used the commit index as the applied index. Entries that were committed but not yet
-/// applied were skipped.
+/// C13: After a restart, a node used the commit index as the applied index. Entries that were committed but
+/// not yet applied were skipped.
 /// <https://github.com/MartinKalema/horizontal-scaling-convex/issues/145>
 #[test]
 fn c13_committed_and_not_applied_before_the_restart() {
@@ -71,8 +71,8 @@ fn c13_committed_and_not_applied_before_the_restart() {
     assert_eq!(ids, [2, 3]);
 }
 
-/// C14: A single-node cluster restarted and answered a read before it had applied all entries that it had acknowledged
-/// before the restart. The read returned old data.
+/// C14: A single-node cluster restarted and answered a read before it had applied all entries that it had
+/// acknowledged before the restart. The read returned old data.
 /// <https://github.com/etcd-io/raft/issues/105>
 #[test]
 fn c14_read_after_the_commit_index_was_lost() {
@@ -96,8 +96,8 @@ fn c14_read_after_the_commit_index_was_lost() {
     assert_eq!(cluster.applied(1), ["a"]);
 }
 
-/// C15: The check whether a write needs a sync was wrong. In one implementation, votes were lost because there was no
-/// sync. In another, every update of the commit index caused one.
+/// C15: The check whether a write needs a sync was wrong. In one implementation, votes were lost because
+/// there was no sync. In another, every update of the commit index caused one.
 /// <https://github.com/etcd-io/raft/commit/0675f3d>
 /// <https://github.com/tikv/raft-rs/issues/128>
 /// <https://github.com/tikv/raft-rs/issues/372>
@@ -127,8 +127,8 @@ fn c15_only_the_commit_index_need_not_be_durable() {
     cluster.node(3).take_ready(|ready| assert!(ready.must_sync && ready.hard_state.is_some()));
 }
 
-/// The commit index must be durable if it commits a membership change. Otherwise, a node that is the only remaining
-/// voter could forget this in a crash, and would ask the removed nodes for their votes.
+/// The commit index must be durable if it commits a membership change. Otherwise, a node that is the only
+/// remaining voter could forget this in a crash, and would ask the removed nodes for their votes.
 #[test]
 fn c15_commit_of_a_change_is_durable() {
     let mut cluster = Cluster::of(2);
@@ -143,7 +143,8 @@ fn c15_commit_of_a_change_is_durable() {
     assert!(cluster.leads(1), "nobody else votes");
 }
 
-/// C16: All nodes were killed at the same time, and writes that clients had been told were successful were lost.
+/// C16: All nodes were killed at the same time, and writes that clients had been told were successful were
+/// lost.
 /// <https://github.com/etcd-io/etcd/issues/14143>
 #[test]
 fn c16_all_nodes_die_at_once() {
@@ -168,7 +169,8 @@ fn c16_all_nodes_die_at_once() {
     assert!(!cluster.leads(1) || cluster.terms(1).len() > 2);
 }
 
-/// C18: A follower had lost the end of its log. It panicked when the leader sent a commit index beyond its last entry.
+/// C18: A follower had lost the end of its log. It panicked when the leader sent a commit index beyond its
+/// last entry.
 /// <https://github.com/etcd-io/etcd/issues/10166>
 /// <https://github.com/etcd-io/raft/issues/25>
 /// <https://github.com/etcd-io/raft/issues/104>
@@ -187,7 +189,8 @@ fn c18_commit_index_is_ahead_of_a_log_that_lost_its_end() {
     assert_eq!((cluster.committed(1), cluster.terms(1)), (0, vec![1, 1]));
 }
 
-/// C22: A node restarted and answered reads from a state that was older than the one it had served before the restart.
+/// C22: A node restarted and answered reads from a state that was older than the one it had served before the
+/// restart.
 /// <https://github.com/databendlabs/openraft/issues/1788>
 /// <https://github.com/databendlabs/openraft/issues/1825>
 #[test]
@@ -212,8 +215,8 @@ fn c22_read_at_a_node_that_came_back() {
     assert_eq!(cluster.applied(3), ["a"]);
 }
 
-/// C23: The log consisted of several files. One file was closed while writes to it were still in progress. In another
-/// case, only one file was truncated although the conflicting entries continued in the next.
+/// C23: The log consisted of several files. One file was closed while writes to it were still in progress. In
+/// another case, only one file was truncated although the conflicting entries continued in the next.
 /// <https://github.com/canonical/raft/commit/2116883>
 /// <https://github.com/canonical/raft/issues/199>
 /// <https://github.com/sofastack/sofa-jraft/issues/806>

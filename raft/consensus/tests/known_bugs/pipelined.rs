@@ -7,8 +7,8 @@ fn append(from: u64, term: u64, previous: EntryId, entries: Entries) -> quorate_
     envelope(from, 1, term, Message::AppendRequest { previous, entries, commit: LogIndex::ZERO })
 }
 
-/// C1: In a cluster with a single node, the leader committed and applied an entry, and answered the client, before the
-/// entry was durable on its disk.
+/// C1: In a cluster with a single node, the leader committed and applied an entry, and answered the client,
+/// before the entry was durable on its disk.
 /// <https://github.com/etcd-io/etcd/issues/14370>
 /// <https://github.com/etcd-io/etcd/issues/10508>
 /// <https://github.com/etcd-io/etcd/issues/14413>
@@ -32,8 +32,8 @@ fn c1_sole_voter_commits_only_durable_entries() {
     assert_eq!((cluster.committed(1), cluster.applied(1).len()), (3, 2));
 }
 
-/// B10: A client's entry was written, and then a new leader replaced it. The node compared the term only afterwards,
-/// did not notice the replacement, and reported success to the client.
+/// B10: A client's entry was written, and then a new leader replaced it. The node compared the term only
+/// afterwards, did not notice the replacement, and reported success to the client.
 /// <https://github.com/redpanda-data/redpanda/issues/3003>
 #[test]
 fn b10_write_ends_when_its_entry_is_replaced() {
@@ -57,8 +57,8 @@ fn b10_write_ends_when_its_entry_is_replaced() {
     );
 }
 
-/// B15: Entries that were being written to disk shared a buffer with the log in memory. When new entries were appended,
-/// the data changed during the write.
+/// B15: Entries that were being written to disk shared a buffer with the log in memory. When new entries were
+/// appended, the data changed during the write.
 /// <https://github.com/etcd-io/raft/issues/33>
 #[test]
 fn b15_entries_in_a_ready_are_immutable() {
@@ -78,8 +78,8 @@ fn b15_entries_in_a_ready_are_immutable() {
     assert_eq!((cluster.terms(1), held), (vec![1, 2, 2], vec![run_after(0, &[1, 1, 1])]));
 }
 
-/// C2: A new leader counted its own copy of its first entry towards the majority while that entry was still being
-/// written.
+/// C2: A new leader counted its own copy of its first entry towards the majority while that entry was still
+/// being written.
 /// <https://github.com/databendlabs/openraft/commit/a9f696a9>
 #[test]
 fn c2_leader_counts_itself_when_it_has_written() {
@@ -103,8 +103,8 @@ fn c2_leader_counts_itself_when_it_has_written() {
     assert_eq!(cluster.status(1).applied, LogIndex(1));
 }
 
-/// C3: A follower received an empty append, or a duplicate, while it was still writing the entries before it. It
-/// acknowledged these entries at once, before they were durable.
+/// C3: A follower received an empty append, or a duplicate, while it was still writing the entries before it.
+/// It acknowledged these entries at once, before they were durable.
 /// <https://github.com/yugabyte/yugabyte-db/issues/32875>
 /// <https://github.com/databendlabs/openraft/commit/ee460f37>
 /// <https://github.com/etcd-io/etcd/issues/12589>
@@ -121,9 +121,9 @@ fn c3_acknowledgement_waits_for_the_write() {
     assert_eq!(cluster.take_sent(), ["n1@1 → n2 AppendAccepted matched=2"]);
 }
 
-/// C4: A new leader replaced entries, and then another one restored the original entries, while all three writes were
-/// still in progress. When the first write finished, the node assumed that the last one had finished too (an ABA
-/// problem).
+/// C4: A new leader replaced entries, and then another one restored the original entries, while all three
+/// writes were still in progress. When the first write finished, the node assumed that the last one had
+/// finished too (an ABA problem).
 /// <https://github.com/etcd-io/raft/issues/8>
 #[test]
 fn c4_same_entries_come_back_while_they_are_written() {
@@ -142,8 +142,8 @@ fn c4_same_entries_come_back_while_they_are_written() {
     assert_eq!(cluster.take_sent().last().unwrap(), "n1@3 → n2 AppendAccepted matched=3");
 }
 
-/// The first write finishes when its entries were already replaced in memory, but the new ones are not being written
-/// yet.
+/// The first write finishes when its entries were already replaced in memory, but the new ones are not being
+/// written yet.
 #[test]
 fn c4_write_ends_when_its_entries_are_replaced_in_memory() {
     let mut cluster = Cluster::of(3);
@@ -168,8 +168,8 @@ fn c4_durable_entries_are_replaced() {
     assert_eq!(cluster.status(1).durable, LogIndex(3));
 }
 
-/// C6: While a batch of committed entries was still being applied, the next batch was computed as if these entries did
-/// not exist.
+/// C6: While a batch of committed entries was still being applied, the next batch was computed as if these
+/// entries did not exist.
 /// <https://github.com/etcd-io/raft/commit/2e0653d>
 #[test]
 fn c6_pages_of_committed_entries_while_none_is_applied() {
@@ -189,7 +189,8 @@ fn c6_pages_of_committed_entries_while_none_is_applied() {
     assert_eq!(cluster.applied(1), commands);
 }
 
-/// C7: The storage reported finished writes out of order. An older report then overwrote the progress of a newer one.
+/// C7: The storage reported finished writes out of order. An older report then overwrote the progress of a
+/// newer one.
 /// <https://github.com/databendlabs/openraft/issues/1960>
 #[test]
 fn c7_reports_of_writes_in_the_wrong_order() {
@@ -208,8 +209,8 @@ fn c7_reports_of_writes_in_the_wrong_order() {
     assert_eq!(cluster.status(1).durable, LogIndex(2));
 }
 
-/// C9: The leader read entries for a follower in the background. Before the read finished, the leader had stepped down
-/// or the follower had been removed. The node used the result anyway, and crashed.
+/// C9: The leader read entries for a follower in the background. Before the read finished, the leader had
+/// stepped down or the follower had been removed. The node used the result anyway, and crashed.
 /// <https://github.com/tikv/raft-rs/issues/465>
 /// <https://github.com/tikv/raft-rs/issues/462>
 #[test]
@@ -229,8 +230,8 @@ fn c9_leader_changes_between_reading_and_sending() {
     assert!((1..=3).all(|id| cluster.terms(id) == [1, 2] && cluster.applied(id).is_empty()));
 }
 
-/// C10: A leader was allowed to apply committed entries that were not yet durable on its own disk. It kept doing so
-/// after it had become a follower. After a crash, its state machine was ahead of its log.
+/// C10: A leader was allowed to apply committed entries that were not yet durable on its own disk. It kept
+/// doing so after it had become a follower. After a crash, its state machine was ahead of its log.
 /// <https://github.com/tikv/raft-rs/issues/537>
 /// <https://github.com/tikv/raft-rs/issues/543>
 /// <https://github.com/tikv/raft-rs/issues/561>
@@ -291,8 +292,8 @@ fn c19_candidate_whose_entries_are_still_being_written() {
     assert_eq!(cluster.applied(2), ["a"]);
 }
 
-/// C20: A follower's term or role changed while it was writing the entries of an append. The response was then sent
-/// with the new term or role, although it answered a request from the old term.
+/// C20: A follower's term or role changed while it was writing the entries of an append. The response was
+/// then sent with the new term or role, although it answered a request from the old term.
 /// <https://github.com/canonical/raft/commit/35479fc>
 #[test]
 fn c20_term_changes_while_entries_are_written() {
@@ -315,8 +316,8 @@ fn c20_term_changes_while_entries_are_written() {
     assert!(cluster.refused.is_empty());
 }
 
-/// In another implementation, a leader with a slow disk did not send the new commit index to its followers before its
-/// own write was finished.
+/// In another implementation, a leader with a slow disk did not send the new commit index to its followers
+/// before its own write was finished.
 #[test]
 fn c2_slow_leader_still_serves_its_followers() {
     let mut cluster = Cluster::of(3);

@@ -9,8 +9,8 @@ fn outcomes(cluster: &mut Cluster, id: u64) -> Vec<ReadOutcome> {
     cluster.node(id).reads.drain(..).map(|read| read.outcome).collect()
 }
 
-/// F1: A new leader answered a read before it had committed an entry in its own term. It did not know yet which entries
-/// its predecessor had committed, and returned old data.
+/// F1: A new leader answered a read before it had committed an entry in its own term. It did not know yet
+/// which entries its predecessor had committed, and returned old data.
 /// <https://github.com/etcd-io/etcd/issues/7331>
 /// <https://github.com/RedisLabs/redisraft/issues/18>
 /// <https://github.com/RedisLabs/redisraft/issues/19>
@@ -40,8 +40,8 @@ fn f1_read_before_the_first_commit_of_the_term() {
     assert_eq!(outcomes(&mut cluster, 2), [ReadOutcome::At(LogIndex(3))]);
 }
 
-/// J29: The leader repeats lost appends when its heartbeat timer expires. Each linearizable read restarted this timer,
-/// so under a constant load of reads, lost appends were never sent again.
+/// J29: The leader repeats lost appends when its heartbeat timer expires. Each linearizable read restarted
+/// this timer, so under a constant load of reads, lost appends were never sent again.
 ///
 /// An earlier version of this library had this bug.
 #[test]
@@ -61,8 +61,8 @@ fn j29_lost_appends_are_sent_again_despite_reads_in_every_tick() {
     }
 }
 
-/// F2: A leader had been replaced without noticing it. It used a delayed heartbeat response, sent before it was
-/// replaced, to confirm a read that had started afterwards.
+/// F2: A leader had been replaced without noticing it. It used a delayed heartbeat response, sent before it
+/// was replaced, to confirm a read that had started afterwards.
 /// <https://github.com/etcd-io/etcd/issues/20418>
 /// <https://github.com/etcd-io/raft/issues/397>
 /// <https://github.com/antflydb/antfly/issues/599>
@@ -110,7 +110,8 @@ fn f2_old_answer_undoes_no_confirmation() {
     assert_eq!(outcomes(&mut cluster, 1), [ReadOutcome::At(LogIndex(1)); 2]);
 }
 
-/// A response to a round of heartbeats that the leader has not started yet confirms nothing, neither now nor later.
+/// A response to a round of heartbeats that the leader has not started yet confirms nothing, neither now nor
+/// later.
 #[test]
 fn f2_answer_to_a_future_round_confirms_nothing() {
     let mut cluster = Cluster::of(3);
@@ -123,8 +124,8 @@ fn f2_answer_to_a_future_round_confirms_nothing() {
     assert_eq!(outcomes(&mut cluster, 1), [ReadOutcome::At(LogIndex(1))]);
 }
 
-/// In another implementation, a duplicated request put the queue of waiting reads into the wrong order, so responses
-/// confirmed the wrong reads.
+/// In another implementation, a duplicated request put the queue of waiting reads into the wrong order, so
+/// responses confirmed the wrong reads.
 #[test]
 fn f2_read_request_that_arrives_twice() {
     let mut cluster = Cluster::of(5);
@@ -154,8 +155,8 @@ fn f2_read_request_that_arrives_twice() {
     assert!(cluster.network.in_flight.is_empty(), "nor is n3 answered");
 }
 
-/// A replaced leader, together with all nodes that have not heard of the new one, is less than a quorum. So they can
-/// never confirm a read, whichever of them starts it.
+/// A replaced leader, together with all nodes that have not heard of the new one, is less than a quorum. So
+/// they can never confirm a read, whichever of them starts it.
 #[test]
 fn f2_read_in_a_minority() {
     for voters in 3..=9 {
@@ -249,8 +250,8 @@ fn f10_reads_in_clusters_of_one_two_and_four() {
     }
 }
 
-/// An earlier version of this library had this bug: if a leader without CheckQuorum was cut off, its clients waited for
-/// their reads for ever.
+/// An earlier version of this library had this bug: if a leader without CheckQuorum was cut off, its clients
+/// waited for their reads for ever.
 #[test]
 fn f6_reads_of_a_leader_that_nobody_answers() {
     let mut cluster = Cluster::with_config(3, |config| config.check_quorum = false);
@@ -272,8 +273,8 @@ fn f6_reads_of_a_leader_that_nobody_answers() {
     assert_eq!(new.status(1).pending_reads, 0);
 }
 
-/// An earlier version of this library had this bug: a leader that could not commit anything accepted an unlimited
-/// number of reads.
+/// An earlier version of this library had this bug: a leader that could not commit anything accepted an
+/// unlimited number of reads.
 #[test]
 fn f8_reads_beyond_the_bound_are_refused() {
     let mut cluster = Cluster::with_config(3, |config| config.overrides.max_pending_reads = 3);
@@ -333,11 +334,11 @@ impl SlowNetwork {
     }
 }
 
-/// F11: On a slow network, writes succeeded, but reads on followers did not. Their timeout was shorter than the two
-/// round trips that they need.
+/// F11: On a slow network, writes succeeded, but reads on followers did not. Their timeout was shorter than
+/// the two round trips that they need.
 ///
-/// An earlier version of this library had this bug: a follower gave up a read after an election timeout, although each
-/// round trip may take almost that long.
+/// An earlier version of this library had this bug: a follower gave up a read after an election timeout,
+/// although each round trip may take almost that long.
 #[test]
 fn f11_follower_reads_succeed_on_a_slow_network() {
     for voters in [3, 5, 7] {
@@ -351,7 +352,8 @@ fn f11_follower_reads_succeed_on_a_slow_network() {
     }
 }
 
-/// A leader stays in office while answers keep arriving, even if round trips have become longer than an election timeout.
+/// A leader stays in office while answers keep arriving, even if round trips have become longer than an
+/// election timeout.
 #[test]
 fn f11_reads_of_a_leader_succeed_when_the_network_slows_down() {
     let mut network = SlowNetwork::new(3, 7);

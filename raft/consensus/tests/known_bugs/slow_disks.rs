@@ -5,8 +5,8 @@ use quorate_consensus::{NodeId, RawNode, StateRole};
 
 const ELECTION: u32 = 10;
 
-/// A17: The disk of the leader hung, so it could no longer commit anything. But it kept sending heartbeats, so no other
-/// node started an election.
+/// A17: The disk of the leader hung, so it could no longer commit anything. But it kept sending heartbeats,
+/// so no other node started an election.
 /// <https://github.com/hashicorp/raft/issues/503>
 /// <https://github.com/hashicorp/raft/issues/612>
 /// <https://github.com/hashicorp/raft/issues/614>
@@ -39,8 +39,8 @@ fn a17_leader_whose_disk_hangs_is_replaced() {
     assert_eq!(cluster.applied(1), ["a", "b"]);
 }
 
-/// A node whose disk hangs cannot become the leader again and again, because it never sends anything that has to be
-/// written first.
+/// A node whose disk hangs cannot become the leader again and again, because it never sends anything that has
+/// to be written first.
 #[test]
 fn a17_node_whose_disk_hangs_is_not_elected() {
     let mut cluster = Cluster::of(3);
@@ -53,8 +53,8 @@ fn a17_node_whose_disk_hangs_is_not_elected() {
     assert!((2..=3).all(|id| cluster.term(id) == 0), "and nobody's term has changed");
 }
 
-/// A20: A voter's election timer kept running while the vote was being written to a slow disk. As soon as it had sent
-/// the vote, the voter timed out and campaigned against the leader that it had just helped to elect.
+/// A20: A voter's election timer kept running while the vote was being written to a slow disk. As soon as it
+/// had sent the vote, the voter timed out and campaigned against the leader that it had just helped to elect.
 /// <https://github.com/apache/ratis/issues/130>
 /// <https://github.com/redpanda-data/redpanda/issues/45>
 #[test]
@@ -69,8 +69,8 @@ fn a20_vote_that_takes_long_to_write() {
         cluster.finish_writes(2);
         cluster.deliver(|m| kind(m) == "vote_response");
         assert!(cluster.leads(1), "seed {seed}: n2's vote is durable, late as it is");
-        // The network is slow too: when the election timeout of n2 expires, the leader's first messages are still in
-        // transit.
+        // The network is slow too: when the election timeout of n2 expires, the leader's first messages are
+        // still in transit.
         cluster.tick(2, 2 * ELECTION);
         assert_eq!(cluster.role(2), StateRole::PreCandidate);
         cluster.deliver(|m| m.from == NodeId(2));
@@ -82,8 +82,8 @@ fn a20_vote_that_takes_long_to_write() {
     }
 }
 
-/// The same without pre-votes, which would also prevent n2 from starting an election. The timer starts when the vote is
-/// durable.
+/// The same without pre-votes, which would also prevent n2 from starting an election. The timer starts when
+/// the vote is durable.
 #[test]
 fn a20_timer_runs_from_when_the_vote_is_durable() {
     for seed in 0..20 {

@@ -31,8 +31,8 @@ fn n3_needs_a_snapshot() -> Cluster {
     cluster
 }
 
-/// D1: A follower crashed while it was receiving a snapshot. The leader waited for it forever, and sent it nothing
-/// else.
+/// D1: A follower crashed while it was receiving a snapshot. The leader waited for it forever, and sent it
+/// nothing else.
 /// <https://github.com/etcd-io/etcd/issues/10225>
 /// <https://github.com/dgraph-io/dgraph/issues/2707>
 /// <https://github.com/vesoft-inc/nebula/issues/1769>
@@ -61,8 +61,8 @@ fn d1_transport_reports_the_failure() {
     cluster.assert_agreement();
 }
 
-/// In an earlier version of this library, transfers could not be resumed. After each interruption, the leader sent a
-/// newer snapshot from the beginning.
+/// In an earlier version of this library, transfers could not be resumed. After each interruption, the leader
+/// sent a newer snapshot from the beginning.
 #[test]
 fn lost_snapshot_is_sent_again_though_there_is_a_newer_one() {
     let mut cluster = n3_needs_a_snapshot();
@@ -79,8 +79,8 @@ fn lost_snapshot_is_sent_again_though_there_is_a_newer_one() {
     assert_eq!(progress.covered(), LogIndex(3), "the log goes on from there");
 }
 
-/// D2: A snapshot contained exactly the leader's last entry. The leader did not recognize that the follower was up to
-/// date, and kept probing it.
+/// D2: A snapshot contained exactly the leader's last entry. The leader did not recognize that the follower
+/// was up to date, and kept probing it.
 /// <https://github.com/etcd-io/etcd/issues/10308>
 #[test]
 fn d2_snapshot_up_to_the_last_entry() {
@@ -90,8 +90,8 @@ fn d2_snapshot_up_to_the_last_entry() {
     assert!(matches!(cluster.progress(1, 3).state, ProgressState::Replicate));
 }
 
-/// D3: While the leader was sending a snapshot, the follower received the missing entries in another way, but not all
-/// that the snapshot covered. The leader kept waiting for the snapshot to be confirmed.
+/// D3: While the leader was sending a snapshot, the follower received the missing entries in another way, but
+/// not all that the snapshot covered. The leader kept waiting for the snapshot to be confirmed.
 /// <https://github.com/etcd-io/raft/issues/110>
 #[test]
 fn d3_follower_catches_up_short_of_the_snapshot() {
@@ -108,7 +108,8 @@ fn d3_follower_catches_up_short_of_the_snapshot() {
     cluster.pass(3);
     let progress = cluster.progress(1, 3);
     assert!(matches!(progress.state, ProgressState::Snapshot) && progress.covered() == LogIndex(5));
-    // An older snapshot arrives at n3 in the end. It reaches up to the entry with which the leader's log now begins.
+    // An older snapshot arrives at n3 in the end. It reaches up to the entry with which the leader's log now
+    // begins.
     cluster.heal();
     cluster.step(snapshot(1, 3, 1, EntryId::new(1, 3)));
     cluster.settle();
@@ -116,7 +117,8 @@ fn d3_follower_catches_up_short_of_the_snapshot() {
     assert!(matches!(cluster.progress(1, 3).state, ProgressState::Replicate));
 }
 
-/// D4: A single Ready contained both a snapshot and committed entries. It was not defined which of them to apply first.
+/// D4: A single Ready contained both a snapshot and committed entries. It was not defined which of them to
+/// apply first.
 /// <https://github.com/etcd-io/etcd/issues/14721>
 #[test]
 fn d4_ready_with_a_snapshot_has_no_committed_entries() {
@@ -144,8 +146,8 @@ fn d4_ready_with_a_snapshot_has_no_committed_entries() {
     assert_eq!(cluster.status(1).applied, LogIndex(6));
 }
 
-/// D5: A node installed a snapshot but kept the log entries that the snapshot replaced. After a crash, these old
-/// entries were back.
+/// D5: A node installed a snapshot but kept the log entries that the snapshot replaced. After a crash, these
+/// old entries were back.
 /// <https://github.com/databendlabs/openraft/commit/674e78aa>
 #[test]
 fn d5_conflicting_entries_below_a_snapshot() {
@@ -165,7 +167,8 @@ fn d5_conflicting_entries_below_a_snapshot() {
     assert_eq!(cluster.status(1).last_index, LogIndex(4));
 }
 
-/// D6: A node installed a snapshot although its last entry contradicted an entry that the node had already committed.
+/// D6: A node installed a snapshot although its last entry contradicted an entry that the node had already
+/// committed.
 /// <https://github.com/databendlabs/openraft/issues/1892>
 #[test]
 fn d6_snapshot_that_contradicts_the_commit() {
@@ -178,8 +181,8 @@ fn d6_snapshot_that_contradicts_the_commit() {
     assert_eq!(cluster.applied(1), ["a"], "nothing was restored");
 }
 
-/// D8: A leader had compacted its whole log. When it met a follower whose position it did not know, it never found out
-/// the position, or sent one snapshot after another.
+/// D8: A leader had compacted its whole log. When it met a follower whose position it did not know, it never
+/// found out the position, or sent one snapshot after another.
 /// <https://github.com/databendlabs/openraft/issues/1828>
 /// <https://github.com/apache/ratis/issues/1567>
 /// <https://github.com/apache/ratis/issues/420>
@@ -222,8 +225,8 @@ fn snapshots_sent(cluster: &mut Cluster, ticks: u32) -> usize {
     sent
 }
 
-/// D10: A client was waiting for a proposal when the node installed a snapshot that covered the proposal's index. The
-/// client waited forever, or the node crashed.
+/// D10: A client was waiting for a proposal when the node installed a snapshot that covered the proposal's
+/// index. The client waited forever, or the node crashed.
 /// <https://github.com/databendlabs/openraft/issues/1761>
 #[test]
 fn d10_snapshot_covers_a_waiting_proposal() {
@@ -259,8 +262,9 @@ fn d10_proposal_in_the_snapshot_of_a_later_leader_is_not_refused() {
     assert_eq!(cluster.node(3).forwards.pop().unwrap().outcome, ForwardOutcome::Unknown);
 }
 
-/// D13: A leader was replaced and then elected again while a snapshot that it had sent was still in transit. It
-/// confused this snapshot, and the reports about its transfer, with the snapshot that it had sent in the new term.
+/// D13: A leader was replaced and then elected again while a snapshot that it had sent was still in transit.
+/// It confused this snapshot, and the reports about its transfer, with the snapshot that it had sent in the
+/// new term.
 /// <https://github.com/scylladb/scylladb/issues/29092>
 #[test]
 fn d13_snapshot_from_an_earlier_term_of_the_same_leader() {
@@ -298,12 +302,13 @@ fn hold_snapshot(cluster: &mut Cluster) -> Envelope {
     (0..10).find_map(|_| tick()).unwrap()
 }
 
-/// D14: A receiver rejected a snapshot in the middle of a stream but did not read the remaining bytes. It then
-/// interpreted them as the next messages on the connection.
+/// D14: A receiver rejected a snapshot in the middle of a stream but did not read the remaining bytes. It
+/// then interpreted them as the next messages on the connection.
 /// <https://github.com/hashicorp/raft/issues/212>
 ///
-/// By design: over TCP, each snapshot uses its own connection, which is closed afterwards. The sender waits until the
-/// receiver has accepted the snapshot before it sends the data. The node itself receives only complete snapshots.
+/// By design: over TCP, each snapshot uses its own connection, which is closed afterwards. The sender waits
+/// until the receiver has accepted the snapshot before it sends the data. The node itself receives only
+/// complete snapshots.
 #[test]
 fn d14_refused_snapshot_leaves_nothing_behind() {
     let mut cluster = Cluster::of(3);
@@ -314,8 +319,8 @@ fn d14_refused_snapshot_leaves_nothing_behind() {
     assert_eq!(cluster.take_sent(), ["n1@1 → n2 AppendAccepted matched=4"]);
 }
 
-/// D15: A node voted, started an election, or created its own snapshot while it was replacing its log with a snapshot
-/// from the leader.
+/// D15: A node voted, started an election, or created its own snapshot while it was replacing its log with a
+/// snapshot from the leader.
 /// <https://github.com/canonical/raft/commit/af1a2d0>
 /// <https://github.com/canonical/raft/commit/2edd2c6>
 /// <https://github.com/canonical/raft/commit/2a38d3d>
@@ -341,8 +346,8 @@ fn d15_node_does_not_campaign_while_it_installs_a_snapshot() {
     );
 }
 
-/// C8: A second snapshot was received while the first one was still being written. When the first write finished, the
-/// node assumed that the second snapshot was stored.
+/// C8: A second snapshot was received while the first one was still being written. When the first write
+/// finished, the node assumed that the second snapshot was stored.
 /// <https://github.com/tikv/raft-rs/issues/417>
 #[test]
 fn c8_second_snapshot_while_the_first_is_written() {
@@ -373,7 +378,8 @@ fn d17_restart_while_installing() {
     cluster.assert_agreement();
 }
 
-/// A follower that has not responded for an election timeout gets no snapshot, even if its link is reported as broken.
+/// A follower that has not responded for an election timeout gets no snapshot, even if its link is reported
+/// as broken.
 #[test]
 fn d18_no_snapshot_over_a_broken_link() {
     let mut cluster = Cluster::with_config(3, |config| config.max_log_bytes_in_memory = 0);
@@ -421,8 +427,8 @@ fn d19_empty_snapshot() {
     assert_eq!(cluster.take_sent(), ["n1@1 → n2 AppendAccepted matched=0"]);
 }
 
-/// J5: A candidate ignored a snapshot from the leader of its own term. The leader had already compacted the entries
-/// that the candidate needed, so it could not catch up.
+/// J5: A candidate ignored a snapshot from the leader of its own term. The leader had already compacted the
+/// entries that the candidate needed, so it could not catch up.
 /// <https://github.com/rabbitmq/ra/issues/607>
 #[test]
 fn j5_candidate_takes_the_snapshot_of_the_winner() {

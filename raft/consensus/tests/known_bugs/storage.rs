@@ -95,8 +95,8 @@ impl Storage for Reader {
     }
 }
 
-/// A simulated follower, n2, which starts with the first entry. It checks that each append matches the leader's log,
-/// and responds to it.
+/// A simulated follower, n2, which starts with the first entry. It checks that each append matches the
+/// leader's log, and responds to it.
 struct Follower {
     /// The leader's log.
     log: Entries,
@@ -134,8 +134,8 @@ impl Follower {
     }
 }
 
-/// Starts n1 with six entries, three of which are committed. n2 elects it, and receives its entries. Failed calls are
-/// repeated. Returns how often something failed, and whether so many reads have happened at all.
+/// Starts n1 with six entries, three of which are committed. n2 elects it, and receives its entries. Failed
+/// calls are repeated. Returns how often something failed, and whether so many reads have happened at all.
 fn lead(mut disk: MemStorage, reader: Reader, reads: usize) -> (usize, bool) {
     let reads_left = Arc::clone(&reader.reads_left);
     let mut node = RawNode::new(config(), reader, logger()).unwrap();
@@ -173,8 +173,8 @@ fn lead(mut disk: MemStorage, reader: Reader, reads: usize) -> (usize, bool) {
     (failures, reads_left.load(Ordering::Relaxed) > reads)
 }
 
-/// B14: Reading the log failed while the leader was building an append. The leader treated the error as an empty
-/// result, and the append claimed that no entries come before its own.
+/// B14: Reading the log failed while the leader was building an append. The leader treated the error as an
+/// empty result, and the append claimed that no entries come before its own.
 /// <https://github.com/databendlabs/openraft/issues/1795>
 #[test]
 fn b14_failed_read_is_not_treated_as_empty() {
@@ -190,8 +190,8 @@ fn b14_failed_read_is_not_treated_as_empty() {
     }
 }
 
-/// C5: The storage returned one entry more than requested. As a result, the next batch of committed entries started too
-/// late, and the commit index moved backwards.
+/// C5: The storage returned one entry more than requested. As a result, the next batch of committed entries
+/// started too late, and the commit index moved backwards.
 /// <https://github.com/etcd-io/raft/commit/8ecce32>
 /// <https://github.com/cockroachdb/cockroach/issues/28918>
 #[test]
@@ -223,16 +223,16 @@ fn c5_storage_gives_more_than_it_was_asked_for() {
     lead(disk.clone(), generous(&disk), usize::MAX);
 }
 
-/// C21: A file of the storage was damaged, incomplete or missing, and the node treated it as an empty file. It then
-/// deleted the remaining files, or voted as if it were a new node.
+/// C21: A file of the storage was damaged, incomplete or missing, and the node treated it as an empty file.
+/// It then deleted the remaining files, or voted as if it were a new node.
 /// <https://github.com/nats-io/nats-server/issues/7556>
 /// <https://github.com/nats-io/nats-server/issues/3844>
 /// <https://github.com/nats-io/nats-server/issues/3870>
 /// <https://github.com/RedisLabs/redisraft/issues/654>
 /// <https://github.com/camunda/camunda/issues/6894>
 ///
-/// A node does not start if a part of its storage is missing, damaged or unreadable. A server first repairs what it
-/// can. For a disk that has lost everything, see C17.
+/// A node does not start if a part of its storage is missing, damaged or unreadable. A server first repairs
+/// what it can. For a disk that has lost everything, see C17.
 #[test]
 fn c21_node_with_incomplete_storage_does_not_start() {
     let start = |disk: &MemStorage, applied, reads| {

@@ -1,8 +1,9 @@
 //! Tests each sentence of the Raft paper, and of some chapters of the thesis.
 //!
-//! The comment of each test contains the sentence in our words, and its section. §1 to §8 and the figures are from *In
-//! Search of an Understandable Consensus Algorithm (Extended Version)*, and chapters are from Ongaro's dissertation. If
-//! the library behaves differently, the comment says `Deviation:`, and the test shows what the library does.
+//! The comment of each test contains the sentence in our words, and its section. §1 to §8 and the figures are
+//! from *In Search of an Understandable Consensus Algorithm (Extended Version)*, and chapters are from
+//! Ongaro's dissertation. If the library behaves differently, the comment says `Deviation:`, and the test
+//! shows what the library does.
 //!
 //! | the paper | here |
 //! |---|---|

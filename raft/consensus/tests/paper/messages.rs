@@ -17,8 +17,8 @@ pub(crate) fn append(to: u64, term: u64, previous: EntryId, entries: Entries, co
     envelope(2, to, term, Message::AppendRequest { previous, entries, commit: LogIndex(commit) })
 }
 
-/// Returns an empty append from n2, the leader of term 1. It shows that n2's log is equal to the receiver's up to
-/// `last`.
+/// Returns an empty append from n2, the leader of term 1. It shows that n2's log is equal to the receiver's
+/// up to `last`.
 pub(crate) fn agreement(last: u64) -> Envelope {
     append(1, 1, EntryId::new(1, last), Entries::EMPTY, 0)
 }

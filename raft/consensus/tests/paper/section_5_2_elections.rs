@@ -15,8 +15,9 @@ fn follower_that_hears_from_its_leader_stays_one() {
     assert!((2..=3).all(|id| cluster.role(id) == StateRole::Follower && cluster.term(id) == 1));
 }
 
-/// A follower that hears from no leader for its election timeout starts an election. Random timeouts make split votes
-/// rare. Since timeouts are whole ticks, two servers still start an election in the same tick now and then.
+/// A follower that hears from no leader for its election timeout starts an election. Random timeouts make
+/// split votes rare. Since timeouts are whole ticks, two servers still start an election in the same tick now
+/// and then.
 #[test]
 fn followers_elect_a_new_leader_within_two_election_timeouts() {
     for seed in 0..500 {
@@ -63,7 +64,8 @@ fn election_timeout_is_randomized_for_each_election() {
     assert!(waits.iter().all(Option::is_some) && waits.iter().any(|wait| *wait != waits[0]), "{waits:?}");
 }
 
-/// A candidate wins with the votes of a majority, and loses when it cannot get them any more. Otherwise, it waits.
+/// A candidate wins with the votes of a majority, and loses when it cannot get them any more. Otherwise, it
+/// waits.
 #[test]
 fn election_is_won_by_a_majority() {
     let cases: [(u64, u64, u64, StateRole); 10] = [

@@ -5,8 +5,8 @@ use quorate_consensus::{Entries, EntryId, LogIndex, Message, NodeId};
 
 use crate::messages::{append, heartbeat};
 
-/// A command is appended, sent to all servers, and applied when it is safely replicated. This takes a single round of
-/// messages to a majority.
+/// A command is appended, sent to all servers, and applied when it is safely replicated. This takes a single
+/// round of messages to a majority.
 #[test]
 fn command_is_applied_when_a_majority_has_it() {
     let mut cluster = Cluster::of(5);
@@ -37,7 +37,8 @@ fn appends_are_sent_again_until_they_arrive() {
     assert_eq!(cluster.applied(3), ["a", "b", "c"]);
 }
 
-/// This continues after the client has its answer: the leader also replicates the entry to the remaining followers.
+/// This continues after the client has its answer: the leader also replicates the entry to the remaining
+/// followers.
 #[test]
 fn slow_follower_does_not_delay_commits_and_catches_up() {
     let mut cluster = Cluster::of(3);
@@ -123,8 +124,8 @@ fn no_append_is_refused_in_normal_operation() {
     cluster.assert_agreement();
 }
 
-/// The leader overwrites conflicting entries. It finds the last entry that both logs have in common. The follower deletes
-/// everything after it, and gets the leader's entries.
+/// The leader overwrites conflicting entries. It finds the last entry that both logs have in common. The
+/// follower deletes everything after it, and gets the leader's entries.
 #[test]
 fn follower_log_is_overwritten_after_the_last_common_entry() {
     let mut cluster = Cluster::with_logs(&[&[1, 1, 2, 4], &[1, 1, 2, 3], &[1]]);
@@ -134,7 +135,8 @@ fn follower_log_is_overwritten_after_the_last_common_entry() {
     cluster.assert_agreement();
 }
 
-/// The rejection contains the follower's last entry of an older term, so the leader can skip a whole term at once.
+/// The rejection contains the follower's last entry of an older term, so the leader can skip a whole term at
+/// once.
 #[test]
 fn one_refusal_skips_all_entries_of_a_term() {
     let own: Vec<_> = [1].into_iter().chain([2; 30]).collect();
@@ -156,8 +158,8 @@ fn one_refusal_skips_all_entries_of_a_term() {
     assert!((1..=2).contains(&refusals), "{refusals} refusals for 30 entries");
 }
 
-/// A new leader takes no special action to restore consistency. The logs become equal through appends and their
-/// rejections. Entries keep their terms when a later leader replicates them (§5.4.2).
+/// A new leader takes no special action to restore consistency. The logs become equal through appends and
+/// their rejections. Entries keep their terms when a later leader replicates them (§5.4.2).
 #[test]
 fn logs_converge_by_appends_alone() {
     let mut cluster = Cluster::with_logs(&[&[1, 2, 3], &[1, 1], &[1, 2, 2]]);
@@ -167,8 +169,8 @@ fn logs_converge_by_appends_alone() {
     assert!((1..=3).all(|id| cluster.terms(id) == [1, 2, 3, 4]));
 }
 
-/// An append that begins below the follower's commit index is accepted up to there without a check. Its entries
-/// after the commit index are added.
+/// An append that begins below the follower's commit index is accepted up to there without a check. Its
+/// entries after the commit index are added.
 #[test]
 fn append_from_below_the_commit_adds_the_entries_after_it() {
     let mut cluster = Cluster::with_logs(&[&[1, 1], &[], &[]]);

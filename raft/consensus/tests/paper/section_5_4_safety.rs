@@ -1,4 +1,5 @@
-//! §5.4, Safety: which server can be elected, which entries can be committed, and the argument of §5.4.3 as a test.
+//! §5.4, Safety: which server can be elected, which entries can be committed, and the argument of §5.4.3 as a
+//! test.
 
 use harness::{Cluster, envelope, kind};
 use quorate_consensus::{EntryId, Message, RawNode};
@@ -67,8 +68,8 @@ fn copies_of_older_entries_are_not_counted() {
     assert_eq!(cluster.committed(1), 3);
 }
 
-/// §5.4.3: the majority that has accepted an entry and the majority that elects a leader have a server in common, which
-/// refuses its vote.
+/// §5.4.3: the majority that has accepted an entry and the majority that elects a leader have a server in
+/// common, which refuses its vote.
 #[test]
 fn voter_in_both_majorities_rejects_a_candidate_without_the_entry() {
     for holder in 2..=5 {

@@ -18,7 +18,8 @@ fn crashed_follower_gets_its_entries_when_it_is_back() {
     assert_eq!(cluster.applied(3), ["a"]);
 }
 
-/// §5.5: a server that crashes after writing and before responding gets the same append again, which does no harm.
+/// §5.5: a server that crashes after writing and before responding gets the same append again, which does no
+/// harm.
 #[test]
 fn crash_between_write_and_answer_does_no_harm() {
     let mut cluster = Cluster::of(2);
@@ -68,8 +69,8 @@ fn crashed_candidate_is_replaced() {
     assert!(matches!(cluster.leader(), Some(2 | 3)));
 }
 
-/// §5.6: safety does not depend on timing. The logs stay consistent, however late and in whatever order messages
-/// arrive.
+/// §5.6: safety does not depend on timing. The logs stay consistent, however late and in whatever order
+/// messages arrive.
 #[test]
 fn late_and_reordered_messages_do_no_harm() {
     let mut cluster = Cluster::of(3);
@@ -88,8 +89,8 @@ fn late_and_reordered_messages_do_no_harm() {
     cluster.assert_agreement();
 }
 
-/// §5.6: availability does depend on timing. If messages take longer than an election timeout, no leader stays for
-/// long.
+/// §5.6: availability does depend on timing. If messages take longer than an election timeout, no leader
+/// stays for long.
 #[test]
 fn no_leader_without_timely_messages() {
     let mut cluster = no_pre_vote(3);
@@ -105,8 +106,8 @@ fn no_leader_without_timely_messages() {
     assert!(cluster.leader().is_some(), "with timely ones, somebody does");
 }
 
-/// §5.6: a message must take much less time than an election timeout. A configuration in which this is impossible is
-/// refused.
+/// §5.6: a message must take much less time than an election timeout. A configuration in which this is
+/// impossible is refused.
 #[test]
 fn election_timeout_below_the_heartbeat_is_refused() {
     for (election_ticks, heartbeat_ticks) in [(1, 1), (3, 5)] {

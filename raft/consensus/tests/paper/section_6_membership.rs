@@ -16,7 +16,8 @@ fn old_to_new(transition: Transition) -> ConfChange {
     )
 }
 
-/// Creates a cluster in which n1 leads, and which stays in the joint configuration until it is left explicitly.
+/// Creates a cluster in which n1 leads, and which stays in the joint configuration until it is left
+/// explicitly.
 fn joint() -> Cluster {
     let mut cluster = Cluster::with_spares(3, 2);
     cluster.elect(1);
@@ -42,8 +43,8 @@ fn configuration_is_an_entry_of_the_log() {
     }
 }
 
-/// Deviation: in the paper, a server uses a configuration as soon as it is in its log. Here, a node uses it after
-/// applying it.
+/// Deviation: in the paper, a server uses a configuration as soon as it is in its log. Here, a node uses it
+/// after applying it.
 #[test]
 fn change_takes_effect_when_it_is_applied() {
     let mut cluster = Cluster::with_spares(3, 2);
@@ -119,8 +120,8 @@ fn clients_are_served_throughout() {
     assert_eq!(cluster.applied(4), ["a", "b", "c"]);
 }
 
-/// When C_old,new is committed, the leader creates the entry of C_new. It does so automatically, unless the change says
-/// otherwise.
+/// When C_old,new is committed, the leader creates the entry of C_new. It does so automatically, unless the
+/// change says otherwise.
 #[test]
 fn leader_leaves_the_joint_configuration() {
     for transition in [Transition::Auto, Transition::Implicit] {
@@ -238,8 +239,8 @@ fn removed_leader_sends_the_commit_index_before_it_steps_down() {
     assert!(cluster.on(1, RawNode::campaign).is_err(), "and does not come back");
 }
 
-/// Third issue: a removed server gets no heartbeats and starts elections. Servers that hear from a leader ignore its
-/// requests and its term.
+/// Third issue: a removed server gets no heartbeats and starts elections. Servers that hear from a leader
+/// ignore its requests and its term.
 #[test]
 fn removed_server_does_not_disrupt() {
     let mut cluster = Cluster::with_config(3, |config| config.pre_vote = false);

@@ -7,8 +7,8 @@ use quorate_consensus::{
 
 use crate::messages::{agreement, snapshot};
 
-/// Creates a cluster of three nodes that read old entries from disk. n1 leads, and has compacted all entries that n3 is
-/// missing.
+/// Creates a cluster of three nodes that read old entries from disk. n1 leads, and has compacted all entries
+/// that n3 is missing.
 fn n3_needs_a_snapshot() -> Cluster {
     let mut cluster = Cluster::with_config(3, |config| config.max_log_bytes_in_memory = 0);
     cluster.leave_behind(1, 3);
@@ -163,7 +163,8 @@ fn snapshot_of_an_older_term_is_refused() {
     assert!(cluster.take_sent().iter().all(|line| !line.contains("Accepted")));
 }
 
-/// InstallSnapshot 2 to 4, chunks. Deviation: a snapshot is a single message, and is acknowledged when it is durable.
+/// InstallSnapshot 2 to 4, chunks. Deviation: a snapshot is a single message, and is acknowledged when it is
+/// durable.
 #[test]
 fn snapshot_is_acknowledged_when_it_is_durable() {
     let mut cluster = Cluster::of(3);

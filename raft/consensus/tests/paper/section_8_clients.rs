@@ -62,7 +62,8 @@ fn forwarded_command_is_applied_once() {
     assert!(matches!(cluster.node(2).forwards[..], [Forward { outcome: ForwardOutcome::Appended(_), .. }]));
 }
 
-/// Reads: a leader commits a no-op entry at the beginning of its term, to find out which entries are committed.
+/// Reads: a leader commits a no-op entry at the beginning of its term, to find out which entries are
+/// committed.
 #[test]
 fn leader_opens_its_term_with_a_blank_entry() {
     let mut cluster = Cluster::of(3);
@@ -87,7 +88,8 @@ fn read_waits_for_the_first_commit_of_the_term() {
     assert_eq!(cluster.node(1).reads.pop().unwrap().outcome, ReadOutcome::At(LogIndex(3)));
 }
 
-/// Reads: before it answers, the leader exchanges heartbeats with a majority, because it may have been replaced.
+/// Reads: before it answers, the leader exchanges heartbeats with a majority, because it may have been
+/// replaced.
 #[test]
 fn read_waits_for_a_majority_of_heartbeats() {
     let mut cluster = Cluster::of(5);

@@ -125,7 +125,8 @@ impl Clients {
 }
 
 impl World {
-    /// A client proposes something at a node, or several things together. A refusal because of a transfer is true as long as one goes on.
+    /// A client proposes something at a node, or several things together. A refusal because of a transfer is
+    /// true as long as one goes on.
     pub(crate) fn propose(&mut self, at: usize, padding: usize) -> Option<Proposed> {
         self.note(format_args!("{} propose", self.nodes[at].id()));
         self.drivers[at].on_input();

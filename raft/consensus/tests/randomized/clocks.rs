@@ -13,8 +13,9 @@ pub(crate) struct Clocks {
     bound: Option<Bound>,
 }
 
-/// What `Config::lease_reads` asks of clocks: in the time in which a node counts three quarters of an election
-/// timeout, no other may count all of it. No more than that is kept: a clock may race until it is at the bound.
+/// What `Config::lease_reads` asks of clocks: in the time in which a node counts three quarters of an
+/// election timeout, no other may count all of it. No more than that is kept: a clock may race until it is at
+/// the bound.
 struct Bound {
     election_ticks: usize,
     lease_ticks: u64,
@@ -33,7 +34,8 @@ impl Clocks {
         Self { paces, ticks: vec![0; count], bound }
     }
 
-    /// Whose turn it is. `runs` says which clocks go; the second is whether another would have been the first.
+    /// Whose turn it is. `runs` says which clocks go; the second is whether another would have been the
+    /// first.
     pub(crate) fn next(&mut self, random: &mut Pcg64Mcg, runs: &[bool]) -> Option<(usize, bool)> {
         let total: u32 = self.paces.iter().sum();
         let mut dice = random.random_range(0..total);
@@ -45,8 +47,8 @@ impl Clocks {
         if !runs[chosen] {
             return None;
         }
-        // Whoever is too far behind for `chosen` to go on goes on itself; there is an end to it, for the furthest
-        // behind holds nobody back.
+        // Whoever is too far behind for `chosen` to go on goes on itself; there is an end to it, for the
+        // furthest behind holds nobody back.
         let mut at = chosen;
         for _ in 0..runs.len() {
             match self.held_back_by(at, runs) {

@@ -49,7 +49,8 @@ impl LeaderTransfers {
         self.begun.entry(node).or_default().iter_mut().for_each(|(_, ticks)| *ticks += 1);
     }
 
-    /// A node that leads has told all that it has to tell: what goes on goes to a voter, and not for too long.
+    /// A node that leads has told all that it has to tell: what goes on goes to a voter, and not for too
+    /// long.
     pub(crate) fn check_at_rest(&self, leader: &Node, election_ticks: u32) {
         let begun = self.begun.get(&leader.id()).filter(|begun| !begun.is_empty());
         for (to, ticks) in begun.into_iter().flatten() {
@@ -69,7 +70,8 @@ impl LeaderTransfers {
 }
 
 impl World {
-    /// Asks a node to hand over, or one that follows to ask for it: to anybody, also to whom it makes no sense.
+    /// Asks a node to hand over, or one that follows to ask for it: to anybody, also to whom it makes no
+    /// sense.
     pub(crate) fn hand_over(&mut self) {
         let leader = self.any_leader().filter(|_| self.chance(80));
         let (at, to) = (leader.unwrap_or_else(|| self.any_node()), self.any_node());

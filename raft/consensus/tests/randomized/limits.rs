@@ -43,7 +43,8 @@ impl Limits {
     fn check_status(&self, node: &RawNode) {
         let (status, config, id) = (node.status(), &self.config, node.id());
         let (bytes, reads) = (status.uncommitted_bytes, status.pending_reads);
-        // One proposal, of up to three commands, is always accepted. So are a change of membership and an empty entry.
+        // One proposal, of up to three commands, is always accepted. So are a change of membership and an
+        // empty entry.
         let most = config.max_uncommitted_bytes.max(3 * self.largest) + 2 * self.largest;
         assert!(bytes <= most, "{id} has {bytes} uncommitted bytes");
         assert!(reads <= config.overrides.max_pending_reads, "{reads} reads wait at {id}");

@@ -56,8 +56,8 @@ impl World {
         self.expect_silence();
     }
 
-    /// The leader commits more between two heartbeats than fits into a window. Every member must have all of it a few
-    /// heartbeats later.
+    /// The leader commits more between two heartbeats than fits into a window. Every member must have all of
+    /// it a few heartbeats later.
     fn expect_followers_to_keep_up(&mut self) {
         let at = self.wait_for("a leader", |world| world.leader());
         for _ in 0..20 {
@@ -78,8 +78,8 @@ impl World {
         }
     }
 
-    /// Who leads the newest term of those that lead, if it will go on doing so: it has committed in its term, and
-    /// nobody takes its place by a change that is not applied yet.
+    /// Who leads the newest term of those that lead, if it will go on doing so: it has committed in its term,
+    /// and nobody takes its place by a change that is not applied yet.
     fn leader(&self) -> Option<usize> {
         let leaders = (0..self.nodes.len()).filter(|at| self.nodes[*at].leads());
         let newest = leaders.max_by_key(|at| self.nodes[*at].status().hard_state.term)?;
@@ -100,8 +100,8 @@ impl World {
         self.nodes.iter().filter(|node| self.is_member(node.id()))
     }
 
-    /// Those who have left are not told that they have. Voters who hear from a leader refuse them; where some do not
-    /// listen for it (without CheckQuorum), they must be switched off before there can be rest.
+    /// Those who have left are not told that they have. Voters who hear from a leader refuse them; where some
+    /// do not listen for it (without CheckQuorum), they must be switched off before there can be rest.
     fn stop_who_disturbs(&mut self) {
         if self.nodes.iter().all(|node| node.config().check_quorum) {
             return;

@@ -2,18 +2,19 @@
 //!
 //! A seed decides everything: how many nodes, how they are configured, and then, one step at a time, which
 //! message arrives, late, twice or never, whose clock ticks, who crashes and loses what it had not written,
-//! who starts again, which links are cut, who proposes and who reads, who joins, who leaves, and who is to lead.
-//! It also decides the order of the calls that `docs/design.md` leaves to the driver: how many writes and entries are
-//! finished together, how late and how often they are reported, and in which order the parts of a `Ready` are handled.
-//! `drivers.rs` has the ways to drive a node, which stay in use after the faults have ended.
-//! `restarts.rs` has the ways in which a node takes snapshots and starts again.
-//! After each step the invariants of `oracle.rs`, `memberships.rs` and of the clients are checked across all nodes.
-//! Each call to a node is also compared with `specification/`, and checked against the limits in `limits.rs`.
-//! Then the fault phase ends, and the cluster must come to rest: with a leader, equal logs, and nothing left to say but
-//! heartbeats.
+//! who starts again, which links are cut, who proposes and who reads, who joins, who leaves, and who is to
+//! lead. It also decides the order of the calls that `docs/design.md` leaves to the driver: how many writes
+//! and entries are finished together, how late and how often they are reported, and in which order the parts
+//! of a `Ready` are handled. `drivers.rs` has the ways to drive a node, which stay in use after the faults
+//! have ended. `restarts.rs` has the ways in which a node takes snapshots and starts again. After each step
+//! the invariants of `oracle.rs`, `memberships.rs` and of the clients are checked across all nodes. Each call
+//! to a node is also compared with `specification/`, and checked against the limits in `limits.rs`. Then the
+//! fault phase ends, and the cluster must come to rest: with a leader, equal logs, and nothing left to say
+//! but heartbeats.
 //!
 //! `QUORATE_SEEDS` says how many seeds to try; `QUORATE_SEED` is the first. Alone, it replays one.
-//! `QUORATE_PROFILE` makes all of them of one kind (`profile.rs`). With `QUORATE_TRACE` set, every step is printed.
+//! `QUORATE_PROFILE` makes all of them of one kind (`profile.rs`). With `QUORATE_TRACE` set, every step is
+//! printed.
 
 #![expect(
     clippy::panic,

@@ -69,7 +69,8 @@ impl World {
         false
     }
 
-    /// A node that leads, if one does: the one in the newest term, or another that does not know it is deposed.
+    /// A node that leads, if one does: the one in the newest term, or another that does not know it is
+    /// deposed.
     pub(crate) fn any_leader(&mut self) -> Option<usize> {
         let leaders: Vec<_> = (0..self.nodes.len()).filter(|at| self.nodes[*at].leads()).collect();
         if leaders.is_empty() { None } else { Some(leaders[self.dice(leaders.len())]) }

@@ -20,7 +20,8 @@ pub(crate) struct Memberships {
     spares: BTreeSet<NodeId>,
     /// Who has ever been removed.
     removed: BTreeSet<NodeId>,
-    /// How far each node knew the log to be committed as of its last Ready, and the changes in its log beyond.
+    /// How far each node knew the log to be committed as of its last Ready, and the changes in its log
+    /// beyond.
     uncommitted: BTreeMap<NodeId, (LogIndex, Vec<LogIndex>)>,
     /// Snapshots that were delivered to each node: one that it takes is in effect before it is restored.
     delivered: BTreeMap<NodeId, Vec<LogIndex>>,
@@ -59,8 +60,8 @@ impl Memberships {
         &self.sequence[self.position(index)].1
     }
 
-    /// That one, and the one before it. Whoever leads with the entry at `index` in its log has applied all changes
-    /// up to there but perhaps the last, so it decides by one of these.
+    /// That one, and the one before it. Whoever leads with the entry at `index` in its log has applied all
+    /// changes up to there but perhaps the last, so it decides by one of these.
     pub(crate) fn around(&self, index: LogIndex) -> &[(LogIndex, Membership)] {
         let position = self.position(index);
         &self.sequence[position.saturating_sub(1)..=position]
@@ -112,9 +113,9 @@ impl Memberships {
         }
     }
 
-    /// In each log, all changes but the last are known to be committed there: a leader proposes one when it has
-    /// applied the one before, and whoever takes the new one from it learns that. So a node that has applied what it
-    /// knows to be committed stands for election by the latest membership but one at worst.
+    /// In each log, all changes but the last are known to be committed there: a leader proposes one when it
+    /// has applied the one before, and whoever takes the new one from it learns that. So a node that has
+    /// applied what it knows to be committed stands for election by the latest membership but one at worst.
     pub(crate) fn on_ready(&mut self, node: NodeId, ready: &Ready, counts: &mut Counts) {
         if ready.snapshot.as_ref().is_some_and(|snapshot| snapshot.membership.voters.is_joint()) {
             counts.count("snapshots in a joint configuration");
@@ -187,7 +188,8 @@ impl Memberships {
         );
     }
 
-    /// If a node calls a change settled, a quorum of the new voters would know after a crash that it is committed.
+    /// If a node calls a change settled, a quorum of the new voters would know after a crash that it is
+    /// committed.
     pub(crate) fn check_settled(&mut self, node: &Node, nodes: &[Node]) {
         let position = self.position(node.settled());
         if position <= self.settled {
@@ -204,16 +206,16 @@ impl Memberships {
         );
     }
 
-    /// Checks that a candidate has applied every membership change that it knows to be committed. A snapshot counts
-    /// too, even before it is restored.
+    /// Checks that a candidate has applied every membership change that it knows to be committed. A snapshot
+    /// counts too, even before it is restored.
     pub(crate) fn check_candidate(&self, status: &Status) {
         let expected = self.at(status.hard_state.commit);
         assert_eq!(&status.membership, expected, "{} stands with a change to apply", status.id);
     }
 
-    /// A node has just been elected: by a quorum of voters, and by a membership that is not too old. Of the changes
-    /// that earlier leaders committed, all but the last are in effect at it; by an older membership, its voters and
-    /// those of another leader might have none in common.
+    /// A node has just been elected: by a quorum of voters, and by a membership that is not too old. Of the
+    /// changes that earlier leaders committed, all but the last are in effect at it; by an older membership,
+    /// its voters and those of another leader might have none in common.
     pub(crate) fn check_elected(
         &self,
         status: &Status,

@@ -132,8 +132,8 @@ impl Oracle {
         }
     }
 
-    /// What is applied anywhere is on a quorum of disks: by the membership that the log makes up to there, or by the
-    /// one before, if the last change was not yet applied by the leader who counted.
+    /// What is applied anywhere is on a quorum of disks: by the membership that the log makes up to there, or
+    /// by the one before, if the last change was not yet applied by the leader who counted.
     pub(crate) fn check_durability(&mut self, nodes: &[Node]) {
         while let Some((entry, _)) = self.committed.get(self.checked) {
             let holds = |voter: NodeId| {
@@ -148,7 +148,8 @@ impl Oracle {
         }
     }
 
-    /// A node without a `Ready` and without unfinished writes has stored its commit index, wherever it has learned it.
+    /// A node without a `Ready` and without unfinished writes has stored its commit index, wherever it has
+    /// learned it.
     pub(crate) fn check_commit_is_stored(node: &Node) {
         if node.is_up() && !node.is_busy() {
             let stored = node.disk().hard_state().commit.max(node.snapshot_index());
@@ -224,8 +225,8 @@ impl Oracle {
         assert!(is_forward, "{id} went back: {before:?} -> {now:?}");
     }
 
-    /// A leader commits as soon as it knows that a quorum holds an entry of its term: also when it was a change of
-    /// membership that made a quorum of those who do.
+    /// A leader commits as soon as it knows that a quorum holds an entry of its term: also when it was a
+    /// change of membership that made a quorum of those who do.
     fn check_counted(&self, status: &Status) {
         let (id, term, log) = (status.id, status.hard_state.term, &self.logs[&status.id]);
         let is_own = |index: &LogIndex| log.binary_search(&EntryId { term, index: *index }).is_ok();
@@ -240,7 +241,8 @@ impl Oracle {
         }
     }
 
-    /// No disk loses anything in a run. So a leader never discards an acknowledgement, however late a rejection is.
+    /// No disk loses anything in a run. So a leader never discards an acknowledgement, however late a
+    /// rejection is.
     fn check_matched(&mut self, leader: &Node, status: &Status) {
         // A follower that is removed and added again begins anew.
         let membership = self.memberships.position(leader.changes_applied());

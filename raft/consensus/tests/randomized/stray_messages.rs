@@ -10,7 +10,8 @@ use crate::world::World;
 pub(crate) const STRANGER: NodeId = NodeId(99);
 
 impl World {
-    /// Delivers a stray message. It makes no false statement about committed entries, which no node could detect.
+    /// Delivers a stray message. It makes no false statement about committed entries, which no node could
+    /// detect.
     pub(crate) fn deliver_stray_message(&mut self, at: usize) {
         if !self.runs(at) {
             return;

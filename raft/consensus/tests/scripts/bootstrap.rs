@@ -67,7 +67,8 @@ fn configs(arguments: &mut Arguments<'_>, count: usize) -> Result<Vec<Config>> {
     Ok(configs)
 }
 
-/// Takes an option for each of `count` nodes. `key.1=…` is for node 1, and overrides `key=…`, which is for all nodes.
+/// Takes an option for each of `count` nodes. `key.1=…` is for node 1, and overrides `key=…`, which is for
+/// all nodes.
 fn per_node<T: Parse + Clone>(
     arguments: &mut Arguments<'_>,
     key: &str,

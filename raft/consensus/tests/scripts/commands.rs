@@ -1,7 +1,8 @@
 //! The commands of the language.
 //!
-//! Nothing happens without a command. A node executes each Ready at once, unless it is `slow`. A message stays in the
-//! network until it is delivered or dropped. Time passes only with `tick` and `run`. All orders and seeds are fixed.
+//! Nothing happens without a command. A node executes each Ready at once, unless it is `slow`. A message
+//! stays in the network until it is delivered or dropped. Time passes only with `tick` and `run`. All orders
+//! and seeds are fixed.
 //!
 //! | command | what |
 //! |---|---|
@@ -105,7 +106,8 @@ fn run_on_cluster(transcript: &mut Transcript, name: &str, arguments: &mut Argum
     Ok(())
 }
 
-/// Runs a command for the process, the disk or the state machine of a node. Each other command calls its core.
+/// Runs a command for the process, the disk or the state machine of a node. Each other command calls its
+/// core.
 fn run_on_node(transcript: &mut Transcript, id: u64, name: &str, arguments: &mut Arguments<'_>) -> Result {
     let node = transcript.cluster.node(id);
     let require_work = |had_work: bool| had_work.then_some(()).ok_or("there is nothing to do");

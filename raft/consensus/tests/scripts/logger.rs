@@ -26,7 +26,8 @@ impl Drain for Lines {
     }
 }
 
-/// Appends the keys and values of a record, such as ` (hint 2@1)`. It omits the term, with which each line begins.
+/// Appends the keys and values of a record, such as ` (hint 2@1)`. It omits the term, with which each line
+/// begins.
 struct Line(String);
 
 impl Serializer for Line {

@@ -1,12 +1,12 @@
 //! Scripts: exchanges between nodes, which are compared word for word. [`commands`] lists the commands.
 //!
-//! A script is a file `<topic>/<mechanism>_<condition>.txt`, and begins with one sentence that says what it shows.
-//! `election/candidate_behind.txt` is a short example. The format is [goldenscript](https://docs.rs/goldenscript):
-//! blocks of commands, followed by `---` and their output. A command in parentheses prints nothing, and one after `!`
-//! must fail.
+//! A script is a file `<topic>/<mechanism>_<condition>.txt`, and begins with one sentence that says what it
+//! shows. `election/candidate_behind.txt` is a short example. The format is
+//! [goldenscript](https://docs.rs/goldenscript): blocks of commands, followed by `---` and their output. A
+//! command in parentheses prints nothing, and one after `!` must fail.
 //!
-//! A line of output begins with a node and its term: `n2@2`. An entry is `index@term`. `→` is a message that was sent,
-//! `↛` is one that never arrives, and `->` is followed by the reaction of a node.
+//! A line of output begins with a node and its term: `n2@2`. An entry is `index@term`. `→` is a message that
+//! was sent, `↛` is one that never arrives, and `->` is followed by the reaction of a node.
 //!
 //! ```sh
 //! cargo test -p quorate-consensus --test scripts                    # all of them
@@ -14,8 +14,8 @@
 //! QUORATE_REWRITE=1 cargo test -p quorate-consensus --test scripts  # write down what happens
 //! ```
 //!
-//! Rewrite scripts only after intended changes. Then compare each changed line with what Raft demands, because a script
-//! records whatever the code does, even if it is wrong.
+//! Rewrite scripts only after intended changes. Then compare each changed line with what Raft demands,
+//! because a script records whatever the code does, even if it is wrong.
 //!
 //! # Where etcd's scenarios are
 //!

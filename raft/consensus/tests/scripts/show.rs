@@ -134,7 +134,8 @@ pub(crate) fn disk(storage: &MemStorage) -> Result<String> {
 pub(crate) struct Requests(BTreeMap<(u64, &'static str), Vec<String>>);
 
 impl Requests {
-    /// Returns `read 2` for the second read of a node. The real ids come from the seed, and mean nothing to a reader.
+    /// Returns `read 2` for the second read of a node. The real ids come from the seed, and mean nothing to a
+    /// reader.
     pub(crate) fn name(&mut self, id: u64, kind: &'static str, request: impl Debug) -> String {
         let (known, request) = (self.0.entry((id, kind)).or_default(), format!("{request:?}"));
         if !known.contains(&request) {

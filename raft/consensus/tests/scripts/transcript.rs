@@ -20,7 +20,8 @@ pub(crate) struct Transcript {
     logged: Receiver<String>,
     /// How often each node has started.
     starts: BTreeMap<u64, u64>,
-    /// The Readys that each slow node has yet to apply: the number of their jobs, and the lines to print then.
+    /// The Readys that each slow node has yet to apply: the number of their jobs, and the lines to print
+    /// then.
     unapplied: BTreeMap<u64, VecDeque<(usize, Vec<String>)>>,
     pub(crate) requests: show::Requests,
 }
@@ -96,7 +97,8 @@ impl Transcript {
     }
 
     fn take_ready(&mut self, id: u64) -> Option<Vec<Envelope>> {
-        // The node may change its term when it advances, so the lines about the Ready get the term from before.
+        // The node may change its term when it advances, so the lines about the Ready get the term from
+        // before.
         let (prefix, node) = (self.prefix(id), self.cluster.node(id));
         let is_slow = node.io_mode() == IoMode::OnRequest;
         let sent = node.take_ready(|ready| {

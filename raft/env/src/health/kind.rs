@@ -10,8 +10,8 @@ use super::Severity;
 pub(super) struct Definition {
     name: &'static str,
     pub(super) severity: Severity,
-    /// How long the condition must last until it is logged, because it is normal if it is short. A status shows a critical
-    /// condition at once, and any other one after this time.
+    /// How long the condition must last until it is logged, because it is normal if it is short. A status
+    /// shows a critical condition at once, and any other one after this time.
     pub(super) delay: Duration,
     /// The log message for its end. `{}` stands for the other server.
     pub(super) resolved: &'static str,

@@ -1,13 +1,15 @@
 //! What is wrong with a server: its conditions and its events.
 //!
-//! A **condition** lasts, like a full disk. Code that notices it [raises](raise) it, and clears it when it has ended. The log, the
-//! status, the metrics and the probes all get it from one registry, so they cannot contradict each other. The first warning says
-//! what is wrong and what to do. It is repeated at growing intervals, and one message says when the condition has ended.
+//! A **condition** lasts, like a full disk. Code that notices it [raises](raise) it, and clears it when it
+//! has ended. The log, the status, the metrics and the probes all get it from one registry, so they cannot
+//! contradict each other. The first warning says what is wrong and what to do. It is repeated at growing
+//! intervals, and one message says when the condition has ended.
 //!
-//! An **event** is over at once, like a refused connection. It is [counted and logged](event), at the same growing intervals.
+//! An **event** is over at once, like a refused connection. It is [counted and logged](event), at the same
+//! growing intervals.
 //!
-//! A server has one registry. A node, a transport or a log that is used without a server has its own. Nothing logs or waits while
-//! the registry is locked, so any thread can use it while others hang.
+//! A server has one registry. A node, a transport or a log that is used without a server has its own. Nothing
+//! logs or waits while the registry is locked, so any thread can use it while others hang.
 
 mod kind;
 #[cfg(test)]
@@ -37,7 +39,8 @@ use crate::{
     util::millis,
 };
 
-/// The time between the first warning and the second one. Each later interval is twice as long as the one before.
+/// The time between the first warning and the second one. Each later interval is twice as long as the one
+/// before.
 const FIRST_INTERVAL: Duration = Duration::from_secs(10);
 const LONGEST_INTERVAL: Duration = Duration::from_secs(3600);
 
@@ -84,8 +87,8 @@ impl fmt::Display for Condition {
     }
 }
 
-/// Raises a condition, and logs it if that is due. Call this regularly while the condition lasts. The arguments after the kind are
-/// those of `slog::warn!`.
+/// Raises a condition, and logs it if that is due. Call this regularly while the condition lasts. The
+/// arguments after the kind are those of `slog::warn!`.
 #[macro_export]
 macro_rules! raise {
     ($conditions:expr, $kind:expr, $format:literal $(, $argument:expr)* $(; $($pairs:tt)+)?) => {{
@@ -97,7 +100,8 @@ macro_rules! raise {
     }};
 }
 
-/// Counts an event under its name, and logs it if that is due. The further arguments are those of `slog::warn!`.
+/// Counts an event under its name, and logs it if that is due. The further arguments are those of
+/// `slog::warn!`.
 #[macro_export]
 macro_rules! event {
     ($conditions:expr, $name:expr, $($message:tt)+) => {{
@@ -135,7 +139,8 @@ impl RateLimit {
     }
 }
 
-/// The history of one condition. Like an alert of Prometheus, it is pending until its delay is over, and then firing.
+/// The history of one condition. Like an alert of Prometheus, it is pending until its delay is over, and then
+/// firing.
 #[derive(Default)]
 struct Alert {
     /// `None` if the condition has ended.
@@ -187,8 +192,8 @@ type Key = (Option<Arc<str>>, Kind, Option<NodeId>);
 
 struct Registry {
     created: Instant,
-    /// The number of conditions of each kind that have not ended. Each node clears several kinds in each tick, and this spares it
-    /// the lock.
+    /// The number of conditions of each kind that have not ended. Each node clears several kinds in each
+    /// tick, and this spares it the lock.
     counts: [AtomicU32; Kind::ALL.len()],
     alerts: Mutex<BTreeMap<Key, (Alert, Logger)>>,
     /// By their names, and by the other server, so that those about one do not hide those about another.
@@ -292,8 +297,8 @@ impl Conditions {
         self.has(kind) && self.end(Some(&self.0.group), true, |key| (key.1, key.2) == (kind, self.0.server))
     }
 
-    /// Raises the conditions that were `found`, each through its own handle, and ends all others of these kinds. A handle with a
-    /// group ends only conditions of that.
+    /// Raises the conditions that were `found`, each through its own handle, and ends all others of these
+    /// kinds. A handle with a group ends only conditions of that.
     pub fn replace(&self, kinds: &[Kind], found: &[(Self, Kind, String)]) {
         if kinds.iter().any(|kind| self.has(*kind)) {
             let stay: BTreeSet<Key> =
@@ -307,7 +312,8 @@ impl Conditions {
         }
     }
 
-    /// Ends all conditions of the group, or only those about the other server if there is one, because it is gone. Logs nothing.
+    /// Ends all conditions of the group, or only those about the other server if there is one, because it is
+    /// gone. Logs nothing.
     pub fn forget(&self) {
         self.end(Some(&self.0.group), false, |key| self.0.server.is_none() || key.2 == self.0.server);
     }
@@ -316,7 +322,8 @@ impl Conditions {
         self.0.registry.counts[kind as usize].load(Ordering::Relaxed) > 0
     }
 
-    /// Ends the conditions of a group, or else of all groups, that have `ended`. Returns whether any of them had been logged.
+    /// Ends the conditions of a group, or else of all groups, that have `ended`. Returns whether any of them
+    /// had been logged.
     fn end(&self, group: Option<&Option<Arc<str>>>, logs: bool, ended: impl Fn(&Key) -> bool) -> bool {
         let registry = &self.0.registry;
         let mut resolved = Vec::new();
@@ -349,8 +356,8 @@ impl Conditions {
         !resolved.is_empty()
     }
 
-    /// Returns the conditions of the server and of the group, the most severe first. A handle without a group returns those
-    /// of all groups.
+    /// Returns the conditions of the server and of the group, the most severe first. A handle without a group
+    /// returns those of all groups.
     pub fn list(&self) -> Vec<Condition> {
         let mut shown = self.shown();
         shown.retain(|it| {

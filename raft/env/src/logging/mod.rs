@@ -13,31 +13,33 @@
 //! | `to_tracing` (feature `tracing`) | to the subscriber of the crate `tracing`, or else to the crate `log` |
 //! | [`discard`] | nowhere |
 //!
-//! A [`Logger`] is one of the crate [`slog`](https://docs.rs/slog). A program that uses `slog` itself passes its own.
+//! A [`Logger`] is one of the crate [`slog`](https://docs.rs/slog). A program that uses `slog` itself passes
+//! its own.
 //!
 //! # Logging never blocks
-//! A logger can block, for example if nobody reads the pipe behind the standard error. So a server or a node passes its
-//! messages to the logger on a separate thread. If too many are waiting, it **drops** further ones, and warnings last.
-//! It also drops a message at which the logger panics. The metric `quorate_log_lines_dropped_total` counts them, and a
-//! warning says how many are missing when the logger has caught up.
+//! A logger can block, for example if nobody reads the pipe behind the standard error. So a server or a node
+//! passes its messages to the logger on a separate thread. If too many are waiting, it **drops** further
+//! ones, and warnings last. It also drops a message at which the logger panics. The metric
+//! `quorate_log_lines_dropped_total` counts them, and a warning says how many are missing when the logger has
+//! caught up.
 //!
 //! Starting, stopping and dropping a server or a node wait until the messages are written, and so does
 //! `Server::wait`. If your program exits in another way, call [`flush`] first. That thread also
 //! asks the logger which levels it wants, so a change of its level takes effect after the next message.
 //!
-//! The message of a **panic** does not pass through that thread. Rust writes it to the standard error, and the thread that
-//! panics blocks while that is full. To prevent this, set a [panic hook](std::panic::set_hook) that writes to a
-//! [`non_blocking`] logger.
+//! The message of a **panic** does not pass through that thread. Rust writes it to the standard error, and
+//! the thread that panics blocks while that is full. To prevent this, set a [panic
+//! hook](std::panic::set_hook) that writes to a [`non_blocking`] logger.
 //!
 //! # Levels
 //! - **Error**: the node has stopped, or a part of it has failed for good.
-//! - **Warning**: an operator has to do something. The message says what is wrong and what to do. While the problem
-//!   lasts, the message is repeated after 10 seconds, 20, 40, and so on up to an hour. When most problems are solved,
-//!   there is one message at the level info.
-//! - **Info**: important events of a healthy server. There are five lines when it starts, and later one for each change
-//!   of the leader, the membership or the connections.
-//! - **Debug**: every decision of the Raft core. `slog` removes these messages from release builds, unless the program depends on
-//!   `slog` with the feature `release_max_level_debug`.
+//! - **Warning**: an operator has to do something. The message says what is wrong and what to do. While the
+//!   problem lasts, the message is repeated after 10 seconds, 20, 40, and so on up to an hour. When most
+//!   problems are solved, there is one message at the level info.
+//! - **Info**: important events of a healthy server. There are five lines when it starts, and later one for
+//!   each change of the leader, the membership or the connections.
+//! - **Debug**: every decision of the Raft core. `slog` removes these messages from release builds, unless
+//!   the program depends on `slog` with the feature `release_max_level_debug`.
 //!
 //! This is how a healthy server starts, with [`to_stderr`] and the level info:
 //!
@@ -65,8 +67,8 @@ pub use self::{
     queue::{counting_drops, dropped_lines},
 };
 
-/// Returns a logger that writes messages to the standard error, one line each. Messages below the level `least` are
-/// omitted.
+/// Returns a logger that writes messages to the standard error, one line each. Messages below the level
+/// `least` are omitted.
 ///
 /// ```
 /// use quorate_env::logging::{self, Level};
@@ -79,14 +81,14 @@ pub fn to_stderr(least: Level) -> Logger {
     Logger::root(Stderr.filter_level(least).ignore_res(), o!())
 }
 
-/// Returns a logger that sends messages to the subscriber of the crate `tracing`, as events with the target `quorate`.
-/// The subscriber decides which levels are shown.
+/// Returns a logger that sends messages to the subscriber of the crate `tracing`, as events with the target
+/// `quorate`. The subscriber decides which levels are shown.
 ///
-/// The key-value pairs `node` and `peer` become fields of the event. All other pairs are in the field `details`, because `tracing`
-/// needs the names of fields at compile time.
+/// The key-value pairs `node` and `peer` become fields of the event. All other pairs are in the field
+/// `details`, because `tracing` needs the names of fields at compile time.
 ///
-/// If your program uses the crate `log`, add the feature `log` of `tracing` and set no subscriber. Then `tracing` passes each
-/// event on to `log`:
+/// If your program uses the crate `log`, add the feature `log` of `tracing` and set no subscriber. Then
+/// `tracing` passes each event on to `log`:
 ///
 /// ```toml
 /// quorate = { path = "../quorate/raft", features = ["tracing"] }
@@ -104,8 +106,8 @@ pub fn discard() -> Logger {
 
 /// Returns the logger of a server for which none was set.
 ///
-/// Warnings must be visible even if the program does not set up logging, because an operator has to do something. Other
-/// messages would only disturb the output of such a program.
+/// Warnings must be visible even if the program does not set up logging, because an operator has to do
+/// something. Other messages would only disturb the output of such a program.
 pub fn default_logger() -> Logger {
     #[cfg(feature = "tracing")]
     let logger = to_tracing();

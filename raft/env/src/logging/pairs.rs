@@ -4,8 +4,8 @@ use std::fmt;
 
 use slog::{KV as _, Key, OwnedKVList, Record, Serializer};
 
-/// The key-value pairs of a message. Those of its logger come first, followed by its own, each in the order in which
-/// they were given.
+/// The key-value pairs of a message. Those of its logger come first, followed by its own, each in the order
+/// in which they were given.
 #[derive(Default)]
 pub struct Pairs(Vec<(String, String)>);
 

@@ -1,7 +1,7 @@
 //! Passes messages to a logger on another thread, so that the threads of a node never wait for it.
 //!
-//! The crate `slog-async` does the same, but its thread cannot be simulated, it ends at the first panic of a drain, and
-//! dropping it waits for a blocked drain for ever.
+//! The crate `slog-async` does the same, but its thread cannot be simulated, it ends at the first panic of a
+//! drain, and dropping it waits for a blocked drain for ever.
 
 use std::{
     cell::Cell,
@@ -33,7 +33,8 @@ const QUEUED_BYTES_MAX: usize = 4 << 20;
 /// About how much memory a line needs beside its text.
 const LINE_BYTES: usize = 256;
 
-/// The thread of a queue ends after this time without a line, because a process may have thousands of loggers.
+/// The thread of a queue ends after this time without a line, because a process may have thousands of
+/// loggers.
 const IDLE: Duration = Duration::from_millis(100);
 
 /// [`flush`] gives up on a logger that takes this long for one line, or for all of them.
@@ -72,11 +73,12 @@ pub fn counting_drops(logger: Logger, counter: &Arc<AtomicU64>) -> Logger {
     Logger::root(QueueDrain(AssertUnwindSafe(Arc::new(queue))), o!())
 }
 
-/// Waits until all loggers of this process have written the messages that [wait for them](super#logging-never-blocks).
-/// Call this before [`std::process::exit`] if a server or a node is still running.
+/// Waits until all loggers of this process have written the messages that [wait for
+/// them](super#logging-never-blocks). Call this before [`std::process::exit`] if a server or a node is still
+/// running.
 ///
-/// It gives up on a logger that needs more than a second for one message, or ten seconds for all of them. Later calls do
-/// not wait for that logger until it has caught up.
+/// It gives up on a logger that needs more than a second for one message, or ten seconds for all of them.
+/// Later calls do not wait for that logger until it has caught up.
 pub fn flush() {
     // A node may have been given a logger from `non_blocking`, so its lines pass through two queues.
     for _ in 0..2 {
@@ -127,8 +129,8 @@ struct State {
     written: u64,
     /// The number of dropped lines that were not reported yet.
     dropped: u64,
-    /// Whether the queue was full. Until it is empty again, it takes only warnings and errors. So the log has one gap
-    /// instead of many.
+    /// Whether the queue was full. Until it is empty again, it takes only warnings and errors. So the log has
+    /// one gap instead of many.
     is_overflowing: bool,
     /// Whether [`flush`] has given up since the queue was last empty.
     is_stalled: bool,
@@ -273,7 +275,8 @@ impl Line {
     }
 }
 
-/// The key-value pairs of a message. The numbers that the library logs stay numbers, for drains that write JSON.
+/// The key-value pairs of a message. The numbers that the library logs stay numbers, for drains that write
+/// JSON.
 #[derive(Default)]
 struct OwnedPairs {
     pairs: Vec<Box<dyn KV + Send>>,

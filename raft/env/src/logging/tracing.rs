@@ -1,7 +1,7 @@
 //! Sends log messages to the crate `tracing`, as events.
 //!
-//! This module exists because the crate `tracing-slog` omits the key-value pairs of the logger, which name the node,
-//! and because its events do not reach the crate `log`.
+//! This module exists because the crate `tracing-slog` omits the key-value pairs of the logger, which name
+//! the node, and because its events do not reach the crate `log`.
 
 use std::cell::LazyCell;
 
@@ -17,7 +17,8 @@ impl Drain for Tracing {
     type Err = Never;
 
     fn log(&self, record: &Record<'_>, of_logger: &OwnedKVList) -> Result<(), Never> {
-        // Compute the fields only if a subscriber wants the event. `tracing` asks it before it reads the fields.
+        // Compute the fields only if a subscriber wants the event. `tracing` asks it before it reads the
+        // fields.
         let fields = LazyCell::new(|| {
             let mut pairs = Pairs::of(record, of_logger);
             let node = pairs.take("node");

@@ -9,7 +9,8 @@ use crate::{FileSystem, OpenMode};
 
 /// Replaces the file at `path` with `contents`. The new version is durable when this returns.
 ///
-/// The contents are first written to a file with `.new` at the end of its name. A crash may leave that file behind.
+/// The contents are first written to a file with `.new` at the end of its name. A crash may leave that file
+/// behind.
 pub fn write(files: &dyn FileSystem, path: &Path, contents: &[u8]) -> io::Result<()> {
     let mut new = path.as_os_str().to_owned();
     new.push(".new");

@@ -5,9 +5,9 @@ use std::time::Duration;
 use rand::{Rng, SeedableRng};
 use rand_pcg::Pcg32;
 
-/// Computes the pauses between attempts. Each pause is up to twice as long as the one before, up to a limit, and is
-/// drawn at random from the upper half of its range. So nodes that lost their connection at the same moment do not all
-/// reconnect at the same moment.
+/// Computes the pauses between attempts. Each pause is up to twice as long as the one before, up to a limit,
+/// and is drawn at random from the upper half of its range. So nodes that lost their connection at the same
+/// moment do not all reconnect at the same moment.
 #[derive(Clone)]
 pub struct Backoff {
     min: Duration,
@@ -16,8 +16,8 @@ pub struct Backoff {
     random: Pcg32,
 }
 
-/// The first and the longest pause between the attempts of a client's request. The first is shorter than an election, and long
-/// enough for a short overload to pass.
+/// The first and the longest pause between the attempts of a client's request. The first is shorter than an
+/// election, and long enough for a short overload to pass.
 pub const RETRY_PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(200));
 
 impl Default for Backoff {

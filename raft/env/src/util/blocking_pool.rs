@@ -10,8 +10,8 @@ use crate::{
 /// An elastic pool gets another thread if no waiting task has begun for this time.
 const STALL_TIME: Duration = Duration::from_millis(250);
 
-/// A small pool of threads, which exist only while there is work. With thousands of nodes, one thread for each task
-/// would be too many.
+/// A small pool of threads, which exist only while there is work. With thousands of nodes, one thread for
+/// each task would be too many.
 #[derive(Default)]
 pub struct BlockingPool {
     /// The name of the threads.
@@ -45,7 +45,8 @@ impl BlockingPool {
         Self::with_keep_alive(name, max_threads, Duration::ZERO)
     }
 
-    /// Creates a pool for frequent tasks, whose threads wait for another task for `keep_alive` before they end.
+    /// Creates a pool for frequent tasks, whose threads wait for another task for `keep_alive` before they
+    /// end.
     pub fn with_keep_alive(name: String, max_threads: usize, keep_alive: Duration) -> Arc<Self> {
         Arc::new(Self { name, max_threads, keep_alive, ..Self::default() })
     }

@@ -1,4 +1,5 @@
-//! Serializes a number as a string of 16 hexadecimal digits, because many programs round large numbers in JSON.
+//! Serializes a number as a string of 16 hexadecimal digits, because many programs round large numbers in
+//! JSON.
 
 use serde::{Deserialize as _, Deserializer, Serializer, de::Error as _};
 

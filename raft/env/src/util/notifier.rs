@@ -4,7 +4,8 @@ use std::{ops::ControlFlow, time::Duration};
 
 use crate::sync::{Condvar, Mutex};
 
-/// A condition variable for changes of the data that a node publishes. The data themselves are stored elsewhere.
+/// A condition variable for changes of the data that a node publishes. The data themselves are stored
+/// elsewhere.
 #[derive(Default)]
 pub struct Notifier {
     /// A thread holds this from its check until it waits. Otherwise it could miss a change in between.
@@ -19,8 +20,8 @@ impl Notifier {
         self.changed.notify_all();
     }
 
-    /// Calls `check` until it breaks with a result. Calls it at once, after each change, and after the duration that it
-    /// has returned.
+    /// Calls `check` until it breaks with a result. Calls it at once, after each change, and after the
+    /// duration that it has returned.
     pub fn wait_for<T>(&self, mut check: impl FnMut() -> ControlFlow<T, Duration>) -> T {
         let mut checking = self.checking.lock();
         loop {

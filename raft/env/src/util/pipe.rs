@@ -1,11 +1,12 @@
-//! A pipe between two threads. The bytes are passed on in pieces, so that they are never all in memory at once.
+//! A pipe between two threads. The bytes are passed on in pieces, so that they are never all in memory at
+//! once.
 
 use std::io::{self, Cursor, Read, Write};
 
 use crate::channel::{Receiver, Sender, bounded};
 
-/// The writing end of a pipe. If it is dropped, the reader reaches the end of the data. If it [fails](Self::fail), the
-/// reader gets the error.
+/// The writing end of a pipe. If it is dropped, the reader reaches the end of the data. If it
+/// [fails](Self::fail), the reader gets the error.
 pub struct PipeWriter(Sender<io::Result<Vec<u8>>>);
 
 /// The reading end of a pipe. When it is dropped, writing fails.

@@ -1,7 +1,7 @@
 //! Shortages of the operating system: room on a disk, file descriptors, or memory.
 //!
-//! A call that fails because of a shortage has changed nothing, and it does not mean that a device is broken. So it
-//! makes sense to wait and try again.
+//! A call that fails because of a shortage has changed nothing, and it does not mean that a device is broken.
+//! So it makes sense to wait and try again.
 
 use std::{
     error::Error,

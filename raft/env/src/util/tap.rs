@@ -2,7 +2,8 @@
 
 use std::io::{self, Write};
 
-/// Writes to `output`, and then passes the bytes that it has accepted to `on_written`. If that fails, so does the write.
+/// Writes to `output`, and then passes the bytes that it has accepted to `on_written`. If that fails, so does
+/// the write.
 pub struct Tap<'a, F> {
     pub output: &'a mut dyn Write,
     pub on_written: F,

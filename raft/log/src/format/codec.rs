@@ -13,8 +13,8 @@ use crate::{
 /// The size of a page in the kernel's cache, in bytes.
 pub(crate) const PAGE: u64 = 4096;
 
-/// A page of zeros. Copying or comparing it is one call, while code for single bytes is slow in builds without
-/// optimization.
+/// A page of zeros. Copying or comparing it is one call, while code for single bytes is slow in builds
+/// without optimization.
 pub(crate) const ZEROS: &[u8] = &[0; to_usize(PAGE)];
 
 /// Converts the size of something that is in memory, or is limited to 4 GiB.
@@ -30,7 +30,8 @@ pub fn checksum(seed: u32, bytes: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// Returns a seed of checksums that depends on `numbers`. So bytes are invalid in any other place than their own.
+/// Returns a seed of checksums that depends on `numbers`. So bytes are invalid in any other place than their
+/// own.
 pub(crate) fn seed<const N: usize>(from: u32, numbers: [u64; N]) -> u32 {
     checksum(from, numbers.map(u64::to_le_bytes).as_flattened())
 }
@@ -55,8 +56,8 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     postcard::take_from_bytes(bytes).ok().filter(|(_, rest)| rest.is_empty()).map(|(value, _)| value)
 }
 
-/// A type of file. Its header is `magic version length checksum value`. The checksum begins with the version, so that damage
-/// is not taken for another format.
+/// A type of file. Its header is `magic version length checksum value`. The checksum begins with the version,
+/// so that damage is not taken for another format.
 pub(crate) struct FileType {
     pub(crate) magic: [u8; 8],
     pub(crate) version: u32,

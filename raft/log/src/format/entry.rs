@@ -1,8 +1,10 @@
 //! The format of an entry: `checksum context-length kind context data padding`.
 //!
-//! Its group, index, term and size are in the [record](super::record) of its write. The checksum depends on all of them.
+//! Its group, index, term and size are in the [record](super::record) of its write. The checksum depends on
+//! all of them.
 //!
-//! A **placeholder** is a head without a payload. It stands for a damaged entry, and says whether that is unconfirmed.
+//! A **placeholder** is a head without a payload. It stands for a damaged entry, and says whether that is
+//! unconfirmed.
 
 use bytes::Bytes;
 

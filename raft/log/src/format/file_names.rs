@@ -21,7 +21,8 @@ pub(crate) enum FileName {
 }
 
 impl FileName {
-    /// Returns the type of the file at `path`. Returns `None` for the lock, and for files that are not part of the log.
+    /// Returns the type of the file at `path`. Returns `None` for the lock, and for files that are not part
+    /// of the log.
     pub(crate) fn of(path: &Path) -> Option<Self> {
         let name = path.file_name()?.to_str()?;
         if let Some(stem) = name.strip_suffix(".tmp") {
@@ -70,8 +71,8 @@ pub(crate) fn unfinished(path: &Path) -> PathBuf {
     path.with_extension("tmp")
 }
 
-/// Does the same as [`unfinished`], for files of which several may be made at the same time. Each needs its own
-/// `number`.
+/// Does the same as [`unfinished`], for files of which several may be made at the same time. Each needs its
+/// own `number`.
 pub(crate) fn unfinished_copy(path: &Path, number: u64) -> PathBuf {
     path.with_extension(format!("{number}.tmp"))
 }

@@ -1,16 +1,17 @@
 //! The record of a write, which says everything about it except the payloads of its entries.
 //!
-//! Each record is stored in both zones of its segment (Alagappan et al., FAST 2018, §3.3.4), and each write ends with an
-//! **end marker** in both. The next write replaces the markers with its record.
+//! Each record is stored in both zones of its segment (Alagappan et al., FAST 2018, §3.3.4), and each write
+//! ends with an **end marker** in both. The next write replaces the markers with its record.
 //!
 //! ```text
 //! index zone   header │ record 1 │ record 2 │ end │ unused │ unused …
 //! data zone    header │ record 1  entries │ record 2  entries │ end
 //! ```
 //!
-//! Records and markers have the same head: `start length checksum stamp`. The **stamp** depends only on the segment and the
-//! offset. So no torn write removes it, and it is missing only where a page is lost or was never written. In the index
-//! zone, **unused markers** follow the end for more than a page, so that a page that was not written yet differs from a lost one.
+//! Records and markers have the same head: `start length checksum stamp`. The **stamp** depends only on the
+//! segment and the offset. So no torn write removes it, and it is missing only where a page is lost or was
+//! never written. In the index zone, **unused markers** follow the end for more than a page, so that a page
+//! that was not written yet differs from a lost one.
 
 use std::ops::{Add, Range};
 
@@ -42,7 +43,8 @@ pub(crate) struct Record {
     pub(crate) index_offset: u64,
     /// The oldest segment that the log needed before this write. Older ones may have been deleted.
     pub(crate) first_segment: u64,
-    /// Whether the write is discarded as a whole if it is torn. Nothing relies on such a write before another one follows it.
+    /// Whether the write is discarded as a whole if it is torn. Nothing relies on such a write before another
+    /// one follows it.
     pub(crate) is_atomic: bool,
     pub(crate) frames: Vec<Frame>,
 }
@@ -79,7 +81,8 @@ pub(crate) enum Change {
     Append,
     /// Makes a snapshot the current one, and removes entries from the beginning.
     Compact(LogStart),
-    /// Replaces the whole log: for a new group, for a snapshot from the leader, and for a copy that frees an old segment.
+    /// Replaces the whole log: for a new group, for a snapshot from the leader, and for a copy that frees an
+    /// old segment.
     Install(LogStart),
     /// Removes the entries from this one on.
     Truncate(LogIndex),
@@ -143,7 +146,8 @@ impl Record {
     /// The maximum size of a record apart from its frames.
     pub(crate) const BYTES_MAX: u64 = 20;
 
-    /// Returns the frames of groups, each with the offset of its first entry, if the first of all is at `offset`.
+    /// Returns the frames of groups, each with the offset of its first entry, if the first of all is at
+    /// `offset`.
     pub(crate) fn group_frames(&self, mut offset: u64) -> impl Iterator<Item = (&GroupFrame, u64)> {
         self.frames.iter().filter_map(Frame::of_group).map(move |frame| {
             let next = offset + frame.entries_bytes();
@@ -214,13 +218,15 @@ impl LogStart {
 pub(crate) struct Head {
     /// The size of the record, or 0 in a marker.
     pub(crate) length: u32,
-    /// The offset in the data zone at which the write has begun, in units of [`HEAD_BYTES`], or 0 in an unused marker.
+    /// The offset in the data zone at which the write has begun, in units of [`HEAD_BYTES`], or 0 in an
+    /// unused marker.
     start: u32,
     checksum: u32,
 }
 
 impl Head {
-    /// Returns the head of an encoded `record`, which is empty for an end marker, in the write that begins at `start`.
+    /// Returns the head of an encoded `record`, which is empty for an end marker, in the write that begins at
+    /// `start`.
     pub(crate) fn new(seed: u32, start: Offsets, record: &[u8]) -> Self {
         let [length, start] = [record.len() as u64, start.data / HEAD_BYTES];
         let [length, start] = [length, start].map(|field| u32::try_from(field).unwrap_or(u32::MAX));
@@ -263,7 +269,8 @@ impl Head {
         bytes
     }
 
-    /// Returns the head at the beginning of `bytes`, if it has the stamp of `offset`. The rest is not verified.
+    /// Returns the head at the beginning of `bytes`, if it has the stamp of `offset`. The rest is not
+    /// verified.
     pub(crate) fn decode(seed: u32, offset: u64, bytes: &[u8]) -> Option<Self> {
         let [start, length, checksum, stamp] = integers(bytes)?;
         (stamp == Self::stamp(seed, offset)).then_some(Self { length, start, checksum })

@@ -1,9 +1,10 @@
-//! Reads a log's directory without changing it, past any damage. Opening a log, [`inspect`](super::inspect()) and the
-//! recovery of a cluster all use this.
+//! Reads a log's directory without changing it, past any damage. Opening a log, [`inspect`](super::inspect())
+//! and the recovery of a cluster all use this.
 //!
-//! The segments are replayed oldest first. A log may have **gaps**, of which no record says what they held: a segment is
-//! missing, or both copies of a record are lost. The writes between two gaps are replayed by themselves, like a log whose
-//! older segments were deleted. A log can be opened if it has no gap in the segments that it still needs.
+//! The segments are replayed oldest first. A log may have **gaps**, of which no record says what they held: a
+//! segment is missing, or both copies of a record are lost. The writes between two gaps are replayed by
+//! themselves, like a log whose older segments were deleted. A log can be opened if it has no gap in the
+//! segments that it still needs.
 
 pub(super) mod walk;
 mod window;
@@ -284,11 +285,11 @@ impl Replay {
     }
 }
 
-/// Returns whether the server crashed while it was changing to the last segment. In that case, the previous segment is
-/// not sealed, and the last one contains no write.
+/// Returns whether the server crashed while it was changing to the last segment. In that case, the previous
+/// segment is not sealed, and the last one contains no write.
 ///
-/// The name of the new segment may then not be durable, and further flushes of the directory cannot guarantee it,
-/// because an earlier flush may have failed. The log therefore continues in the old segment.
+/// The name of the new segment may then not be durable, and further flushes of the directory cannot guarantee
+/// it, because an earlier flush may have failed. The log therefore continues in the old segment.
 fn was_rotating(segments: &[Arc<Segment>], on_damage: OnDamage) -> Result<bool, OpenError> {
     let [.., old, new] = segments else { return Ok(false) };
     let seal = Walk::new(old, None, on_damage)?.record_at(new.header.previous_end)?;

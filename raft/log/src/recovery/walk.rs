@@ -1,4 +1,5 @@
-//! Reads the writes of one segment in order, and distinguishes the end of the log from lost writes. `docs/design.md` has the argument.
+//! Reads the writes of one segment in order, and distinguishes the end of the log from lost writes.
+//! `docs/design.md` has the argument.
 //!
 //! After the last record, the walk looks at the next **slot** in both zones:
 //!
@@ -10,7 +11,8 @@
 //! | what was there before the last write, whose two heads are there | the end: that write was torn before its end markers |
 //! | anything else | a **gap**: acknowledged writes may be lost |
 //!
-//! It is also a gap if the next segment says that there is more, or if a valid head of a later write follows anywhere.
+//! It is also a gap if the next segment says that there is more, or if a valid head of a later write follows
+//! anywhere.
 
 use std::{collections::BTreeSet, ops::Range, sync::Arc};
 
@@ -151,8 +153,9 @@ impl Walk {
             [Slot::End(_), _] | [_, Slot::End(_)] => true,
             [Slot::Begun(_), Slot::Begun(_)] => true,
             [Slot::Unused, Slot::Missing] => heads.is_some(),
-            // A record that is longer than a page can end beyond the unused markers. And if a write is repeated after the
-            // disk was full, the first attempt may be found together with parts of the second.
+            // A record that is longer than a page can end beyond the unused markers. And if a write is
+            // repeated after the disk was full, the first attempt may be found together with parts of the
+            // second.
             [Slot::Missing, Slot::Missing] => heads.is_some_and(|(index, data)| {
                 index != data || at.index >= self.findings.segment.zones().unused(last.index).end
             }),
@@ -198,7 +201,8 @@ impl Walk {
         })
     }
 
-    /// Returns the record in `slot` with its bytes and the end of its write, if that begins at `start` and fits the segment.
+    /// Returns the record in `slot` with its bytes and the end of its write, if that begins at `start` and
+    /// fits the segment.
     fn decode<'a>(&self, slot: &'a Slot, start: u64) -> Option<(Record, &'a [u8], Offsets)> {
         let Slot::Record(head, bytes) = slot else { return None };
         if head.start() != start {
@@ -274,8 +278,8 @@ impl Walk {
         Ok(())
     }
 
-    /// Searches the rest of both zones. Returns whether a write has begun after the current place, and the first such write
-    /// whose record is intact.
+    /// Searches the rest of both zones. Returns whether a write has begun after the current place, and the
+    /// first such write whose record is intact.
     fn find_later_write(&mut self) -> Result<(bool, Option<Offsets>), OpenError> {
         let mut is_found = false;
         let mut first = None::<Offsets>;
@@ -284,7 +288,8 @@ impl Walk {
             while let Some(found) = self.find_stamp(offset + HEAD_BYTES, end.min(self.window.size))? {
                 offset = found;
                 let slot = self.slot(offset)?;
-                // The head of a torn write has no checksum of its own, but in the data zone it names its own offset.
+                // The head of a torn write has no checksum of its own, but in the data zone it names its own
+                // offset.
                 let is_valid = |head: &Head| !matches!(slot, Slot::Begun(_)) || head.start() == offset;
                 let Some(head) = slot.head().filter(is_valid) else { continue };
                 let data = head.start();
@@ -344,7 +349,8 @@ impl Findings {
         );
     }
 
-    /// Plans the unused markers after `end`, and an end marker in the chosen `zones`. The last write begins at `last`.
+    /// Plans the unused markers after `end`, and an end marker in the chosen `zones`. The last write begins
+    /// at `last`.
     pub(crate) fn restore_end(&mut self, last: Offsets, end: Offsets, zones: [bool; 2]) {
         let seed = self.segment.seed;
         let unused = self.segment.zones().unused(end.index);
@@ -367,8 +373,8 @@ impl Findings {
         self.patches.push((offset..offset + bytes.len() as u64, bytes));
     }
 
-    /// Writes the patches, and makes them durable. Data that cannot be read are overwritten only if `may_clear`, because the
-    /// error may be temporary, and they may be the last copy of an entry.
+    /// Writes the patches, and makes them durable. Data that cannot be read are overwritten only if
+    /// `may_clear`, because the error may be temporary, and they may be the last copy of an entry.
     pub(crate) fn write_patches(&self, may_clear: bool) -> Result<(), OpenError> {
         for (range, bytes) in &self.patches {
             let is_unreadable =

@@ -9,8 +9,8 @@ use crate::{
     segment::Segment,
 };
 
-/// One part of each zone, which moves forward as the zone is read. Memory use is limited by the file's real size, not by
-/// lengths that are stored in the file.
+/// One part of each zone, which moves forward as the zone is read. Memory use is limited by the file's real
+/// size, not by lengths that are stored in the file.
 pub(super) struct Window {
     segment: Arc<Segment>,
     /// The real size of the file.

@@ -6,7 +6,8 @@
 //! chunk: …
 //! ```
 //!
-//! All chunks have 1 MiB of data, except for the last one, which has less. Each checksum depends on the chunk's number.
+//! All chunks have 1 MiB of data, except for the last one, which has less. Each checksum depends on the
+//! chunk's number.
 
 use std::{
     io::{self, Write},
@@ -31,9 +32,9 @@ const SNAPSHOT: FileType = FileType { magic: *b"QUORSNAP", version: 3 };
 pub(super) const CHUNK_BYTES: u64 = 1 << 20;
 const CHECKSUM_BYTES: u64 = 4;
 
-/// The file is flushed each time after this many bytes. The log uses the same disk, and its flushes have to wait for
-/// those of the snapshot. With small steps, a client waits for a moment. If a large snapshot were flushed at once, it
-/// would wait for seconds.
+/// The file is flushed each time after this many bytes. The log uses the same disk, and its flushes have to
+/// wait for those of the snapshot. With small steps, a client waits for a moment. If a large snapshot were
+/// flushed at once, it would wait for seconds.
 const FLUSH_BYTES: u64 = 8 << 20;
 
 /// The log and the group to which a snapshot belongs.

@@ -1,7 +1,7 @@
 //! Saves, opens and removes the snapshots of a log.
 //!
-//! The file of a snapshot gets its final name when all of it is durable. It becomes the current snapshot when a frame
-//! of the log refers to it.
+//! The file of a snapshot gets its final name when all of it is durable. It becomes the current snapshot when
+//! a frame of the log refers to it.
 
 pub(crate) mod file;
 
@@ -61,8 +61,8 @@ impl DiskReader {
             let Some(last) = self.group.state.read().start.snapshot() else { return Ok(None) };
             match self.open_snapshot(last) {
                 Ok(snapshot) => return Ok(Some(snapshot)),
-                // The file was removed, because two newer snapshots have been saved in the meantime. Try again with the
-                // current one.
+                // The file was removed, because two newer snapshots have been saved in the meantime. Try
+                // again with the current one.
                 Err(_) if self.group.state.read().start.snapshot != last => {}
                 Err(error) => return Err(error.into_retryable()),
             }
@@ -79,7 +79,8 @@ impl DiskReader {
         Ok(Snapshot { last, membership, data })
     }
 
-    /// Like [`snapshot`](crate::consensus::Storage::snapshot), but from the disk, and not from the cache of the operating system.
+    /// Like [`snapshot`](crate::consensus::Storage::snapshot), but from the disk, and not from the cache of
+    /// the operating system.
     #[doc(hidden)]
     pub fn uncached_snapshot(&self) -> Result<Option<Snapshot>, StorageError> {
         let name = FileName::Snapshot(self.group.id, self.group.state.read().start.snapshot);
@@ -89,7 +90,8 @@ impl DiskReader {
         self.snapshot()
     }
 
-    /// Records in the group that its snapshot is damaged, if a read of the snapshot up to `last` has shown that.
+    /// Records in the group that its snapshot is damaged, if a read of the snapshot up to `last` has shown
+    /// that.
     fn record_snapshot_damage(&self, last: EntryId, error: &OpenError) {
         let mut state = self.group.state.write();
         if self.shared.on_damage == OnDamage::Repair && error.is_damage() && state.start.snapshot == last {

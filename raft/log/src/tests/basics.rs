@@ -202,7 +202,8 @@ fn a_thread_prepares_segments_while_the_log_is_written() {
     assert!(segments(directory.path()) <= 2, "{:?}", names(directory.path()));
 }
 
-/// A panic of the file system while it creates a spare file must not stop the log, on whichever thread it happens.
+/// A panic of the file system while it creates a spare file must not stop the log, on whichever thread it
+/// happens.
 #[test]
 fn a_log_does_not_wait_for_a_thread_that_has_panicked() {
     let (directory, files) = (directory(), Observed::default());

@@ -272,8 +272,8 @@ fn a_group_with_a_long_old_log_is_asked_for_a_snapshot() {
         fill_segments(&mut busy, 1);
     }
     assert_eq!(segments_of(directory.path())[0], segment(directory.path(), 1));
-    // The entries before its snapshot are too large to be written again, so they are dropped when they keep old
-    // segments alive.
+    // The entries before its snapshot are too large to be written again, so they are dropped when they keep
+    // old segments alive.
     long.compact(snapshot_at(1, 20), 19).unwrap();
     assert_eq!(held(&long).split(' ').count(), 19);
     fill_segments(&mut busy, 6);

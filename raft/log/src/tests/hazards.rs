@@ -21,8 +21,8 @@ fn hazard_01_a_torn_write_is_dropped_as_a_whole() {
 #[test]
 fn hazard_01_parts_of_two_writes_do_not_make_one() {
     let (directory, other) = (directory(), directory());
-    // Two logs with the same id, whose second writes differ. This simulates two writes to the same place, of which the
-    // first has reached the disk only in part.
+    // Two logs with the same id, whose second writes differ. This simulates two writes to the same place, of
+    // which the first has reached the disk only in part.
     for (path, votes_for) in [(directory.path(), 1), (other.path(), 2)] {
         let mut storage = open(path);
         storage.write(&ready_of(run(1, 1, 1))).unwrap();
@@ -104,8 +104,8 @@ fn hazard_02_failed_directory_flush_also_fails_the_log() {
     assert!(storage.write(&ready_of(run(1, 2, 2))).is_err());
 }
 
-/// The name of the new segment is not durable, and the next flush of the directory may report success without writing
-/// it.
+/// The name of the new segment is not durable, and the next flush of the directory may report success without
+/// writing it.
 #[test]
 fn hazard_02_segment_whose_name_is_not_durable_is_discarded_on_reopening() {
     let (directory, files) = (directory(), Observed::default());
@@ -354,7 +354,8 @@ fn hazard_08_a_write_that_is_repeated_with_more_frames_may_be_torn() {
     let (first, record) = (fs::read(&path).unwrap(), to_usize(at.data)..to_usize(writes(&path)[1].entries));
     storage.write(&ready_of(run(1, 4, 99))).unwrap();
     kill(storage);
-    // The first attempt has not reached the index zone, and only its record has not been overwritten in the data zone.
+    // The first attempt has not reached the index zone, and only its record has not been overwritten in the
+    // data zone.
     overwrite(&path, at.index, &before[to_usize(at.index)..][..16]);
     overwrite(&path, at.data, &first[record]);
     assert!(crate::inspect(directory.path()).unwrap().log.is_ok());

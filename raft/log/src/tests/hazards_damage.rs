@@ -123,8 +123,8 @@ fn hazard_07_a_commit_index_beyond_the_log_is_refused() {
     assert_eq!(damage(directory.path()).what, "g0: entry 3 is committed, but the log ends at 2");
 }
 
-/// Overwrites a random part of the log with random bytes. The result may be damage or a torn tail, but every entry that
-/// is read must be correct.
+/// Overwrites a random part of the log with random bytes. The result may be damage or a torn tail, but every
+/// entry that is read must be correct.
 #[test]
 fn hazard_14_noise_is_never_read_as_entries() {
     let directory = directory();

@@ -1,6 +1,7 @@
 //! Tests of the log on disk, with real files and with a file system that can be told to fail.
 //!
-//! A test whose name begins with `hazard_` and a number covers the hazard with that number in `docs/disk-format.md`.
+//! A test whose name begins with `hazard_` and a number covers the hazard with that number in
+//! `docs/disk-format.md`.
 
 mod basics;
 mod files;

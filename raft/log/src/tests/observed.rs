@@ -1,7 +1,7 @@
 //! The real file system, which records all changes and can be told to fail.
 //!
-//! Flushes are only recorded. These tests cannot cut the power of a real disk, so they would not notice a difference,
-//! and on a busy disk they would spend most of their time waiting for flushes. The tests in
+//! Flushes are only recorded. These tests cannot cut the power of a real disk, so they would not notice a
+//! difference, and on a busy disk they would spend most of their time waiting for flushes. The tests in
 //! `raft/simulator/tests/durability` simulate power failures.
 
 use std::{
@@ -67,12 +67,14 @@ impl Observed {
         self.inner.lock().failures.clear();
     }
 
-    /// Makes a page fail like a bad sector: it cannot be read, and can only be written as a whole, which repairs it.
+    /// Makes a page fail like a bad sector: it cannot be read, and can only be written as a whole, which
+    /// repairs it.
     pub(crate) fn make_unreadable(&self, name: &OsStr, page: u64) {
         self.inner.lock().unreadable = Some((name.to_owned(), page));
     }
 
-    /// Makes the next reads fail with these errors, and all later ones with the last. Without any, reads work again.
+    /// Makes the next reads fail with these errors, and all later ones with the last. Without any, reads work
+    /// again.
     pub(crate) fn fail_reads(&self, errors: &[io::ErrorKind]) {
         self.inner.lock().read_errors = errors.to_vec();
     }

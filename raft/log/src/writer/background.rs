@@ -1,9 +1,10 @@
-//! Work that must not delay commits: preparing the next segment, and removing files that are no longer needed.
+//! Work that must not delay commits: preparing the next segment, and removing files that are no longer
+//! needed.
 //!
-//! When the current segment is half full, the background worker makes sure that a spare file is ready to become the
-//! next one. If the disk is full, making the spare file fails at this point, while the current segment still has room.
-//! The background worker does not start earlier, because filling a whole new file with zeros is expensive. Until then,
-//! an old segment may become free, which can be reused without that.
+//! When the current segment is half full, the background worker makes sure that a spare file is ready to
+//! become the next one. If the disk is full, making the spare file fails at this point, while the current
+//! segment still has room. The background worker does not start earlier, because filling a whole new file
+//! with zeros is expensive. Until then, an old segment may become free, which can be reused without that.
 
 use std::{
     collections::VecDeque,
@@ -95,8 +96,8 @@ impl BackgroundWorker {
         self.tasks = None;
     }
 
-    /// Orders a spare file, because the current segment is half full. If making it fails, the log continues in the
-    /// current segment, and this function can be called again.
+    /// Orders a spare file, because the current segment is half full. If making it fails, the log continues
+    /// in the current segment, and this function can be called again.
     pub(crate) fn request_spare(&self) {
         {
             let mut spares = self.runner.spares.lock();
@@ -108,8 +109,8 @@ impl BackgroundWorker {
         self.submit(Box::new(TaskRunner::prepare_spare));
     }
 
-    /// Returns a file of at least `size` bytes that can become a segment. If one is being made, waits for it. If there
-    /// is none, makes one.
+    /// Returns a file of at least `size` bytes that can become a segment. If one is being made, waits for it.
+    /// If there is none, makes one.
     ///
     /// # Errors
     /// Returns [`OpenError::Io`] if the disk is full. In that case, the log has not changed.
@@ -142,8 +143,8 @@ impl BackgroundWorker {
         if spares.ready.is_empty() { spares.failure.clone() } else { None }
     }
 
-    /// Like [`failure`](Self::failure), but tries again before it first reports a shortage. In an idle log, the failed
-    /// attempt may be long ago.
+    /// Like [`failure`](Self::failure), but tries again before it first reports a shortage. In an idle log,
+    /// the failed attempt may be long ago.
     pub(crate) fn confirm_failure(&self) -> Option<Arc<OpenError>> {
         let mut spares = self.runner.spares.lock();
         let has_failed = spares.failure.is_some() && spares.ready.is_empty();
@@ -188,8 +189,8 @@ impl BackgroundWorker {
             None => self.runner.execute(task),
             Some(tasks) => {
                 if tasks.send(task).is_err() {
-                    // The background thread has panicked. From now on, segments are made by the calls that need them,
-                    // and old ones are not removed.
+                    // The background thread has panicked. From now on, segments are made by the calls that
+                    // need them, and old ones are not removed.
                     self.runner.spares.lock().in_progress = false;
                 }
             }
@@ -211,7 +212,8 @@ impl TaskQueue {
     }
 }
 
-/// Marks the work of the background thread as finished when it ends, even by a panic, so that no other thread waits for it.
+/// Marks the work of the background thread as finished when it ends, even by a panic, so that no other thread
+/// waits for it.
 struct WorkerGuard(Arc<TaskRunner>);
 
 impl Drop for WorkerGuard {
@@ -221,11 +223,11 @@ impl Drop for WorkerGuard {
     }
 }
 
-/// Returns the maximum number of spare files. Only one is made at a time, so there are more only if old segments are
-/// reused.
+/// Returns the maximum number of spare files. Only one is made at a time, so there are more only if old
+/// segments are reused.
 ///
-/// When segments are small, a new snapshot may free several of them at once. Keeping them saves the time to fill new
-/// files with zeros. Together, they need no more space than two segments of the default size.
+/// When segments are small, a new snapshot may free several of them at once. Keeping them saves the time to
+/// fill new files with zeros. Together, they need no more space than two segments of the default size.
 pub(crate) fn spares_max(segment_bytes: u64) -> usize {
     usize::try_from((2 * DiskOptions::SEGMENT_BYTES_DEFAULT / segment_bytes).clamp(2, 8)).unwrap_or(2)
 }
@@ -275,11 +277,13 @@ impl TaskRunner {
         prepared
     }
 
-    /// Makes an old segment a spare file, or removes it. If that fails, the file remains until the log is opened again.
+    /// Makes an old segment a spare file, or removes it. If that fails, the file remains until the log is
+    /// opened again.
     fn retire(&self, segment: Arc<Segment>) {
         let sequence = segment.sequence();
         let has_room = self.spares.lock().ready.len() < spares_max(self.segment_bytes);
-        // Only reuse the file if no reader uses this segment any more, because readers must not see the new contents.
+        // Only reuse the file if no reader uses this segment any more, because readers must not see the new
+        // contents.
         let retired = match Arc::try_unwrap(segment) {
             Ok(segment) if has_room && segment.header.size == self.segment_bytes => self.reuse(segment),
             Ok(segment) => self.remove(&segment),
@@ -294,7 +298,8 @@ impl TaskRunner {
     fn reuse(&self, segment: Segment) -> Result<(), OpenError> {
         let files = &*self.shared.files;
         let directory = &*self.shared.directory;
-        // Rename the file before changing it. A file with the name of a segment must never contain anything else.
+        // Rename the file before changing it. A file with the name of a segment must never contain anything
+        // else.
         let number = self.spares.lock().take_number();
         let path = FileName::Spare(number).path(directory);
         files.rename(&segment.path, &path).context("rename", &segment.path)?;

@@ -10,7 +10,8 @@ use crate::{
 const SEGMENTS_MIN: u64 = 8;
 
 impl Shared {
-    /// Warns that an old file of the log could not be deleted. The log tries again when it is opened the next time.
+    /// Warns that an old file of the log could not be deleted. The log tries again when it is opened the next
+    /// time.
     pub(crate) fn record_leftover(&self, error: &OpenError) {
         event!(
             self.conditions,

@@ -50,10 +50,12 @@ pub(super) fn require(holds: bool, otherwise: &str) -> Result<(), StorageError> 
 }
 
 impl LogWriter {
-    /// Stages a frame of a group with these entries. Changes to the next segment if it does not fit into the current one.
+    /// Stages a frame of a group with these entries. Changes to the next segment if it does not fit into the
+    /// current one.
     ///
     /// # Errors
-    /// Returns [`StorageError::Full`] if the disk has no room for another segment. In that case, nothing was staged.
+    /// Returns [`StorageError::Full`] if the disk has no room for another segment. In that case, nothing was
+    /// staged.
     pub(super) fn stage<'a>(
         &mut self,
         frame: GroupFrame,
@@ -112,7 +114,8 @@ impl LogWriter {
                 return Err(error);
             }
         };
-        // From now on, recovery notices if the next segment is missing. Apart from that, the log is complete without the seal.
+        // From now on, recovery notices if the next segment is missing. Apart from that, the log is complete
+        // without the seal.
         match self.write_last(Frame::Seal, Reserve::Nothing) {
             Err(StorageError::Full(error)) => {
                 debug!(self.shared.logger, "cannot seal the old segment: {error}");
@@ -125,8 +128,8 @@ impl LogWriter {
         Ok(())
     }
 
-    /// Turns a spare file into the next segment, and returns its new path. The segment and its name are durable when
-    /// this function returns.
+    /// Turns a spare file into the next segment, and returns its new path. The segment and its name are
+    /// durable when this function returns.
     fn activate(&self, spare: &SpareFile, header: &Header) -> Result<PathBuf, StorageError> {
         let Shared { files, directory, .. } = &*self.shared;
         let postpone_or_fail = |error| self.shared.postpone_or_fail(error);
@@ -161,16 +164,16 @@ impl LogWriter {
     /// Writes the staged frames, makes them durable, and publishes them to readers.
     ///
     /// # Errors
-    /// Returns [`StorageError::Full`] if the disk had no room for them. They stay staged, and the next flush writes them to the
-    /// same place again. After any other error, the log has failed for good.
+    /// Returns [`StorageError::Full`] if the disk had no room for them. They stay staged, and the next flush
+    /// writes them to the same place again. After any other error, the log has failed for good.
     pub(super) fn flush(&mut self) -> Result<(), StorageError> {
         if self.staged.is_empty() { Ok(()) } else { self.write(self.first_needed()) }
     }
 
     /// Makes one write with one flush, and then frees the segments before `first_segment`.
     ///
-    /// So a segment is released only by a later write than the one that has made it obsolete. If a crash cuts off a copy, the
-    /// original is still there.
+    /// So a segment is released only by a later write than the one that has made it obsolete. If a crash cuts
+    /// off a copy, the original is still there.
     fn write(&mut self, first_segment: u64) -> Result<(), StorageError> {
         self.is_closed = false;
         let was_half_full = self.staged.is_half_full();
@@ -191,7 +194,8 @@ impl LogWriter {
         Ok(())
     }
 
-    /// Makes a write without frames, if that confirms entries or releases segments. If the disk is full, a later write does this.
+    /// Makes a write without frames, if that confirms entries or releases segments. If the disk is full, a
+    /// later write does this.
     pub(super) fn confirm(&mut self) -> Result<(), StorageError> {
         let is_useful = !self.is_confirmed || self.first_needed() > self.first_segment();
         if !is_useful
@@ -209,8 +213,8 @@ impl LogWriter {
     /// Makes the frame that `stage` stages durable by itself, and confirms it.
     ///
     /// # Errors
-    /// Returns [`StorageError::Full`] if the disk is full. The frame then has no effect, unless a crash follows at once. After
-    /// any other error of a write, the log has failed for good.
+    /// Returns [`StorageError::Full`] if the disk is full. The frame then has no effect, unless a crash
+    /// follows at once. After any other error of a write, the log has failed for good.
     pub(super) fn write_alone(
         &mut self,
         stage: impl FnOnce(&mut Self) -> Result<(), StorageError>,
@@ -230,7 +234,8 @@ impl LogWriter {
         mut start: LogStart,
     ) -> Result<(), StorageError> {
         self.write_alone(|writer| {
-            // The garbage collection of segments, or a repair, may have moved the beginning of the log further in the meantime.
+            // The garbage collection of segments, or a repair, may have moved the beginning of the log
+            // further in the meantime.
             start.base = std::cmp::max_by_key(log.state.read().base(), start.base, |base| base.index);
             writer.stage(GroupFrame::new(log.id, hard_state, Change::Compact(start)), std::iter::empty())
         })

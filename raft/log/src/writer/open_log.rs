@@ -27,8 +27,8 @@ pub(crate) struct OpenLog {
     pub(crate) shared: Arc<Shared>,
     thread: Option<JoinHandle<()>>,
     writer: Arc<Mutex<LogWriter>>,
-    // This must be the last field, because fields are dropped in order. Another process may open the log as soon as the
-    // lock is released.
+    // This must be the last field, because fields are dropped in order. Another process may open the log as
+    // soon as the lock is released.
     _lock: Box<dyn Send + Sync>,
 }
 
@@ -55,8 +55,8 @@ impl OpenLog {
     /// Returns an error if a write or a flush has failed before, for any group.
     pub(crate) fn writer(&self) -> Result<WriterGuard<'_>, StorageError> {
         let writer = self.writer.lock();
-        // This check must come after taking the lock, because a write of another group may have failed while this
-        // thread was waiting.
+        // This check must come after taking the lock, because a write of another group may have failed while
+        // this thread was waiting.
         self.shared.check()?;
         Ok(WriterGuard(writer))
     }
@@ -70,12 +70,13 @@ impl Drop for OpenLog {
     }
 }
 
-/// Executes the background tasks, and confirms the last write when the log is idle. Until another write follows it, recovery
-/// cannot tell damage to its entries from a crash that has cut it off.
+/// Executes the background tasks, and confirms the last write when the log is idle. Until another write
+/// follows it, recovery cannot tell damage to its entries from a crash that has cut it off.
 fn maintain(tasks: &TaskQueue, writer: &Mutex<LogWriter>) {
     let mut before = None;
     while let next @ (Ok(()) | Err(RecvTimeoutError::Timeout)) = tasks.execute_next(CONFIRM_INTERVAL) {
-        // Do not wait for the lock. A writer can hold it while it waits for a spare file from this thread, which would deadlock.
+        // Do not wait for the lock. A writer can hold it while it waits for a spare file from this thread,
+        // which would deadlock.
         let Some(mut writer) = next.err().and_then(|_| writer.try_lock()).map(WriterGuard) else { continue };
         let end = Some((writer.staged.segment().sequence(), writer.staged.end()));
         if std::mem::replace(&mut before, end) == end && !writer.shared.has_failed() {
@@ -85,8 +86,8 @@ fn maintain(tasks: &TaskQueue, writer: &Mutex<LogWriter>) {
     }
 }
 
-/// Exclusive access to the writer of the log. If a thread panics while it has access, the log fails, so that no other
-/// thread continues from a half-finished write.
+/// Exclusive access to the writer of the log. If a thread panics while it has access, the log fails, so that
+/// no other thread continues from a half-finished write.
 pub(crate) struct WriterGuard<'a>(MutexGuard<'a, LogWriter>);
 
 impl Deref for WriterGuard<'_> {

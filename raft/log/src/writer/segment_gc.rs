@@ -1,15 +1,15 @@
-//! Frees old segments that only a few groups still need. A group with few writes keeps the segment with its last
-//! entries, and the log can only remove whole segments, oldest first.
+//! Frees old segments that only a few groups still need. A group with few writes keeps the segment with its
+//! last entries, and the log can only remove whole segments, oldest first.
 //!
-//! When the log changes to a new segment and less than a quarter of its data is still needed, it looks for the groups
-//! that need the older half of the segments. If such a group has little data, they are copied to the end of the log,
-//! together with other writes and a few groups at a time. If it has much data or damaged entries, it is asked for a
-//! snapshot first, and copied if it still needs these segments when the log is larger by another quarter. So no group can
-//! keep the log from shrinking, not even one that has failed. If little data keep the oldest segment, they
-//! are copied however much of the log is needed.
+//! When the log changes to a new segment and less than a quarter of its data is still needed, it looks for
+//! the groups that need the older half of the segments. If such a group has little data, they are copied to
+//! the end of the log, together with other writes and a few groups at a time. If it has much data or damaged
+//! entries, it is asked for a snapshot first, and copied if it still needs these segments when the log is
+//! larger by another quarter. So no group can keep the log from shrinking, not even one that has failed. If
+//! little data keep the oldest segment, they are copied however much of the log is needed.
 //!
-//! When a group is copied, entries that its snapshot contains are kept only if they are small. If a follower is catching up
-//! with them, they stay where they are instead, and the log grows up to a limit: see
+//! When a group is copied, entries that its snapshot contains are kept only if they are small. If a follower
+//! is catching up with them, they stay where they are instead, and the log grows up to a limit: see
 //! [`StorageWriter::retain_kept_entries`](crate::consensus::StorageWriter::retain_kept_entries).
 
 use std::sync::Arc;
@@ -35,8 +35,8 @@ const BYTES_PER_NEEDED_BYTE: u64 = 4;
 const GROUPS_PER_SEGMENT: u64 = 64;
 /// A group with less data than this can always be written again, however small segments are.
 const GROUP_BYTES_MIN: u64 = 4096;
-/// The amount of data that is written again with each flush, in addition to a quarter of the other data. It is the
-/// smaller one of this size and this fraction of a segment, so that no flush takes much longer.
+/// The amount of data that is written again with each flush, in addition to a quarter of the other data. It
+/// is the smaller one of this size and this fraction of a segment, so that no flush takes much longer.
 const BYTES_PER_FLUSH: u64 = 64 << 10;
 const FLUSHES_PER_SEGMENT: u64 = 16;
 /// The additional cost of writing a group again, because its data has to be read first.
@@ -71,8 +71,8 @@ impl LogWriter {
         }
     }
 
-    /// Copies everything to a new segment, and frees all earlier ones. If `has_read_errors`, does that only if all entries can be
-    /// read, because the errors may be temporary.
+    /// Copies everything to a new segment, and frees all earlier ones. If `has_read_errors`, does that only
+    /// if all entries can be read, because the errors may be temporary.
     pub(crate) fn evacuate(&mut self, has_read_errors: bool) -> Result<(), StorageError> {
         if has_read_errors {
             for log in self.groups.iter() {
@@ -92,7 +92,8 @@ impl LogWriter {
                 SegmentGc { groups, segment, group_bytes_max: u64::MAX, excess_bytes: u64::MAX };
             let before = self.staged.segment().sequence();
             self.stage_copies(u64::MAX).and_then(|()| self.flush())?;
-            // Only another change of segments replaces the plan. Otherwise, a group that is left could not be read.
+            // Only another change of segments replaces the plan. Otherwise, a group that is left could not be
+            // read.
             if self.staged.segment().sequence() == before {
                 break;
             }
@@ -143,7 +144,8 @@ impl LogWriter {
         if state.first_segment().is_none_or(|first| first >= gc.segment) || self.staged.has(log.id) {
             return None;
         }
-        // Entries that the snapshot contains are only useful to followers that are behind, unless the snapshot is damaged.
+        // Entries that the snapshot contains are only useful to followers that are behind, unless the
+        // snapshot is damaged.
         let base = state.base();
         let snapshot = state.start.snapshot;
         if snapshot.index <= base.index

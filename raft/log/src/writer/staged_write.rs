@@ -20,7 +20,8 @@ const BUFFER_BYTES_KEPT: usize = 4 << 20;
 /// The usual room for the record in the buffer. A larger record has to move the entries.
 const RECORD_ROOM: usize = 4096;
 
-/// The room that a write leaves free at the end of each zone, so that the log can go on for a while on a full disk.
+/// The room that a write leaves free at the end of each zone, so that the log can go on for a while on a full
+/// disk.
 #[derive(Clone, Copy)]
 pub(crate) enum Reserve {
     /// For some frames without entries.
@@ -48,7 +49,8 @@ pub(crate) struct StagedWrite {
     segment: Arc<Segment>,
     /// The end of the segment's durable writes, where this one begins.
     end: Offsets,
-    /// Whether the page at the end of the data zone cannot be read. Then only the seal is written, and only to the index zone.
+    /// Whether the page at the end of the data zone cannot be read. Then only the seal is written, and only
+    /// to the index zone.
     pub(crate) is_blocked: bool,
     /// The end of the unused markers, or 0 if a failed write may have overwritten some.
     unused_end: u64,
@@ -118,7 +120,8 @@ impl StagedWrite {
         self.frames_of(group).next().is_some()
     }
 
-    /// Returns the term of the group's entry at `index`, if the staged frames decide it. The log must contain that entry.
+    /// Returns the term of the group's entry at `index`, if the staged frames decide it. The log must contain
+    /// that entry.
     pub(crate) fn term(&self, group: GroupId, index: LogIndex) -> Option<Term> {
         self.frames_of(group).rev().find_map(|frame| {
             let run = frame.runs.iter().rfind(|run| run.first.index <= index).map(|run| run.first);
@@ -166,7 +169,8 @@ impl StagedWrite {
         }
     }
 
-    /// Writes to both zones, and returns the size of the write. The record releases the segments before `first_segment`.
+    /// Writes to both zones, and returns the size of the write. The record releases the segments before
+    /// `first_segment`.
     pub(crate) fn write(&mut self, first_segment: u64) -> Result<WriteSize, OpenError> {
         self.record.index_offset = self.end.index;
         self.record.first_segment = first_segment;
@@ -185,7 +189,8 @@ impl StagedWrite {
         let staged = self.buffer.len();
         self.buffer.resize(start + to_usize(end.data - at.data), 0);
         self.buffer.extend(marker.encode(*seed, end.data, &[]));
-        // If the last page were written only in part, the kernel would have to read the rest of it from the disk first.
+        // If the last page were written only in part, the kernel would have to read the rest of it from the
+        // disk first.
         self.buffer.extend_from_slice(&ZEROS[..to_usize((end.data + HEAD_BYTES).wrapping_neg() % PAGE)]);
         let written =
             if self.is_blocked { Ok(()) } else { file.write_all_at(&self.buffer[start..], at.data) };
@@ -203,7 +208,8 @@ impl StagedWrite {
         Ok(size)
     }
 
-    /// Applies the durable write to `groups`, and prepares for the next one. Returns the groups whose logs have a new beginning.
+    /// Applies the durable write to `groups`, and prepares for the next one. Returns the groups whose logs
+    /// have a new beginning.
     pub(crate) fn publish(
         &mut self,
         size: WriteSize,

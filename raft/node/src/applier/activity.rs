@@ -60,7 +60,8 @@ impl Activity {
         Some((call, (bits >> KIND_BITS).wrapping_add(self.last_applied().0)))
     }
 
-    /// Returns the index of the last entry that was applied. It is updated before the clients get their answers.
+    /// Returns the index of the last entry that was applied. It is updated before the clients get their
+    /// answers.
     pub(crate) fn last_applied(&self) -> LogIndex {
         LogIndex(self.last_applied.load(Ordering::Relaxed))
     }

@@ -1,17 +1,18 @@
-//! State machines that store their state themselves, for example in a database. This module checks that their state
-//! fits the log.
+//! State machines that store their state themselves, for example in a database. This module checks that their
+//! state fits the log.
 //!
-//! Such a state machine stores metadata together with its state. The metadata says which entries of the log the state
-//! contains. When the log is compacted, the storage gets a **checkpoint marker** instead of a snapshot. The checkpoint
-//! marker records that the state machine had synced everything up to this entry.
+//! Such a state machine stores metadata together with its state. The metadata says which entries of the log
+//! the state contains. When the log is compacted, the storage gets a **checkpoint marker** instead of a
+//! snapshot. The checkpoint marker records that the state machine had synced everything up to this entry.
 //!
-//! The state machine commits after each batch, but a crash may undo the commits since its last sync. It always syncs
-//! before the checkpoint marker is written. So even after a crash, the state is never behind the checkpoint marker. If
-//! it is, the data were lost or replaced by an older copy, and the node must not start with them.
+//! The state machine commits after each batch, but a crash may undo the commits since its last sync. It
+//! always syncs before the checkpoint marker is written. So even after a crash, the state is never behind the
+//! checkpoint marker. If it is, the data were lost or replaced by an older copy, and the node must not start
+//! with them.
 //!
-//! The state is not ahead of the log either, because an entry is applied only when it is committed, and durable in this
-//! node's log. The exception is a log that has lost entries through damage. Such a node skips these entries when they
-//! come again, and makes no copies of its state until then.
+//! The state is not ahead of the log either, because an entry is applied only when it is committed, and
+//! durable in this node's log. The exception is a log that has lost entries through damage. Such a node skips
+//! these entries when they come again, and makes no copies of its state until then.
 
 use std::io::{self, Read};
 

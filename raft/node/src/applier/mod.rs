@@ -1,8 +1,9 @@
 //! Executes jobs with the state machine: applies batches, answers queries, and begins snapshots.
 //!
 //! A command or a query may take long, and clients may send thousands at once. So the applier works in [time
-//! slices](time_slice), and keeps the rest as its **backlog**. Entries and queries have a slice each, so that neither can
-//! starve the other. A query may be answered later than its place among the jobs, because a newer state is as correct.
+//! slices](time_slice), and keeps the rest as its **backlog**. Entries and queries have a slice each, so that
+//! neither can starve the other. A query may be answered later than its place among the jobs, because a newer
+//! state is as correct.
 
 pub(crate) mod activity;
 pub(crate) mod checkpoint;
@@ -48,7 +49,8 @@ use crate::{
 
 /// A job for the state machine.
 pub(crate) enum ApplyJob {
-    /// Apply committed entries, and pass the responses to the clients. Each waiter has the index of its first command.
+    /// Apply committed entries, and pass the responses to the clients. Each waiter has the index of its first
+    /// command.
     Apply { entries: Vec<Entries>, waiters: Vec<(LogIndex, Waiter)> },
     /// Answer a query. The entries that it must see were in earlier jobs.
     Answer(AnyQuery, Waiter),
@@ -91,8 +93,8 @@ pub(crate) struct ApplyReport {
     pub(crate) snapshot_task: Option<SnapshotTask>,
 }
 
-/// The clients of the jobs that the applier has taken. They are shared, so that another thread can answer them if the state
-/// machine hangs.
+/// The clients of the jobs that the applier has taken. They are shared, so that another thread can answer
+/// them if the state machine hangs.
 #[derive(Default)]
 pub(crate) struct Waiters {
     /// In the order of the log, each with the index of its first command.
@@ -114,7 +116,8 @@ pub(crate) struct Applier<S: StateMachine> {
     outcomes: Vec<(LogIndex, Outcome<S::Response>)>,
     /// The index of the command that is being applied.
     applying: Option<LogIndex>,
-    /// The last entry that the state machine contains. Entries up to here may still come after a start, and are skipped.
+    /// The last entry that the state machine contains. Entries up to here may still come after a start, and
+    /// are skipped.
     pub(crate) applied_id: EntryId,
     /// The last entry of which the state machine knows. Most are told only of commands and snapshots.
     last_seen: LogIndex,
@@ -129,12 +132,12 @@ pub(crate) struct Applier<S: StateMachine> {
 
 /// An [`Applier`] with a state machine of any type.
 pub(crate) trait AnyApplier: Send {
-    /// Executes the backlog, and then the jobs that are in `queue` now. Entries of adjacent jobs form one batch. Entries and
-    /// queries get the time `slice` each.
+    /// Executes the backlog, and then the jobs that are in `queue` now. Entries of adjacent jobs form one
+    /// batch. Entries and queries get the time `slice` each.
     ///
     /// # Errors
-    /// [`StopReason`] if the state machine could not be restored, does not know a command, or panicked. It must not be
-    /// called again after that.
+    /// [`StopReason`] if the state machine could not be restored, does not know a command, or panicked. It
+    /// must not be called again after that.
     fn run(&mut self, queue: &JobQueue<ApplyJob>, slice: Duration) -> Result<ApplyReport, StopReason>;
 
     /// Returns whether there is work left for another run.
@@ -213,7 +216,8 @@ impl<S: StateMachine> Applier<S> {
             self.waiters.lock().queries.push_back((query, waiter));
         }
         let is_last = queue.with_jobs(|jobs| matches!(jobs.back(), Some(ApplyJob::Stop)));
-        // Leave out jobs that arrive meanwhile. Otherwise the clients of the first jobs would wait for the last one.
+        // Leave out jobs that arrive meanwhile. Otherwise the clients of the first jobs would wait for the
+        // last one.
         let mut due = queue.with_jobs(|jobs| jobs.len());
         let mut for_queries = TimeSlice::new(slice);
         self.answer(&mut for_queries, &mut report);
@@ -314,8 +318,8 @@ impl<S: StateMachine> Applier<S> {
         waiter.map_or_else(Vec::new, |waiter| waiter.complete(outcomes))
     }
 
-    /// Begins a snapshot, and returns the function that writes it. For a state machine that stores its state itself,
-    /// the log only needs a checkpoint marker.
+    /// Begins a snapshot, and returns the function that writes it. For a state machine that stores its state
+    /// itself, the log only needs a checkpoint marker.
     fn begin_snapshot(&mut self, plan: &SnapshotPlan) -> Result<WriteSnapshotFn, StopReason> {
         if self.failure().is_some() {
             // The driver did not know of the failure yet.
@@ -328,8 +332,8 @@ impl<S: StateMachine> Applier<S> {
         self.copy(plan.last, false)
     }
 
-    /// Returns a copy of the current state, which contains the log up to `last`. If the state machine stores its state
-    /// itself, it syncs first, so that its files contain the whole state.
+    /// Returns a copy of the current state, which contains the log up to `last`. If the state machine stores
+    /// its state itself, it syncs first, so that its files contain the whole state.
     fn copy(&mut self, last: EntryId, is_export: bool) -> Result<WriteSnapshotFn, StopReason> {
         if last < self.applied_id {
             // The log has lost entries, and has not received them again yet.
@@ -378,7 +382,8 @@ impl<S: StateMachine> Applier<S> {
         Ok(())
     }
 
-    /// Applies an entry. The outcome is unknown if the state machine has passed over it, because it may apply it after a restart.
+    /// Applies an entry. The outcome is unknown if the state machine has passed over it, because it may apply
+    /// it after a restart.
     fn apply_entry(&mut self, entry: &Entry) -> Result<Outcome<S::Response>, StopReason> {
         debug_assert!(self.applying < Some(entry.id.index), "entries are applied in the order of the log");
         let index = entry.id.index;
@@ -424,8 +429,8 @@ impl<S: StateMachine> Applier<S> {
             let own = outcomes.by_ref().skip_while(|(index, _)| *index < first).map(|(_, outcome)| outcome);
             wakes.extend(waiter.complete(own));
         }
-        // Fill all tickets before any thread is woken. Then a client that waits for many responses finds all of them,
-        // and does not compete with this thread for the processor after each one.
+        // Fill all tickets before any thread is woken. Then a client that waits for many responses finds all
+        // of them, and does not compete with this thread for the processor after each one.
         drop(wakes);
         Ok(())
     }
@@ -456,7 +461,8 @@ impl<S: StateMachine> Applier<S> {
 }
 
 impl Waiters {
-    /// Takes the waiters of the commands up to `last`. If a batch goes on after that, its other commands stay.
+    /// Takes the waiters of the commands up to `last`. If a batch goes on after that, its other commands
+    /// stay.
     fn take_commands(&mut self, last: LogIndex) -> Vec<(LogIndex, Waiter)> {
         let count = self.commands.partition_point(|(first, _)| *first <= last);
         let mut taken: Vec<_> = self.commands.drain(..count).collect();
@@ -471,8 +477,8 @@ impl Waiters {
     }
 }
 
-/// Makes a call that opens a file. An applier cannot go on without it, so it waits for as long as the rest of the process holds
-/// all file descriptors. A node that is only starting returns the error.
+/// Makes a call that opens a file. An applier cannot go on without it, so it waits for as long as the rest of
+/// the process holds all file descriptors. A node that is only starting returns the error.
 pub fn wait_for_descriptor<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     loop {
         match call() {

@@ -1,8 +1,9 @@
-//! The threads that call the state machines of a host. No main loop ever does, so a slow call costs no election.
+//! The threads that call the state machines of a host. No main loop ever does, so a slow call costs no
+//! election.
 //!
-//! Tasks take turns, for one time slice each. Only about as many run at a time as there are processors, because more would
-//! take the processors from the main loops. A task that has run for longer than [`SLOW`], now or the last time, does not count
-//! for that limit. So it does not keep the other groups waiting.
+//! Tasks take turns, for one time slice each. Only about as many run at a time as there are processors,
+//! because more would take the processors from the main loops. A task that has run for longer than [`SLOW`],
+//! now or the last time, does not count for that limit. So it does not keep the other groups waiting.
 
 use std::{
     collections::VecDeque,
@@ -36,7 +37,8 @@ use crate::{
 const SLICE: Duration = Duration::from_millis(10);
 /// A run that takes this long is in a call that is slow or hangs.
 const SLOW: Duration = Duration::from_millis(25);
-/// The number of tasks that may run at a time even with fewer processors, because some of them wait for a disk.
+/// The number of tasks that may run at a time even with fewer processors, because some of them wait for a
+/// disk.
 const RUNNING_MIN: usize = 4;
 const THREADS_MAX: usize = 512;
 /// The time for which a thread waits for another task before it ends.
@@ -46,7 +48,8 @@ const KEEP_ALIVE: Duration = Duration::from_secs(5);
 pub(crate) struct ApplyTask {
     pub(crate) queue: JobQueue<ApplyJob>,
     waiters: Arc<Mutex<Waiters>>,
-    /// `None` after the end. The guard is dropped last, because a caller that waits for it may open the state again.
+    /// `None` after the end. The guard is dropped last, because a caller that waits for it may open the state
+    /// again.
     applier: Mutex<Option<(Box<dyn AnyApplier>, LatchGuard)>>,
     node: Arc<Shared>,
     /// Whether the last run was [slow](SLOW).
@@ -87,7 +90,8 @@ impl ApplyTask {
         Arc::new(Self { queue: JobQueue::new(), waiters, applier, node, was_slow: AtomicBool::new(false) })
     }
 
-    /// Drops the jobs that have not begun and all later ones, and tells all clients that the node has stopped.
+    /// Drops the jobs that have not begun and all later ones, and tells all clients that the node has
+    /// stopped.
     pub(crate) fn give_up(&self) {
         let jobs = self.queue.abandon();
         let waiters = std::mem::take(&mut *self.waiters.lock());
@@ -148,7 +152,8 @@ impl ApplyTask {
 }
 
 impl ApplierPool {
-    /// Starts the first thread, which stays until the end. So no task depends on a thread that cannot be started.
+    /// Starts the first thread, which stays until the end. So no task depends on a thread that cannot be
+    /// started.
     pub(crate) fn start(name: String) -> io::Result<Self> {
         let running_max = thread::available_parallelism().map_or(0, usize::from).max(RUNNING_MIN);
         let pool = Arc::new(Pool { name, running_max, state: Mutex::default(), has_work: Condvar::new() });
@@ -179,7 +184,8 @@ impl Pool {
                 < self.running_max
     }
 
-    /// Makes sure that an idle thread will look at the waiting tasks, because each running task may turn out to be slow.
+    /// Makes sure that an idle thread will look at the waiting tasks, because each running task may turn out
+    /// to be slow.
     fn wake_thread(self: &Arc<Self>, state: &mut State) {
         if state.waiting.is_empty() || state.is_waking || (state.polling > 0 && !self.has_room(state)) {
             return;

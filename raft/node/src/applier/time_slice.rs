@@ -11,7 +11,8 @@ const CHEAP_CALL: Duration = Duration::from_nanos(250);
 /// While calls are that cheap, the clock is read only once for this number of them.
 const CHEAP_CALLS_PER_READING: u32 = 16;
 
-/// A time slice for calls of the state machine. A call cannot be interrupted, so the last one may exceed the slice.
+/// A time slice for calls of the state machine. A call cannot be interrupted, so the last one may exceed the
+/// slice.
 pub(super) struct TimeSlice {
     begin: Instant,
     length: Duration,

@@ -72,22 +72,22 @@ impl Contacts {
         heard.map(|contact| (contact.node, context.options.tick.saturating_mul(ago(contact.tick)))).collect()
     }
 
-    /// Returns whether nothing has arrived from `node` for an election timeout. A leader does not wait for such a node
-    /// before it quiesces.
+    /// Returns whether nothing has arrived from `node` for an election timeout. A leader does not wait for
+    /// such a node before it quiesces.
     pub(crate) fn is_silent(&self, node: NodeId, context: &Context) -> bool {
         self.last(node).is_none_or(|heard| context.now() > heard + context.election_ticks)
     }
 
-    /// Returns the members that do not answer this leader. On a follower this is empty, because a follower only hears
-    /// from its leader.
+    /// Returns the members that do not answer this leader. On a follower this is empty, because a follower
+    /// only hears from its leader.
     pub(super) fn silent_members(&self, raw: &RawNode, context: &Context) -> Vec<NodeId> {
         if raw.role() != StateRole::Leader {
             return Vec::new();
         }
         let is_silent = |node: &NodeId| {
             let since = self.last(*node).unwrap_or_default().max(self.leadership_since);
-            // Every member answers each heartbeat. So after two election timeouts without an answer, something is
-            // wrong.
+            // Every member answers each heartbeat. So after two election timeouts without an answer,
+            // something is wrong.
             *node != raw.id() && context.now() > since + 2 * context.election_ticks
         };
         raw.membership().members().filter(is_silent).collect()
@@ -97,8 +97,9 @@ impl Contacts {
     pub(crate) fn misses_its_leader(&self, raw: &RawNode, context: &Context) -> bool {
         let heard = raw.leader().and_then(|leader| self.last(leader));
         let since = heard.unwrap_or_default().max(self.leadership_since);
-        // The news that the leader has quiesced arrives up to one interval after a heartbeat was due, and later if the
-        // delay of the network varies. A follower that gave up before that would wake the leader each time.
+        // The news that the leader has quiesced arrives up to one interval after a heartbeat was due, and
+        // later if the delay of the network varies. A follower that gave up before that would wake the leader
+        // each time.
         let timeout = (3 * context.heartbeat_ticks).max(context.election_ticks / 3);
         context.now() > since + timeout
     }

@@ -10,8 +10,8 @@ use crate::{
     status::Counters,
 };
 
-/// The time without a leader, in election timeouts, after which a node warns. An election may need a second attempt.
-/// And when a cluster starts, the other nodes may still be starting.
+/// The time without a leader, in election timeouts, after which a node warns. An election may need a second
+/// attempt. And when a cluster starts, the other nodes may still be starting.
 const ELECTION_TIMEOUTS: u64 = 10;
 
 /// After this number of attempts to send a snapshot, a leader warns.
@@ -83,8 +83,8 @@ impl Context {
         }
     }
 
-    /// Checks in each tick whether the node is overloaded. `rejected_count` is the number of requests and messages that
-    /// were dropped since the node was started because the queues were full.
+    /// Checks in each tick whether the node is overloaded. `rejected_count` is the number of requests and
+    /// messages that were dropped since the node was started because the queues were full.
     pub(crate) fn check_overload(&mut self, rejected_count: u64) {
         let rejected_count = rejected_count + self.counters.requests_refused;
         if rejected_count > std::mem::replace(&mut self.rejected_count, rejected_count) {

@@ -72,7 +72,8 @@ impl Dispatch {
         self.jobs.push(ApplyJob::Apply { entries, waiters });
     }
 
-    /// Has the applier restore a durable snapshot: one from the leader, or the stored one if it has replaced damaged entries.
+    /// Has the applier restore a durable snapshot: one from the leader, or the stored one if it has replaced
+    /// damaged entries.
     pub(crate) fn restore(&mut self, Snapshot { last, data, .. }: Snapshot, context: &Context) {
         info!(context.logger(), "restoring a snapshot with the state up to entry {last}");
         debug_assert!(last.index > self.last.index, "a snapshot moves the state machine forward");

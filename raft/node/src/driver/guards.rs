@@ -15,13 +15,14 @@ use crate::{
 pub(crate) struct GuardIssuer {
     /// The epoch of the fencing tokens. It never decreases.
     epoch: u64,
-    /// The duration of a guard, from the time when the leader asks its followers whether it still is the leader: ¾ of
-    /// an election timeout.
+    /// The duration of a guard, from the time when the leader asks its followers whether it still is the
+    /// leader: ¾ of an election timeout.
     lasts: Duration,
-    /// The number of ticks for which a new leader waits before it asks for the first time, so that the guards of
-    /// earlier leaders have expired. This is an election timeout.
+    /// The number of ticks for which a new leader waits before it asks for the first time, so that the guards
+    /// of earlier leaders have expired. This is an election timeout.
     timeout: u64,
-    /// `None` while this node is not the leader, or if the program uses no guards. Boxed, because that is usual.
+    /// `None` while this node is not the leader, or if the program uses no guards. Boxed, because that is
+    /// usual.
     leading: Option<Box<Leading>>,
     guard: Option<Arc<SharedGuard>>,
 }
@@ -33,8 +34,8 @@ struct Leading {
     since: u64,
     /// The questions to the followers that are not answered yet, each with the time before it was sent.
     asked: VecDeque<(ReadId, Duration)>,
-    /// The first guard begins when the state machine has applied this entry, which was committed when the followers
-    /// first answered. The epoch is part of the state, and earlier leaders may have changed it.
+    /// The first guard begins when the state machine has applied this entry, which was committed when the
+    /// followers first answered. The epoch is part of the state, and earlier leaders may have changed it.
     must_apply: Option<LogIndex>,
 }
 
@@ -52,26 +53,27 @@ impl GuardIssuer {
         }
     }
 
-    /// Updates the epoch from the state machine. If it has become greater, the next answer of the followers begins a
-    /// guard with a greater token.
+    /// Updates the epoch from the state machine. If it has become greater, the next answer of the followers
+    /// begins a guard with a greater token.
     pub(crate) fn learn_epoch(&mut self, epoch: u64) {
         self.epoch = self.epoch.max(epoch);
     }
 
-    /// Returns whether this node has been the leader for long enough to ask for a guard. `term` is the term that it
-    /// leads, if it is the leader.
+    /// Returns whether this node has been the leader for long enough to ask for a guard. `term` is the term
+    /// that it leads, if it is the leader.
     fn may_ask(&mut self, term: Option<Term>, tick: u64) -> bool {
         if self.leading.as_ref().map(|leading| leading.term) != term {
             let leading = |term| Leading { term, since: tick, asked: VecDeque::new(), must_apply: None };
             self.leading = term.map(leading).map(Box::new);
         }
-        // The first tick may have come directly after the election. So one more tick than `timeout` must pass.
+        // The first tick may have come directly after the election. So one more tick than `timeout` must
+        // pass.
         self.leading.as_ref().is_some_and(|leading| tick > leading.since + self.timeout)
     }
 
-    /// Handles the followers' answer to the question whether this node is still the leader, or a timeout. The state
-    /// machine contains all entries up to `applied`, and the log is committed up to `committed`. Returns whether a guard
-    /// has begun.
+    /// Handles the followers' answer to the question whether this node is still the leader, or a timeout. The
+    /// state machine contains all entries up to `applied`, and the log is committed up to `committed`.
+    /// Returns whether a guard has begun.
     pub(crate) fn on_read(&mut self, read: Read, applied: LogIndex, committed: LogIndex) -> bool {
         let Some(leading) = &mut self.leading else { return false };
         let Some(position) = leading.asked.iter().position(|(id, _)| *id == read.id) else { return false };
@@ -99,8 +101,9 @@ impl GuardIssuer {
         }
     }
 
-    /// If this node is the leader, asks the followers with the next heartbeats whether it still is. If a program uses
-    /// leadership guards, call this before each tick, with the number of ticks so far and the time before the tick.
+    /// If this node is the leader, asks the followers with the next heartbeats whether it still is. If a
+    /// program uses leadership guards, call this before each tick, with the number of ticks so far and the
+    /// time before the tick.
     pub(crate) fn renew(&mut self, raw: &mut RawNode, ticks: u64, now: Duration) {
         let term = (raw.role() == StateRole::Leader).then(|| raw.hard_state().term);
         // If this fails, too many reads are waiting. The next tick tries again.

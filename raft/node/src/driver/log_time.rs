@@ -3,18 +3,20 @@
 //! The leader writes a [`Timestamp`] into each command that it adds to the log. The state machine adds up the
 //! differences between them.
 //!
-//! **The log's time never runs ahead.** Between two commands, it advances by no more than the real time between the
-//! sending of the first and the stamping of the second, apart from rounding and the rates of clocks:
+//! **The log's time never runs ahead.** Between two commands, it advances by no more than the real time
+//! between the sending of the first and the stamping of the second, apart from rounding and the rates of
+//! clocks:
 //!
 //! - Within a term, both timestamps come from one clock, which is read after the command has arrived.
-//! - A new leader counts from the moment when it added the last command of an earlier term to its own log. That is
-//!   after the command was stamped, so no time is counted twice.
+//! - A new leader counts from the moment when it added the last command of an earlier term to its own log.
+//!   That is after the command was stamped, so no time is counted twice.
 //!
-//! **It falls behind only a little.** A node counts while it knows a leader, also as a follower. So a change of leader
-//! loses the time without a leader, and the time that the last command needed to reach the new leader. If that node was
-//! down or cut off meanwhile, the loss is limited by the [timestamps](REFRESH_MIN) that a leader writes while no command
-//! comes. While the state waits for a time, a leader also writes one when it is elected and when it stops. Otherwise servers that
-//! are restarted more often than that would never let time pass.
+//! **It falls behind only a little.** A node counts while it knows a leader, also as a follower. So a change
+//! of leader loses the time without a leader, and the time that the last command needed to reach the new
+//! leader. If that node was down or cut off meanwhile, the loss is limited by the [timestamps](REFRESH_MIN)
+//! that a leader writes while no command comes. While the state waits for a time, a leader also writes one
+//! when it is elected and when it stops. Otherwise servers that are restarted more often than that would
+//! never let time pass.
 
 use std::time::Duration;
 
@@ -26,14 +28,15 @@ use crate::consensus::{Entries, EntryKind, Envelope, LogIndex, Message, RawNode,
 /// The shortest interval at which a leader writes timestamps while no command comes.
 const REFRESH_MIN: Duration = Duration::from_secs(5);
 
-/// After a longer time without commands, the interval is that time divided by this number. So a group that is idle for
-/// a day writes about a hundred timestamps, and no lease is delayed by more than this fraction of its length.
+/// After a longer time without commands, the interval is that time divided by this number. So a group that is
+/// idle for a day writes about a hundred timestamps, and no lease is delayed by more than this fraction of
+/// its length.
 const REFRESH_DIVISOR: u32 = 10;
 
 /// The time at which a leader has added a command to the log, by that leader's monotonic clock.
 ///
-/// The clocks of different leaders cannot be compared, so each term counts from 0. It begins no earlier than the last
-/// command of the terms before it.
+/// The clocks of different leaders cannot be compared, so each term counts from 0. It begins no earlier than
+/// the last command of the terms before it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Timestamp {
     /// The leader's term.
@@ -43,8 +46,8 @@ pub struct Timestamp {
 }
 
 impl Timestamp {
-    /// Returns the milliseconds that have passed since `earlier`, which is the timestamp of an earlier command in the
-    /// same log.
+    /// Returns the milliseconds that have passed since `earlier`, which is the timestamp of an earlier
+    /// command in the same log.
     pub fn ms_since(self, earlier: Self) -> u64 {
         if self.term == earlier.term {
             self.elapsed_ms.saturating_sub(earlier.elapsed_ms)
@@ -72,13 +75,15 @@ pub struct LogClock {
     origin: (Term, Duration),
     /// When this node has last stamped a command of a client, or the leader has changed.
     last_request: Duration,
-    /// See [`Replicated::next_deadline`](crate::Replicated::next_deadline). It counts from the last command that was applied.
+    /// See [`Replicated::next_deadline`](crate::Replicated::next_deadline). It counts from the last command
+    /// that was applied.
     next_deadline: Option<Duration>,
 }
 
 impl LogClock {
     /// `stamp` writes a timestamp into a command. `time_command` returns a command that only carries one.
-    /// `is_request` is false for a command that a server adds by itself, with which the group still counts as idle.
+    /// `is_request` is false for a command that a server adds by itself, with which the group still counts as
+    /// idle.
     pub fn new(
         stamp: impl Fn(Bytes, Timestamp) -> Bytes + Send + 'static,
         time_command: fn() -> Bytes,
@@ -99,8 +104,8 @@ impl LogClock {
         }
     }
 
-    /// Takes a reading of the machine's monotonic clock. Call this after a command or a message has arrived, and before it is
-    /// added to the log.
+    /// Takes a reading of the machine's monotonic clock. Call this after a command or a message has arrived,
+    /// and before it is added to the log.
     pub(crate) fn advance(&mut self, read_at: Duration) {
         let passed = read_at.saturating_sub(std::mem::replace(&mut self.read_at, read_at));
         if self.has_leader {
@@ -153,7 +158,8 @@ impl LogClock {
         }
     }
 
-    /// Does the same for the commands that a follower has forwarded in this message. `now` reads the machine's clock.
+    /// Does the same for the commands that a follower has forwarded in this message. `now` reads the
+    /// machine's clock.
     pub(crate) fn stamp_forwarded(
         &mut self,
         envelope: &mut Envelope,

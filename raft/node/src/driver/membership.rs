@@ -1,8 +1,8 @@
 //! Changes of membership, from their proposal until their clients are told.
 //!
-//! A change is active as soon as its entry is given to the applier. It is reported as done when the state machine has
-//! applied that entry and the change is [settled](crate::consensus::RawNode::settled). From then on, any majority of the new voters
-//! can elect a leader.
+//! A change is active as soon as its entry is given to the applier. It is reported as done when the state
+//! machine has applied that entry and the change is [settled](crate::consensus::RawNode::settled). From then
+//! on, any majority of the new voters can elect a leader.
 
 use slog::info;
 
@@ -20,7 +20,8 @@ use crate::{
 
 /// A request to change the membership.
 pub(crate) struct MembershipChange {
-    /// The membership from which the change was planned. It is refused if that is not the active one any more.
+    /// The membership from which the change was planned. It is refused if that is not the active one any
+    /// more.
     pub(crate) planned_from: Option<Membership>,
     /// `None` only confirms that the active membership is the latest one, and waits until it is settled.
     pub(crate) change: Option<ConfChange>,
@@ -42,9 +43,9 @@ enum Stage {
     InLog(EntryId),
     /// The joint configuration of the change is active. The leader leaves it by itself.
     Leaving,
-    /// The membership is active since the entry at `index`. The `Ready` with this number must be durable too, because a node
-    /// that was removed may be shut down as soon as the client has its response. If this node then forgot the change in a
-    /// crash, it would still count on the removed node.
+    /// The membership is active since the entry at `index`. The `Ready` with this number must be durable too,
+    /// because a node that was removed may be shut down as soon as the client has its response. If this node
+    /// then forgot the change in a crash, it would still count on the removed node.
     Active { membership: Membership, index: LogIndex, ready: u64 },
 }
 
@@ -86,7 +87,8 @@ impl MembershipChanges {
         }
     }
 
-    /// Handles the committed changes in `ready`, which the core has put in effect, and then a change of leadership.
+    /// Handles the committed changes in `ready`, which the core has put in effect, and then a change of
+    /// leadership.
     pub(crate) fn on_ready(&mut self, ready: &Ready, raw: &RawNode, context: &Context) {
         for AppliedConfChange { id, result, .. } in &ready.conf_changes {
             let is_own = |stage: &Stage| matches!(stage, Stage::InLog(own) if own == id);
@@ -139,7 +141,8 @@ impl MembershipChanges {
         }
     }
 
-    /// Tells the clients whose changes are done. `persisted` is the number of the last `Ready` that is durable.
+    /// Tells the clients whose changes are done. `persisted` is the number of the last `Ready` that is
+    /// durable.
     pub(crate) fn settle(&mut self, raw: &RawNode, applied: LogIndex, persisted: u64) {
         self.end(|stage, _| match stage {
             Stage::Active { membership, index, ready } if *index <= applied && *ready <= persisted => {

@@ -35,8 +35,8 @@ impl MemoryBudget {
     pub(crate) fn settle(&mut self, own: usize) {
         if own != self.taken {
             debug_assert!(self.used.load(Ordering::Relaxed) >= self.taken, "the budget includes every share");
-            // If the size has become smaller, this adds a negative number in two's complement. The sum itself is never
-            // negative.
+            // If the size has become smaller, this adds a negative number in two's complement. The sum itself
+            // is never negative.
             self.used.fetch_add(own.wrapping_sub(self.taken), Ordering::Relaxed);
             self.taken = own;
         }

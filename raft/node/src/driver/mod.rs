@@ -1,6 +1,7 @@
 //! The state of a node and of the clients that wait for it, without threads, channels or clocks.
 //!
-//! Each module has one type that owns its part of that state. [`main_loop`](crate::main_loop) calls them in the right order.
+//! Each module has one type that owns its part of that state. [`main_loop`](crate::main_loop) calls them in
+//! the right order.
 
 pub(crate) mod contacts;
 pub(crate) mod context;
@@ -51,11 +52,13 @@ use crate::{
     status::NodeStatus,
 };
 
-/// A [`RawNode`] together with the clients that wait for it. The driver makes all decisions of the runtime, and never blocks.
+/// A [`RawNode`] together with the clients that wait for it. The driver makes all decisions of the runtime,
+/// and never blocks.
 ///
-/// It puts messages into its outbox, and creates **jobs** for the writer and the applier. These must each execute and report
-/// their jobs in order. One report may cover many jobs. If an entry must be durable before it is applied, the driver creates
-/// the second job only after the report of the first. So each job may take as long as it needs.
+/// It puts messages into its outbox, and creates **jobs** for the writer and the applier. These must each
+/// execute and report their jobs in order. One report may cover many jobs. If an entry must be durable before
+/// it is applied, the driver creates the second job only after the report of the first. So each job may take
+/// as long as it needs.
 ///
 /// Dropping the driver tells its clients that the node has stopped.
 pub(crate) struct Driver {
@@ -78,8 +81,9 @@ pub(crate) struct Driver {
 }
 
 impl Driver {
-    /// Opens a node with the state that is in `storage`. If there is a snapshot, the state machine is restored from it,
-    /// unless it [stores its state itself](StateMachine::recover) and that contains as much.
+    /// Opens a node with the state that is in `storage`. If there is a snapshot, the state machine is
+    /// restored from it, unless it [stores its state itself](StateMachine::recover) and that contains as
+    /// much.
     ///
     /// # Errors
     /// [`StartError`] if the configuration is not valid, or the storage cannot be read or is
@@ -243,8 +247,8 @@ impl Driver {
             || self.proposals.has_next(&self.raw, &self.context)
     }
 
-    /// Returns whether the node may be quiesced: it has no work, and no client or operator waits for it. Queries that the
-    /// applier has do not count, because it answers them without the loop.
+    /// Returns whether the node may be quiesced: it has no work, and no client or operator waits for it.
+    /// Queries that the applier has do not count, because it answers them without the loop.
     pub(crate) fn is_idle(&self) -> bool {
         !self.has_work()
             && self.proposals.len() + self.reads.waiting() == 0
@@ -257,8 +261,8 @@ impl Driver {
             && self.raw.can_quiesce(|node| self.contacts.is_silent(node, &self.context))
     }
 
-    /// Returns whether a node that is stopping has transferred its leadership and answered its clients, or the time for that is
-    /// over. Without a leader, it does not wait for their answers.
+    /// Returns whether a node that is stopping has transferred its leadership and answered its clients, or
+    /// the time for that is over. Without a leader, it does not wait for their answers.
     pub(crate) fn may_stop(&self) -> bool {
         let is_drained = self.proposals.len() + self.reads.waiting() == 0 || self.raw.leader().is_none();
         // Until a change has ended, the other members may have no majority without this one.

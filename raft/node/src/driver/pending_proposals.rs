@@ -15,8 +15,8 @@ use crate::{
 
 /// The clients that wait for entries in the log, or for proposals that were forwarded to the leader.
 ///
-/// Clients are matched to entries by their ids, not by their order. Another leader may replace some of the entries.
-/// With a simple queue, each client would then get the response to another client's command.
+/// Clients are matched to entries by their ids, not by their order. Another leader may replace some of the
+/// entries. With a simple queue, each client would then get the response to another client's command.
 #[derive(Default)]
 pub(crate) struct PendingProposals {
     /// Ordered by the index of the first entry for which each client waits.
@@ -43,8 +43,8 @@ struct PendingProposal {
 }
 
 impl PendingProposal {
-    /// Returns whether the client's entries may still come after `committed` in the log. If not, each of them is either
-    /// in the log up to `committed`, or will never be committed.
+    /// Returns whether the client's entries may still come after `committed` in the log. If not, each of them
+    /// is either in the log up to `committed`, or will never be committed.
     ///
     /// This follows from the safety properties of Raft:
     ///
@@ -56,11 +56,11 @@ impl PendingProposal {
         self.client.count() > 0 && self.first.index > committed.index && self.first.term >= committed.term
     }
 
-    /// Returns how many of the client's entries may be in the log up to `committed`, if only the id of that last entry
-    /// is known.
+    /// Returns how many of the client's entries may be in the log up to `committed`, if only the id of that
+    /// last entry is known.
     ///
-    /// A log that contains one of them also contains those before it (§5.3, Log Matching). So these are always the
-    /// first ones.
+    /// A log that contains one of them also contains those before it (§5.3, Log Matching). So these are
+    /// always the first ones.
     fn count_skipped_by(&self, committed: EntryId) -> usize {
         let end = match self.first.term.cmp(&committed.term) {
             Ordering::Less => committed.index,
@@ -85,8 +85,8 @@ impl PendingProposal {
         self.client.split_front(count)
     }
 
-    /// Handles a jump of the log to `committed`, for example because of a snapshot. Tells the client about the entries
-    /// that are decided now. Returns the rest if some are still open.
+    /// Handles a jump of the log to `committed`, for example because of a snapshot. Tells the client about
+    /// the entries that are decided now. Returns the rest if some are still open.
     fn settle(mut self, committed: EntryId, leader: Option<NodeId>) -> Option<Self> {
         if !self.is_open(committed) {
             let passed = self.count_skipped_by(committed);
@@ -110,8 +110,8 @@ impl PendingProposals {
         self.entries_awaited + self.forwarded.len()
     }
 
-    /// Adds a client that waits for entries in the log: for `first`, and for those after it if `client` waits for
-    /// more than one request.
+    /// Adds a client that waits for entries in the log: for `first`, and for those after it if `client` waits
+    /// for more than one request.
     pub(crate) fn wait_for_entries(&mut self, first: EntryId, client: Waiter, now: u64) {
         let waiter = PendingProposal { first, client, since: now, lost_at: None };
         let Some(waiter) = waiter.settle(self.committed, None) else { return };
@@ -126,8 +126,8 @@ impl PendingProposals {
         }
     }
 
-    /// Adds a client that waits for forwarded proposals: for `first`, and for those after it if `client` waits for
-    /// more than one request. The core reports each of them separately.
+    /// Adds a client that waits for forwarded proposals: for `first`, and for those after it if `client`
+    /// waits for more than one request. The core reports each of them separately.
     pub(crate) fn wait_for_forwards(&mut self, first: ForwardId, mut client: Waiter) {
         for n in 0..client.count() {
             let replaced = self.forwarded.insert(first.nth(n), client.split_front(1));
@@ -147,8 +147,9 @@ impl PendingProposals {
         client.fail(outcome);
     }
 
-    /// Handles committed entries, which will be applied next. Calls `found` for each client with entries in `run`, so
-    /// that it gets the responses. Refuses clients whose entries were overwritten by those in `run`.
+    /// Handles committed entries, which will be applied next. Calls `found` for each client with entries in
+    /// `run`, so that it gets the responses. Refuses clients whose entries were overwritten by those in
+    /// `run`.
     pub(crate) fn on_committed(
         &mut self,
         run: &[Entry],
@@ -161,8 +162,8 @@ impl PendingProposals {
         let is_new_term = last.term > self.committed.term;
         self.committed = last;
         self.committed_at = now;
-        // The client that also waits for entries after `run`. There is at most one, because each index of a term has
-        // only one entry.
+        // The client that also waits for entries after `run`. There is at most one, because each index of a
+        // term has only one entry.
         let mut open = None;
         while self.in_log.front().is_some_and(|waiter| waiter.first.index <= last.index)
             && let Some(mut waiter) = self.in_log.pop_front()
@@ -182,8 +183,8 @@ impl PendingProposals {
             self.entries_awaited += waiter.client.count();
             self.in_log.push_front(waiter);
         }
-        // If a new term has begun, entries of older terms may be waiting further back. These can never be committed any
-        // more.
+        // If a new term has begun, entries of older terms may be waiting further back. These can never be
+        // committed any more.
         if is_new_term {
             self.settle(leader);
         }
@@ -208,8 +209,8 @@ impl PendingProposals {
         self.entries_awaited = self.in_log.iter().map(|waiter| waiter.client.count()).sum();
     }
 
-    /// Handles a change of leadership. The entries of other terms may never be committed, so the timeout of their
-    /// clients begins now.
+    /// Handles a change of leadership. The entries of other terms may never be committed, so the timeout of
+    /// their clients begins now.
     pub(crate) fn on_leadership(&mut self, leadership: Leadership, now: u64) {
         let led_term = leadership.leader.map(|_| leadership.term);
         for waiter in self.in_log.iter_mut().filter(|waiter| led_term != Some(waiter.first.term)) {
@@ -217,8 +218,8 @@ impl PendingProposals {
         }
     }
 
-    /// Gives clients an unknown outcome if they have waited for more than `timeout` ticks since their leader stepped
-    /// down, or since the last commit.
+    /// Gives clients an unknown outcome if they have waited for more than `timeout` ticks since their leader
+    /// stepped down, or since the last commit.
     pub(crate) fn on_tick(&mut self, now: u64, timeout: u64) {
         debug_assert_eq!(
             self.entries_awaited,

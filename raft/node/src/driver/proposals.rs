@@ -1,8 +1,8 @@
 //! The commands of clients, from their arrival until the applier gets them.
 //!
-//! A batch of commands waits in a queue until it can be proposed. Usually that is at once, but it may have to wait for a
-//! leader, or for the end of a **pause**. A pause holds new commands back for a moment, so that a backup can copy all groups
-//! at the same point in time. It ends by itself, and safety never depends on it.
+//! A batch of commands waits in a queue until it can be proposed. Usually that is at once, but it may have to
+//! wait for a leader, or for the end of a **pause**. A pause holds new commands back for a moment, so that a
+//! backup can copy all groups at the same point in time. It ends by itself, and safety never depends on it.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -118,7 +118,8 @@ impl Proposals {
         self.pause.is_none() && (raw.leader().is_some() || !may_wait)
     }
 
-    /// Takes the next commands to propose. The caller must pass the result to [`on_proposed`](Self::on_proposed).
+    /// Takes the next commands to propose. The caller must pass the result to
+    /// [`on_proposed`](Self::on_proposed).
     pub(crate) fn next(&mut self, raw: &RawNode, context: &mut Context) -> Option<Proposal> {
         while self.has_next(raw, context) {
             let (proposal, _) = self.queue.pop_front()?;
@@ -165,8 +166,8 @@ impl Proposals {
         let mut waiters = Vec::new();
         for run in entries {
             self.pending.on_committed(run, raw.leader(), now, |own, waiter| {
-                // Only commands have responses. If a client waits for another kind of entry, a peer has sent wrong
-                // information. The client then gets an unknown outcome.
+                // Only commands have responses. If a client waits for another kind of entry, a peer has sent
+                // wrong information. The client then gets an unknown outcome.
                 if own.iter().all(|entry| entry.kind() == EntryKind::Normal) {
                     self.dispatched += own.len();
                     waiters.extend(own.first().map(|first| (first.id.index, waiter)));
@@ -185,8 +186,8 @@ impl Proposals {
         }
     }
 
-    /// Holds new commands back for `time`, and ends an earlier pause. Tells `client` the commit index as soon as the
-    /// earlier commands of this node are decided, but after half of that time at the latest.
+    /// Holds new commands back for `time`, and ends an earlier pause. Tells `client` the commit index as soon
+    /// as the earlier commands of this node are decided, but after half of that time at the latest.
     pub(crate) fn pause(
         &mut self,
         time: Duration,
@@ -220,8 +221,9 @@ impl Proposals {
         self.pause.is_some()
     }
 
-    /// Removes forwarded commands that the state machine [does not know](crate::StateMachine::check) from a message, so
-    /// that they never get into the log, together with the rest of their batches. Returns the refusal for the follower.
+    /// Removes forwarded commands that the state machine [does not know](crate::StateMachine::check) from a
+    /// message, so that they never get into the log, together with the rest of their batches. Returns the
+    /// refusal for the follower.
     pub(crate) fn remove_unknown(
         &mut self,
         envelope: &mut Envelope,
@@ -247,8 +249,9 @@ impl Proposals {
             );
             sequences.extend(batch.iter().filter_map(|proposal| Some(proposal.forward_id()?.sequence)));
         }
-        // Only the leader of that term may answer. Another node may have led that term before it was restarted with
-        // this version, and may have accepted another copy of the same command. Then a refusal would be wrong.
+        // Only the leader of that term may answer. Another node may have led that term before it was
+        // restarted with this version, and may have accepted another copy of the same command. Then a refusal
+        // would be wrong.
         let term = raw.hard_state().term;
         let is_leader = raw.role() == StateRole::Leader && envelope.term == term;
         (is_leader && !sequences.is_empty()).then(|| {

@@ -1,7 +1,7 @@
 //! Clients that wait until the state is current enough for their queries, or for a copy of it (thesis §6.4).
 //!
-//! A linearizable read goes through three [stages](Stage), and can time out in each of them. If its read index is lost, it
-//! goes back to the first one: a read changes nothing, so it is safe to ask again.
+//! A linearizable read goes through three [stages](Stage), and can time out in each of them. If its read
+//! index is lost, it goes back to the first one: a read changes nothing, so it is safe to ask again.
 
 use std::collections::BTreeMap;
 
@@ -89,7 +89,8 @@ impl Reads {
         self.is_time_to_ask
     }
 
-    /// Asks for read indexes. All reads of the same kind share one, because they have arrived before it was asked for.
+    /// Asks for read indexes. All reads of the same kind share one, because they have arrived before it was
+    /// asked for.
     pub(crate) fn ask(&mut self, raw: &mut RawNode) {
         if !std::mem::take(&mut self.is_time_to_ask) {
             return;
@@ -126,8 +127,9 @@ impl Reads {
 
     /// Gives the applier the reads whose entries are in its earlier jobs.
     ///
-    /// While the node `awaits_restore` of a snapshot from the leader, the snapshot's membership is already active, but the state
-    /// machine does not have its state yet. An export would be inconsistent, so it waits for that too.
+    /// While the node `awaits_restore` of a snapshot from the leader, the snapshot's membership is already
+    /// active, but the state machine does not have its state yet. An export would be inconsistent, so it
+    /// waits for that too.
     pub(crate) fn dispatch(&mut self, dispatch: &mut Dispatch, raw: &RawNode, awaits_restore: bool) {
         let last = dispatch.last;
         while let Some(stage) =
@@ -152,9 +154,9 @@ impl Reads {
         }
     }
 
-    /// Refuses the reads whose deadline has passed. The time in which the applier works on the committed entries that a read waits
-    /// for does not count, because another attempt would have to wait for as many. That ends when the applier
-    /// is stuck.
+    /// Refuses the reads whose deadline has passed. The time in which the applier works on the committed
+    /// entries that a read waits for does not count, because another attempt would have to wait for as many.
+    /// That ends when the applier is stuck.
     pub(super) fn on_tick(&mut self, raw: &RawNode, dispatch: &Dispatch, context: &Context) {
         let now = context.now();
         let is_stuck = dispatch.has_timed_out(raw.role(), context);

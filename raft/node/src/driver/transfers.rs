@@ -1,4 +1,5 @@
-//! Transfers leadership (thesis §3.10): when an operator asks for it, and when this node cannot go on leading.
+//! Transfers leadership (thesis §3.10): when an operator asks for it, and when this node cannot go on
+//! leading.
 
 use slog::{debug, info, warn};
 
@@ -42,7 +43,8 @@ pub(super) enum HandOver {
 }
 
 impl Transfers {
-    /// Transfers leadership to `to` for a client: see [`Handle::transfer_leader`](crate::Handle::transfer_leader).
+    /// Transfers leadership to `to` for a client: see
+    /// [`Handle::transfer_leader`](crate::Handle::transfer_leader).
     pub(crate) fn request(
         &mut self,
         to: NodeId,
@@ -61,7 +63,8 @@ impl Transfers {
                 Err(_) => completion.complete(Outcome::refused(RefusalReason::Busy, leader)),
             };
         }
-        // A follower could forward the request to the leader, but would never learn the result. So it refuses.
+        // A follower could forward the request to the leader, but would never learn the result. So it
+        // refuses.
         match if leads { raw.transfer_leader(to) } else { Err(TransferError::NotLeader { leader }) } {
             Ok(()) => {
                 completion.mark_in_doubt();
@@ -173,7 +176,8 @@ impl Transfers {
         self.stop_deadline.is_some()
     }
 
-    /// Returns whether a node that is stopping can stop now. `is_drained` says whether it has answered its clients.
+    /// Returns whether a node that is stopping can stop now. `is_drained` says whether it has answered its
+    /// clients.
     pub(super) fn may_stop(&self, is_drained: bool, now: u64) -> bool {
         self.stop_deadline.is_some_and(|deadline| now >= deadline || (is_drained && !self.is_handing_over))
     }

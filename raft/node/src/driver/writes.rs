@@ -1,7 +1,7 @@
 //! The jobs for the writer, the `Ready`s that wait for them, and a storage that is full.
 //!
-//! While the storage is full, the node refuses commands, and checks for free space now and then. Reads, elections and changes
-//! of membership go on.
+//! While the storage is full, the node refuses commands, and checks for free space now and then. Reads,
+//! elections and changes of membership go on.
 
 use std::{collections::VecDeque, io, sync::Arc};
 
@@ -13,16 +13,16 @@ use crate::{
     writer::{WriteJob, WriteReport},
 };
 
-/// The maximum number of ticks between two attempts to free space. Each attempt may write as much as a whole segment of
-/// the log.
+/// The maximum number of ticks between two attempts to free space. Each attempt may write as much as a whole
+/// segment of the log.
 const WAIT_MAX: u64 = 64;
 
 #[derive(Default)]
 pub(crate) struct Writes {
     /// The next jobs for the writer, in their order.
     pub(crate) jobs: Vec<WriteJob>,
-    /// The numbers of the `Ready`s that are being written, oldest first. Each says whether it contains anything that must be
-    /// durable. If not, it only has to wait for those before it.
+    /// The numbers of the `Ready`s that are being written, oldest first. Each says whether it contains
+    /// anything that must be durable. If not, it only has to wait for those before it.
     pub(super) pending: VecDeque<(u64, bool)>,
     /// The number of the last `Ready` that is durable.
     pub(crate) persisted: u64,
@@ -81,8 +81,8 @@ impl Writes {
         self.jobs.push(job);
     }
 
-    /// Removes the `Ready`s that need not wait any longer, given that all up to number `written` are durable. Returns the
-    /// number of the last one.
+    /// Removes the `Ready`s that need not wait any longer, given that all up to number `written` are durable.
+    /// Returns the number of the last one.
     pub(crate) fn take_persisted(&mut self, written: u64) -> Option<u64> {
         let done =
             self.pending.iter().take_while(|(number, must_sync)| *number <= written || !must_sync).count();
@@ -107,8 +107,8 @@ impl Writes {
         }
     }
 
-    /// Has the writer look for free space, if that is due in this tick. Returns the number of the attempt. Each wait is twice
-    /// as long as the one before.
+    /// Has the writer look for free space, if that is due in this tick. Returns the number of the attempt.
+    /// Each wait is twice as long as the one before.
     pub(super) fn retry_if_full(&mut self, context: &Context) -> Option<usize> {
         let full = self.out_of_space.as_mut().filter(|full| context.now() >= full.next_attempt)?;
         full.attempts += 1;

@@ -1,7 +1,7 @@
 //! The methods with which a program changes the membership (thesis §4).
 //!
-//! The node knows only one operation: it proposes a single change, and answers when that is settled. Everything else is a
-//! loop around it on the caller's thread.
+//! The node knows only one operation: it proposes a single change, and answers when that is settled.
+//! Everything else is a loop around it on the caller's thread.
 
 use std::time::Duration;
 
@@ -18,45 +18,47 @@ use crate::{
 };
 
 impl<S> Handle<S> {
-    /// Proposes a single change of membership. Only the leader accepts it. The ticket completes when the change is
-    /// [settled](crate::consensus::RawNode::settled), with the membership that is active then. If the leader leaves a joint configuration
-    /// by itself, that is part of the change. If it loses its leadership meanwhile, the outcome is
-    /// [unknown](UnknownReason::LeadershipLost).
+    /// Proposes a single change of membership. Only the leader accepts it. The ticket completes when the
+    /// change is [settled](crate::consensus::RawNode::settled), with the membership that is active then. If
+    /// the leader leaves a joint configuration by itself, that is part of the change. If it loses its
+    /// leadership meanwhile, the outcome is [unknown](UnknownReason::LeadershipLost).
     ///
-    /// A new voter counts towards the quorum at once, even if its log is still empty. Then the cluster may have to wait
-    /// until it has caught up. [`add_voter`](Self::add_voter) avoids that.
+    /// A new voter counts towards the quorum at once, even if its log is still empty. Then the cluster may
+    /// have to wait until it has caught up. [`add_voter`](Self::add_voter) avoids that.
     pub fn change_membership(&self, change: ConfChange) -> Ticket<Membership> {
         self.request_change(None, Some(change))
     }
 
-    /// Makes `node` a learner, which receives the log but has no vote. A voter loses its vote. Otherwise, this is like
-    /// [`set_membership`](Self::set_membership).
+    /// Makes `node` a learner, which receives the log but has no vote. A voter loses its vote. Otherwise,
+    /// this is like [`set_membership`](Self::set_membership).
     pub fn add_learner(&self, node: NodeId, timeout: Duration) -> Outcome<Membership> {
         self.reach(timeout, |membership| as_learner(membership, node).into_iter().collect())
     }
 
-    /// Makes `node` a voter, when it has caught up. Otherwise, this is like [`set_membership`](Self::set_membership).
+    /// Makes `node` a voter, when it has caught up. Otherwise, this is like
+    /// [`set_membership`](Self::set_membership).
     pub fn add_voter(&self, node: NodeId, timeout: Duration) -> Outcome<Membership> {
         self.reach(timeout, |membership| as_voter(membership, node).into_iter().collect())
     }
 
-    /// Removes `node` from the cluster. A leader that removes itself then hands over. The removed node may never
-    /// learn that it was removed, so switch it off when the outcome is `Applied`. Otherwise, this is like
-    /// [`set_membership`](Self::set_membership).
+    /// Removes `node` from the cluster. A leader that removes itself then hands over. The removed node may
+    /// never learn that it was removed, so switch it off when the outcome is `Applied`. Otherwise, this is
+    /// like [`set_membership`](Self::set_membership).
     pub fn remove(&self, node: NodeId, timeout: Duration) -> Outcome<Membership> {
         self.reach(timeout, |membership| {
             membership.contains(node).then_some(ChangeStep::Remove(node)).into_iter().collect()
         })
     }
 
-    /// Replaces the whole membership, and waits at most for `timeout` until that is done. A node that is in both lists becomes
-    /// a voter. Only the leader accepts this. After any outcome, it is safe to ask again.
+    /// Replaces the whole membership, and waits at most for `timeout` until that is done. A node that is in
+    /// both lists becomes a voter. Only the leader accepts this. After any outcome, it is safe to ask again.
     ///
-    /// New voters are first added as learners, and promoted when they have caught up, so that the cluster never has to wait
-    /// for them (thesis §4.2.1). One that does [not catch up](MembershipError::NotCaughtUp) in time stays a learner.
+    /// New voters are first added as learners, and promoted when they have caught up, so that the cluster
+    /// never has to wait for them (thesis §4.2.1). One that does [not catch up](MembershipError::NotCaughtUp)
+    /// in time stays a learner.
     ///
-    /// A new node must be running already. Its storage begins without members, or with those with which the cluster began.
-    /// The node learns of all later changes from the log.
+    /// A new node must be running already. Its storage begins without members, or with those with which the
+    /// cluster began. The node learns of all later changes from the log.
     pub fn set_membership(
         &self,
         voters: &[NodeId],
@@ -66,8 +68,8 @@ impl<S> Handle<S> {
         self.reach(timeout, |membership| steps_to(membership, voters, learners))
     }
 
-    /// Changes the membership `from` the given one to these members at once. If they are the same, the ticket only waits until
-    /// the membership is settled.
+    /// Changes the membership `from` the given one to these members at once. If they are the same, the ticket
+    /// only waits until the membership is settled.
     pub fn replace_membership(
         &self,
         from: &Membership,
@@ -85,7 +87,8 @@ impl<S> Handle<S> {
             let core = self.status().core;
             let membership = &core.membership;
             let steps = plan(&core.membership);
-            // Only new voters of a valid change are added as learners. The node refuses all other changes itself.
+            // Only new voters of a valid change are added as learners. The node refuses all other changes
+            // itself.
             let is_valid =
                 core.role == StateRole::Leader && membership.after(&change_of(steps.clone())).is_ok();
             let new_voters: Vec<_> =
@@ -101,7 +104,8 @@ impl<S> Handle<S> {
                     core.leader,
                 );
             }
-            // A node that has just become the leader may not have published that yet. It must not skip the learners.
+            // A node that has just become the leader may not have published that yet. It must not skip the
+            // learners.
             if core.role != StateRole::Leader && self.stop_reason().is_none() {
                 let error = ConfChangeError::NotLeader { leader: core.leader };
                 return Outcome::Refused(Refusal::of_conf_change(error, core.leader));
@@ -119,10 +123,12 @@ impl<S> Handle<S> {
         }
     }
 
-    /// Waits until the learner has caught up, or this node has lost its leadership. Returns `false` if the time is over first.
+    /// Waits until the learner has caught up, or this node has lost its leadership. Returns `false` if the
+    /// time is over first.
     ///
-    /// In each round, the learner must receive the entries that the log had when the round began. It has caught up when that
-    /// takes less than an election timeout, because the remaining entries then take no longer either (thesis §4.2.1).
+    /// In each round, the learner must receive the entries that the log had when the round began. It has
+    /// caught up when that takes less than an election timeout, because the remaining entries then take no
+    /// longer either (thesis §4.2.1).
     fn catches_up(&self, learner: NodeId, time_left: impl Fn() -> Duration) -> bool {
         let mut round = None;
         while !time_left().is_zero() {

@@ -35,8 +35,8 @@ use crate::{
     transport::Inbox,
 };
 
-/// Proposes commands to a running node, asks its state machine, and changes the membership. Clones refer to the same
-/// node.
+/// Proposes commands to a running node, asks its state machine, and changes the membership. Clones refer to
+/// the same node.
 ///
 /// No method blocks, except for those that take a timeout. A request returns a [`Ticket`] for its outcome.
 pub struct Handle<S> {
@@ -56,13 +56,13 @@ impl<S: StateMachine> Handle<S> {
         ticket
     }
 
-    /// Proposes many commands at once, which are applied in this order. One ticket returns the responses to all of
-    /// them.
+    /// Proposes many commands at once, which are applied in this order. One ticket returns the responses to
+    /// all of them.
     ///
-    /// This is cheaper than many calls of [`propose`](Self::propose). A leader accepts either all of the commands or
-    /// none. If it loses its leadership after that, it is possible that only the first ones are applied: see
-    /// [`PartlyApplied`](crate::UnknownReason::PartlyApplied). A follower forwards them in one message, and
-    /// refuses them if they are [too large](RefusalReason::TooLarge) for that.
+    /// This is cheaper than many calls of [`propose`](Self::propose). A leader accepts either all of the
+    /// commands or none. If it loses its leadership after that, it is possible that only the first ones are
+    /// applied: see [`PartlyApplied`](crate::UnknownReason::PartlyApplied). A follower forwards them in one
+    /// message, and refuses them if they are [too large](RefusalReason::TooLarge) for that.
     pub fn propose_all<C: Into<Bytes>>(
         &self,
         commands: impl IntoIterator<Item = C>,
@@ -70,14 +70,14 @@ impl<S: StateMachine> Handle<S> {
         self.propose_batch(commands.into_iter().map(Into::into).collect(), None, Outcomes::all)
     }
 
-    /// Proposes a command only if this node is the leader of `term`. The command is never forwarded to another leader.
-    /// If this node does not lead `term`, the command is refused with [`TermNotLed`](RefusalReason::TermNotLed), and
-    /// does not get into any log.
+    /// Proposes a command only if this node is the leader of `term`. The command is never forwarded to
+    /// another leader. If this node does not lead `term`, the command is refused with
+    /// [`TermNotLed`](RefusalReason::TermNotLed), and does not get into any log.
     ///
-    /// Use this in a service whose leader reads the state and decides on commands from it, such as a scheduler. After
-    /// it has read the state, another node may become the leader for a while and change the state, and then this node
-    /// may become the leader again. Its command would then be based on an old state. So note the term first, then read,
-    /// and then propose the command in that term:
+    /// Use this in a service whose leader reads the state and decides on commands from it, such as a
+    /// scheduler. After it has read the state, another node may become the leader for a while and change the
+    /// state, and then this node may become the leader again. Its command would then be based on an old
+    /// state. So note the term first, then read, and then propose the command in that term:
     ///
     /// ```
     /// # use quorate_node::{Handle, Outcome, StateMachine, Ticket};
@@ -91,15 +91,15 @@ impl<S: StateMachine> Handle<S> {
     /// # }
     /// ```
     ///
-    /// This protects against other leaders, but not against other clients: their commands may still be applied in
-    /// between during the same term. If that can happen, include the expected state in the command, and have the state
-    /// machine compare it.
+    /// This protects against other leaders, but not against other clients: their commands may still be
+    /// applied in between during the same term. If that can happen, include the expected state in the
+    /// command, and have the state machine compare it.
     pub fn propose_in_term(&self, term: Term, command: impl Into<Bytes>) -> Ticket<S::Response> {
         self.propose_batch(vec![command.into()], Some(term), Outcomes::only)
     }
 
-    /// Queries the state machine. The query is linearizable: the answer includes the effect of every command that any
-    /// client knew to be applied before this call. Nothing is written to the log.
+    /// Queries the state machine. The query is linearizable: the answer includes the effect of every command
+    /// that any client knew to be applied before this call. Nothing is written to the log.
     ///
     /// If there is no leader, the query waits for one, at most for
     /// [`Options::request_timeout`](crate::Options::request_timeout).
@@ -107,7 +107,8 @@ impl<S: StateMachine> Handle<S> {
         self.query_at(query, Consistency::Linearizable)
     }
 
-    /// Queries the state machine. `consistency` determines how current the answer must be: see [`Consistency`].
+    /// Queries the state machine. `consistency` determines how current the answer must be: see
+    /// [`Consistency`].
     pub fn query_at(&self, query: S::Query, consistency: Consistency) -> Ticket<S::Answer> {
         let (waiter, ticket) = self.waiter(1, |metrics| &metrics.queries, Outcomes::only);
         if let Some(waiter) = waiter {
@@ -122,11 +123,12 @@ impl<S> Handle<S> {
         Self { shared, state_machine: PhantomData }
     }
 
-    /// Copies the whole state, for example for a backup. The copy includes the effect of every command that any client
-    /// knew to be applied before this call. This works on followers too.
+    /// Copies the whole state, for example for a backup. The copy includes the effect of every command that
+    /// any client knew to be applied before this call. This works on followers too.
     ///
-    /// For the node, this is as expensive as beginning a snapshot ([`StateMachine::snapshot`]). It writes nothing to
-    /// its disk, and does not change its log. The caller's thread [writes](Export::write) the copy.
+    /// For the node, this is as expensive as beginning a snapshot ([`StateMachine::snapshot`]). It writes
+    /// nothing to its disk, and does not change its log. The caller's thread [writes](Export::write) the
+    /// copy.
     pub fn export(&self) -> Ticket<Export> {
         self.export_at(Consistency::Linearizable)
     }
@@ -143,8 +145,8 @@ impl<S> Handle<S> {
         self.shared.id
     }
 
-    /// Like [`export`](Self::export). `consistency` says how current the copy must be. If the majority is lost, ask
-    /// for [`Consistency::AtLeast`] the commit index in the [status](Self::status).
+    /// Like [`export`](Self::export). `consistency` says how current the copy must be. If the majority is
+    /// lost, ask for [`Consistency::AtLeast`] the commit index in the [status](Self::status).
     pub fn export_at(&self, consistency: Consistency) -> Ticket<Export> {
         let (completion, ticket) = self.ticket();
         let waiter = Waiter::new(1, |outcomes| completion.fill(outcomes.only()));
@@ -152,8 +154,8 @@ impl<S> Handle<S> {
         ticket
     }
 
-    /// Returns an index up to which the state machine of this node has applied the log. Answers that it gave before this
-    /// call do not depend on later entries.
+    /// Returns an index up to which the state machine of this node has applied the log. Answers that it gave
+    /// before this call do not depend on later entries.
     pub fn last_applied(&self) -> LogIndex {
         self.shared.activity.last_applied()
     }
@@ -169,40 +171,40 @@ impl<S> Handle<S> {
         self.shared.to_loop.control(Control::TransferAndStop);
     }
 
-    /// Transfers leadership to `to` (thesis §3.10). Only the leader accepts this. The outcome is `Applied` when `to`
-    /// has become the leader. If it has not within an election timeout, the transfer [has
+    /// Transfers leadership to `to` (thesis §3.10). Only the leader accepts this. The outcome is `Applied`
+    /// when `to` has become the leader. If it has not within an election timeout, the transfer [has
     /// failed](RefusalReason::NotTransferred). Commands may be refused for a moment meanwhile. If `to` leads
     /// already, any node confirms that with a quorum.
     pub fn transfer_leader(&self, to: NodeId) -> Ticket<()> {
         self.request(|completion| Request::TransferLeader(to, completion))
     }
 
-    /// Makes the node start an election now, without waiting for its timer. [`status`](Self::status) shows whether it
-    /// has won.
+    /// Makes the node start an election now, without waiting for its timer. [`status`](Self::status) shows
+    /// whether it has won.
     pub fn campaign(&self) {
         self.shared.to_loop.control(Control::Campaign);
     }
 
-    /// Returns the latest status of the node. The node updates it in every tick, and when the leader or the membership
-    /// changes.
+    /// Returns the latest status of the node. The node updates it in every tick, and when the leader or the
+    /// membership changes.
     #[must_use]
     pub fn status(&self) -> NodeStatus {
         self.shared.status()
     }
 
-    /// Returns an iterator over the status of the node, with a new item whenever something important has changed: see
-    /// [`StatusChanges`].
+    /// Returns an iterator over the status of the node, with a new item whenever something important has
+    /// changed: see [`StatusChanges`].
     #[must_use]
     pub fn status_changes(&self) -> StatusChanges {
         StatusChanges { node: Arc::clone(&self.shared), last: None }
     }
 
-    /// Returns an iterator that reports when this node becomes the leader and when it stops being the leader. Use it
-    /// for work that only one node may do at a time, such as running a scheduler or writing to a shared disk. See
-    /// [`LeadershipChanges`].
+    /// Returns an iterator that reports when this node becomes the leader and when it stops being the leader.
+    /// Use it for work that only one node may do at a time, such as running a scheduler or writing to a
+    /// shared disk. See [`LeadershipChanges`].
     ///
-    /// After the first call, this node sends heartbeats in every tick while it is the leader, to confirm that it still
-    /// is.
+    /// After the first call, this node sends heartbeats in every tick while it is the leader, to confirm that
+    /// it still is.
     #[must_use]
     pub fn leadership(&self) -> LeadershipChanges {
         let changes = LeadershipChanges::new(&self.shared);
@@ -211,8 +213,8 @@ impl<S> Handle<S> {
         changes
     }
 
-    /// Returns the node's metrics, which can be rendered for Prometheus. Other parts of the program can add their own
-    /// metrics to them.
+    /// Returns the node's metrics, which can be rendered for Prometheus. Other parts of the program can add
+    /// their own metrics to them.
     #[must_use]
     pub fn metrics(&self) -> Metrics {
         let added = Arc::clone(self.shared.metric_sources.get_or_init(Arc::default));
@@ -225,7 +227,8 @@ impl<S> Handle<S> {
         self.shared.stop_reason()
     }
 
-    /// Returns the waiter for a batch of `count` requests, and its ticket. An empty batch is done at once, and has no waiter.
+    /// Returns the waiter for a batch of `count` requests, and its ticket. An empty batch is done at once,
+    /// and has no waiter.
     fn waiter<T: Send + 'static, R: Send + 'static>(
         &self,
         count: usize,
@@ -267,8 +270,8 @@ impl<S> Handle<S> {
         S: StateMachine,
     {
         let (waiter, ticket) = self.waiter(commands.len(), |metrics| &metrics.commands, convert);
-        // Check the commands here and not in the loop. The state machine may have to decode them, and the threads of clients
-        // can do that in parallel.
+        // Check the commands here and not in the loop. The state machine may have to decode them, and the
+        // threads of clients can do that in parallel.
         let is_known = commands.iter().all(|command| (self.shared.check)(command).is_ok());
         match waiter.map(|waiter| Request::Propose(Proposal { commands, term, waiter })) {
             Some(request) if is_known => self.shared.request(request),
@@ -278,14 +281,15 @@ impl<S> Handle<S> {
         ticket
     }
 
-    /// Holds new commands back for `time`, or ends that with a time of zero. The outcome is the commit index after the
-    /// earlier commands.
+    /// Holds new commands back for `time`, or ends that with a time of zero. The outcome is the commit index
+    /// after the earlier commands.
     pub fn pause_commands(&self, time: Duration) -> Ticket<LogIndex> {
         self.request(|completion| Request::Pause(time, completion))
     }
 
-    /// Returns whether the stored snapshot contains the entries up to `last`. The first call (`is_first`) has the node make
-    /// such a snapshot, and remove these entries from its log. Later calls only poll for the result.
+    /// Returns whether the stored snapshot contains the entries up to `last`. The first call (`is_first`) has
+    /// the node make such a snapshot, and remove these entries from its log. Later calls only poll for the
+    /// result.
     pub fn discard_log(&self, last: LogIndex, is_first: bool) -> Ticket<bool> {
         let (completion, ticket) = self.ticket();
         self.shared.to_loop.control(Control::DiscardLog { last, is_first, completion });
@@ -297,8 +301,8 @@ impl<S> Handle<S> {
         self.shared.activity.current()
     }
 
-    /// Returns whether this thread is inside a call of this node's state machine, or inside a callback that its applier or a
-    /// main loop makes. If it waited for the node, it would wait for itself.
+    /// Returns whether this thread is inside a call of this node's state machine, or inside a callback that
+    /// its applier or a main loop makes. If it waited for the node, it would wait for itself.
     pub fn would_deadlock(&self) -> bool {
         self.shared.activity.role().needs_this_thread()
     }
@@ -323,8 +327,9 @@ impl<S> Handle<S> {
     }
 }
 
-/// If the node's queue is full, a message or a report is dropped. Raft sends messages again, and needs none of the reports.
-/// Snapshots, the ends of their transfers, and reports of a server that is down have room of their own.
+/// If the node's queue is full, a message or a report is dropped. Raft sends messages again, and needs none
+/// of the reports. Snapshots, the ends of their transfers, and reports of a server that is down have room of
+/// their own.
 impl<S: 'static> Inbox for Handle<S> {
     fn deliver(&self, envelope: Envelope) {
         self.shared.deliver(PeerEvent::Message(envelope));

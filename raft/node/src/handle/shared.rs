@@ -45,7 +45,8 @@ pub(crate) struct Shared {
     /// The status that the loop has last published.
     status: Mutex<NodeStatus>,
     stopped: OnceLock<StopReason>,
-    /// Wakes the threads that wait for a change of the status, for a leadership guard, or for the end of the node.
+    /// Wakes the threads that wait for a change of the status, for a leadership guard, or for the end of the
+    /// node.
     pub(crate) notifier: Notifier,
     pub(crate) activity: Arc<Activity>,
     wants_guard: AtomicBool,
@@ -165,7 +166,8 @@ impl Shared {
     /// Refuses a request, and names the last published leader.
     pub(crate) fn refuse(&self, request: Request, reason: RefusalReason) {
         let leader = self.status.lock().core.leader;
-        // A node that has stopped is not the leader any more, even if it was when it last published its status.
+        // A node that has stopped is not the leader any more, even if it was when it last published its
+        // status.
         request
             .refuse(reason, leader.filter(|leader| reason != RefusalReason::Stopped || *leader != self.id));
     }
@@ -189,8 +191,8 @@ impl Shared {
         }
     }
 
-    /// Tells the node to keep a leadership guard while it is the leader. This needs heartbeats in every tick, so a node
-    /// does it only after the first call.
+    /// Tells the node to keep a leadership guard while it is the leader. This needs heartbeats in every tick,
+    /// so a node does it only after the first call.
     pub(crate) fn want_guard(&self) {
         self.wants_guard.store(true, Ordering::Relaxed);
     }

@@ -4,13 +4,14 @@ use std::{ops::ControlFlow, sync::Arc, time::Duration};
 
 use crate::{handle::shared::Shared, status::NodeStatus};
 
-/// An iterator over the status of a node, with a new item whenever something important has changed: the leader, the
-/// role of this node, the membership, which members are silent, whether the storage is full, and whether the node has
-/// stopped. [`Handle::status_changes`](crate::Handle::status_changes) creates one.
+/// An iterator over the status of a node, with a new item whenever something important has changed: the
+/// leader, the role of this node, the membership, which members are silent, whether the storage is full, and
+/// whether the node has stopped. [`Handle::status_changes`](crate::Handle::status_changes) creates one.
 ///
-/// The first call of [`next`](Iterator::next) returns the current status. Each further call blocks until there is a
-/// change. If there were several changes since the last call, it returns only the latest status. The last item contains
-/// the reason why the node has [stopped](NodeStatus::stopped). After that, the iterator ends.
+/// The first call of [`next`](Iterator::next) returns the current status. Each further call blocks until
+/// there is a change. If there were several changes since the last call, it returns only the latest status.
+/// The last item contains the reason why the node has [stopped](NodeStatus::stopped). After that, the
+/// iterator ends.
 ///
 /// ```
 /// # use quorate_node::{Handle, StateMachine};

@@ -12,11 +12,12 @@ use crate::{
 /// An iterator that reports when this node becomes the leader, and when it stops being the leader.
 /// [`Handle::leadership`] creates one.
 ///
-/// [`next`](Iterator::next) blocks until the next change, and returns `None` when the node has stopped. Starts and ends
-/// always alternate. A program that calls it rarely may miss a start together with its end, but never only one of them.
+/// [`next`](Iterator::next) blocks until the next change, and returns `None` when the node has stopped.
+/// Starts and ends always alternate. A program that calls it rarely may miss a start together with its end,
+/// but never only one of them.
 ///
-/// A leader that cannot reach a majority for a moment loses its guard. If no other leader is elected meanwhile, it then
-/// gets a new guard with the same token.
+/// A leader that cannot reach a majority for a moment loses its guard. If no other leader is elected
+/// meanwhile, it then gets a new guard with the same token.
 ///
 /// ```
 /// # use quorate_node::{Handle, StateMachine, leadership::LeadershipChange};
@@ -30,8 +31,9 @@ use crate::{
 /// # }
 /// ```
 ///
-/// A thread receives `Ended` only when it asks for the next change. If the same thread does the leader's work, it must
-/// check the [guard](LeadershipGuard) between its steps. Otherwise it does not notice the end in time.
+/// A thread receives `Ended` only when it asks for the next change. If the same thread does the leader's
+/// work, it must check the [guard](LeadershipGuard) between its steps. Otherwise it does not notice the end
+/// in time.
 ///
 /// [`Handle::leadership`]: crate::Handle::leadership
 pub struct LeadershipChanges {

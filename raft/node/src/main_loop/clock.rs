@@ -28,11 +28,12 @@ impl Clock for SystemClock {
     }
 }
 
-/// Decides when the next tick is due. Ticks are at multiples of their length, so all nodes of a process tick together.
+/// Decides when the next tick is due. Ticks are at multiples of their length, so all nodes of a process tick
+/// together.
 ///
-/// After a long pause, only one tick is due, and not all that were missed. With many ticks at once, the node would
-/// conclude that its leader had been silent for a long time, although the leader's messages are only waiting to be
-/// read.
+/// After a long pause, only one tick is due, and not all that were missed. With many ticks at once, the node
+/// would conclude that its leader had been silent for a long time, although the leader's messages are only
+/// waiting to be read.
 pub(crate) struct Ticker {
     tick: Duration,
     next: Duration,

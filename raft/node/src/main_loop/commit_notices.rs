@@ -6,12 +6,13 @@ use crate::consensus::{Envelope, LogIndex, Message, NodeId};
 
 /// Commit notices that have not been sent yet.
 ///
-/// A leader could tell its followers about each commit at once, so that they apply it soon, but usually nobody waits for
-/// that. When a client has got its response, it often sends the next command immediately, and the append with that
-/// command carries the new commit index too. So a notice is held back for [`DELAY`]. Usually it then need not be
-/// sent at all, which saves a message and a wakeup for each follower.
+/// A leader could tell its followers about each commit at once, so that they apply it soon, but usually
+/// nobody waits for that. When a client has got its response, it often sends the next command immediately,
+/// and the append with that command carries the new commit index too. So a notice is held back for [`DELAY`].
+/// Usually it then need not be sent at all, which saves a message and a wakeup for each follower.
 ///
-/// If a follower has passed on a command or a query, its client waits for the commit. Its notice is sent at once.
+/// If a follower has passed on a command or a query, its client waits for the commit. Its notice is sent at
+/// once.
 #[derive(Default)]
 pub(crate) struct CommitNotices {
     /// The latest notice for each follower.
@@ -25,8 +26,8 @@ pub(crate) struct CommitNotices {
 const DELAY: Duration = Duration::from_millis(1);
 
 impl CommitNotices {
-    /// Takes the notices out of `messages`, and adds those that are due or that a follower waits for. Drops a notice if
-    /// another message to the same follower carries the same or a later commit index.
+    /// Takes the notices out of `messages`, and adds those that are due or that a follower waits for. Drops a
+    /// notice if another message to the same follower carries the same or a later commit index.
     pub(crate) fn filter(&mut self, messages: &mut Vec<Envelope>, now: Duration) {
         for envelope in &*messages {
             self.held.retain(|notice| {
@@ -46,8 +47,8 @@ impl CommitNotices {
             .retain(|(node, least)| !messages.iter().any(|envelope| announces(envelope, *node, *least)));
     }
 
-    /// Looks at a message that has arrived while the log is committed up to `commit`. If a follower has passed on a command
-    /// or a query, its client waits until the follower learns of a commit.
+    /// Looks at a message that has arrived while the log is committed up to `commit`. If a follower has
+    /// passed on a command or a query, its client waits until the follower learns of a commit.
     pub(crate) fn on_message(&mut self, Envelope { from, message, .. }: &Envelope, commit: LogIndex) {
         if matches!(message, Message::Propose { .. } | Message::ReadIndex { .. }) {
             let least = if matches!(message, Message::Propose { .. }) { commit.next() } else { commit };
@@ -72,8 +73,9 @@ fn announces(envelope: &Envelope, node: NodeId, least: LogIndex) -> bool {
     envelope.to == node && commit_of(envelope).is_some_and(|commit| commit >= least)
 }
 
-/// Returns the commit index in this message, if there is one. In an append it may be beyond the last entry, and the follower
-/// then commits only up to that entry. This still covers an earlier notice, which is never beyond the acknowledged entries.
+/// Returns the commit index in this message, if there is one. In an append it may be beyond the last entry,
+/// and the follower then commits only up to that entry. This still covers an earlier notice, which is never
+/// beyond the acknowledged entries.
 fn commit_of(envelope: &Envelope) -> Option<LogIndex> {
     let (Message::AppendRequest { commit, .. }
     | Message::Heartbeat { commit, .. }

@@ -23,8 +23,9 @@ pub(crate) struct NodeKey(pub(crate) u64);
 
 /// An event for one node of a loop.
 ///
-/// The channel has no limit, so that a report is never lost or kept waiting. Senders of the first three kinds check a
-/// [limit](crate::handle::shared::QueueLimit) first. The others only come in answer to the loop, or from the node's owner.
+/// The channel has no limit, so that a report is never lost or kept waiting. Senders of the first three kinds
+/// check a [limit](crate::handle::shared::QueueLimit) first. The others only come in answer to the loop, or
+/// from the node's owner.
 pub(crate) enum Event {
     Request(Request),
     Commands(Arc<OpenProposal>),
@@ -85,7 +86,8 @@ pub(crate) enum Control {
 }
 
 impl PeerEvent {
-    /// Returns whether its loss costs much time: the transport has acknowledged a whole snapshot, or will not report this again.
+    /// Returns whether its loss costs much time: the transport has acknowledged a whole snapshot, or will not
+    /// report this again.
     pub(crate) const fn is_sent_once(&self) -> bool {
         match self {
             Self::Message(envelope) => matches!(envelope.message, Message::SnapshotRequest { .. }),

@@ -6,8 +6,8 @@ use std::collections::VecDeque;
 
 use crate::env::sync::Mutex;
 
-/// The jobs of one node. The queue is **scheduled** from its first job until a thread has executed all of them. It is
-/// scheduled only once at a time, so jobs are executed in order, although any thread may do so.
+/// The jobs of one node. The queue is **scheduled** from its first job until a thread has executed all of
+/// them. It is scheduled only once at a time, so jobs are executed in order, although any thread may do so.
 pub(crate) struct JobQueue<J>(Mutex<State<J>>);
 
 struct State<J> {
@@ -74,7 +74,8 @@ impl<J> JobQueue<J> {
         access(&mut self.0.lock().jobs)
     }
 
-    /// Ends a run of a scheduled queue. `has_backlog` says whether a job that was removed is not finished yet.
+    /// Ends a run of a scheduled queue. `has_backlog` says whether a job that was removed is not finished
+    /// yet.
     pub(crate) fn end_run(&self, has_backlog: bool) -> Next {
         let mut state = self.0.lock();
         state.is_scheduled = has_backlog || !state.jobs.is_empty();

@@ -1,4 +1,5 @@
-//! A node as its main loop holds it: the driver, and its connections to the transport and to the other threads.
+//! A node as its main loop holds it: the driver, and its connections to the transport and to the other
+//! threads.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -62,8 +63,8 @@ pub(crate) struct Tasks {
 /// Where the writes of a node are executed.
 pub(crate) enum WriteMode {
     Thread(Arc<WriteTask>),
-    /// The storage does [not wait for a device](crate::consensus::StorageWriter::waits_for_device), so waking a thread would take longer
-    /// than the write.
+    /// The storage does [not wait for a device](crate::consensus::StorageWriter::waits_for_device), so waking
+    /// a thread would take longer than the write.
     Inline(Box<dyn AnyWriter>),
 }
 
@@ -118,7 +119,8 @@ impl RunningNode {
         let Driver { raw, context, proposals, reads, membership, transfers, dispatch, snapshots, .. } =
             &mut self.driver;
         if transfers.is_stopping() {
-            // The node waits for the requests that it has accepted, and that must end under a steady load too.
+            // The node waits for the requests that it has accepted, and that must end under a steady load
+            // too.
             return self.shared.refuse(request, RefusalReason::Stopped);
         }
         self.quiescence.on_request();
@@ -220,7 +222,8 @@ impl RunningNode {
         );
         if has_toggled {
             self.ticker = Ticker::new(self.driver.context.options.tick, now);
-            // A server may have thousands of quiesced nodes, which should not keep the room of their largest batch.
+            // A server may have thousands of quiesced nodes, which should not keep the room of their largest
+            // batch.
             self.driver.shrink_to_fit();
             self.applier.queue.with_jobs(VecDeque::shrink_to_fit);
             if let WriteMode::Thread(task) = &self.writer {
@@ -266,7 +269,8 @@ impl RunningNode {
         }
     }
 
-    /// Warns if an iteration of the loop took so long that heartbeats were late. Without a leader, nobody waits for them.
+    /// Warns if an iteration of the loop took so long that heartbeats were late. Without a leader, nobody
+    /// waits for them.
     pub(crate) fn warn_if_slow(&self, took: Duration) {
         let context = &self.driver.context;
         let took = took.as_millis();
@@ -303,7 +307,8 @@ impl RunningNode {
             self.snapshots.pool.cancel(*number);
         }
         if has_failed {
-            // Perhaps nobody waits for the end of this node, so nobody would notice if its state machine hangs.
+            // Perhaps nobody waits for the end of this node, so nobody would notice if its state machine
+            // hangs.
             self.applier.give_up();
         }
         self.shared.activity.is_stopping.store(true, Ordering::Relaxed);

@@ -204,8 +204,8 @@ impl Bench {
     }
 }
 
-/// I7: Client requests and messages from peers shared one queue. A flood of requests delayed the heartbeats until the
-/// followers elected another leader.
+/// I7: Client requests and messages from peers shared one queue. A flood of requests delayed the heartbeats
+/// until the followers elected another leader.
 /// <https://github.com/databendlabs/openraft/commit/1f3bf203>
 #[test]
 fn i7_a_flood_of_clients_keeps_neither_peers_nor_ticks_waiting() {
@@ -276,7 +276,8 @@ fn long_pause_does_not_make_a_follower_drop_its_leader() {
     let mut bench = Bench::new(3);
     bench.deliver(Bench::heartbeat());
     bench.iterate();
-    // This is as if the process had been suspended for a minute, which is much longer than an election timeout.
+    // This is as if the process had been suspended for a minute, which is much longer than an election
+    // timeout.
     bench.pass(Duration::from_secs(60));
     bench.deliver(Bench::heartbeat());
     for _ in 0..3 {
@@ -320,8 +321,8 @@ fn a_state_machine_that_could_not_be_restored_is_not_called_again() {
     assert_eq!(query.try_take(), Some(Outcome::refused(RefusalReason::Stopped, None)));
 }
 
-/// I6: The timer thread kept running after the node had been stopped. In another implementation, ticks were lost while
-/// the main loop was busy.
+/// I6: The timer thread kept running after the node had been stopped. In another implementation, ticks were
+/// lost while the main loop was busy.
 /// <https://github.com/databendlabs/openraft/commit/f41729a1>
 /// <https://github.com/etcd-io/raft/commit/6315e22>
 #[test]
@@ -338,8 +339,8 @@ fn i6_a_stop_overtakes_the_requests_that_wait_and_they_are_refused() {
     assert_eq!(queued.try_take(), refused);
 }
 
-/// J27: Messages from peers and reports from the node's own threads shared one bounded queue. When it was full, the
-/// main loop and these threads waited for each other (a deadlock).
+/// J27: Messages from peers and reports from the node's own threads shared one bounded queue. When it was
+/// full, the main loop and these threads waited for each other (a deadlock).
 /// <https://github.com/deventlab/d-engine/issues/413>
 #[test]
 fn j27_full_message_queue_does_not_block_internal_reports() {

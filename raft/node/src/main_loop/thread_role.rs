@@ -4,8 +4,8 @@ use std::cell::Cell;
 
 use crate::env::per_thread;
 
-/// What a thread does for the runtime. The user's code runs on these threads too, and must not wait there for something that
-/// only the same thread can do.
+/// What a thread does for the runtime. The user's code runs on these threads too, and must not wait there for
+/// something that only the same thread can do.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub enum ThreadRole {
     #[default]
@@ -18,13 +18,15 @@ pub enum ThreadRole {
 }
 
 impl ThreadRole {
-    /// Returns whether this thread must not wait for the applier `self`, because it is that applier or a main loop.
+    /// Returns whether this thread must not wait for the applier `self`, because it is that applier or a main
+    /// loop.
     pub(crate) fn needs_this_thread(self) -> bool {
         let own = THREAD_ROLE.get();
         own == Self::Loop || (own == self && own != Self::None)
     }
 
-    /// Returns whether this thread works for any node. It must not wait for something that needs several groups then.
+    /// Returns whether this thread works for any node. It must not wait for something that needs several
+    /// groups then.
     pub fn is_any() -> bool {
         THREAD_ROLE.get() != Self::None
     }

@@ -4,14 +4,15 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// The number of measured durations by size, as a [`Histogram`](super::Histogram) has counted them up to one moment.
+/// The number of measured durations by size, as a [`Histogram`](super::Histogram) has counted them up to one
+/// moment.
 ///
 /// The difference of two of them shows what was measured [between](Self::since) the two moments.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Durations {
-    /// The number of measurements by size: those of up to 1 µs, those of up to 2 µs, those of up to 4 µs, and so on.
-    /// The last bucket contains all longer ones.
+    /// The number of measurements by size: those of up to 1 µs, those of up to 2 µs, those of up to 4 µs, and
+    /// so on. The last bucket contains all longer ones.
     #[serde(rename = "classes")]
     pub buckets: Vec<u64>,
     /// The sum of all durations, in nanoseconds.
@@ -33,11 +34,11 @@ impl Durations {
         Self { buckets: buckets.collect(), sum_ns: self.sum_ns.saturating_sub(earlier.sum_ns) }
     }
 
-    /// Returns a quantile, for example the median for 0.5 or the 99th percentile for 0.99. Returns `None` without
-    /// measurements.
+    /// Returns a quantile, for example the median for 0.5 or the 99th percentile for 0.99. Returns `None`
+    /// without measurements.
     ///
-    /// The result may be wrong by a factor of two, because each bucket covers such a range. Within a bucket, the
-    /// durations are assumed to be distributed evenly.
+    /// The result may be wrong by a factor of two, because each bucket covers such a range. Within a bucket,
+    /// the durations are assumed to be distributed evenly.
     #[must_use]
     #[expect(clippy::cast_precision_loss, reason = "buckets are coarser than that")]
     pub fn quantile(&self, part: f64) -> Option<Duration> {

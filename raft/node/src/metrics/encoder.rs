@@ -16,8 +16,8 @@ use crate::health::{Conditions, Kind, Severity};
 
 /// A source of metrics. It is called whenever a page is rendered.
 pub trait MetricSource: Send + Sync + 'static {
-    /// Writes the metrics to `out`. Names begin with `quorate_` or the name of your program, and end with the unit, if
-    /// there is one. Each name may appear only once on a page.
+    /// Writes the metrics to `out`. Names begin with `quorate_` or the name of your program, and end with the
+    /// unit, if there is one. Each name may appear only once on a page.
     fn collect(&self, out: &mut Encoder<'_>);
 }
 

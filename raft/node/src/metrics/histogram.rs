@@ -12,9 +12,9 @@ use super::Durations;
 
 /// Counts measurements by size. The upper limits of its buckets are powers of two: 1, 2, 4, …
 ///
-/// A measurement costs two atomic additions, and reading does not block it. The histogram of `prometheus-client`, which
-/// renders the page, uses a lock, which would be too slow here. A page that is rendered during a measurement may not
-/// include it.
+/// A measurement costs two atomic additions, and reading does not block it. The histogram of
+/// `prometheus-client`, which renders the page, uses a lock, which would be too slow here. A page that is
+/// rendered during a measurement may not include it.
 pub struct Histogram {
     buckets: Box<[AtomicU64]>,
     /// The sum of all measurements. For durations, it is in nanoseconds.
@@ -29,7 +29,8 @@ impl Histogram {
     /// The buckets go up to 2^16. One more bucket is for larger numbers.
     const COUNT_BUCKETS: usize = 18;
 
-    /// Creates a histogram of durations. Its smallest bucket is a microsecond. Pages show the durations in seconds.
+    /// Creates a histogram of durations. Its smallest bucket is a microsecond. Pages show the durations in
+    /// seconds.
     #[must_use]
     pub fn of_durations() -> Self {
         Self::new((1e-6, 1e-9), Self::DURATION_BUCKETS)

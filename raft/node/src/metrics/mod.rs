@@ -1,7 +1,7 @@
 //! The metrics of a node, in the format of Prometheus.
 //!
-//! [`Handle::metrics`](crate::Handle::metrics) returns the [`Metrics`] of a node, and [`render`](Metrics::render)
-//! creates the page:
+//! [`Handle::metrics`](crate::Handle::metrics) returns the [`Metrics`] of a node, and
+//! [`render`](Metrics::render) creates the page:
 //!
 //! ```
 //! # use quorate_node::{
@@ -37,8 +37,8 @@
 //! Serve the page over HTTP with the content type [`CONTENT_TYPE`]. `docs/metrics.md` describes all metrics.
 //! Transports, storages and programs can add their own with [`Metrics::add`].
 //!
-//! Measuring takes no locks and allocates no memory while a command is processed. Values that are part of the node's
-//! status are read when the page is rendered.
+//! Measuring takes no locks and allocates no memory while a command is processed. Values that are part of the
+//! node's status are read when the page is rendered.
 
 mod durations;
 mod encoder;

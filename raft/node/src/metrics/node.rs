@@ -12,7 +12,8 @@ use crate::{
     metrics::{Durations, Encoder, Histogram},
 };
 
-/// All measurements of the nodes of a host. Several threads update them at the same time, with atomic operations only.
+/// All measurements of the nodes of a host. Several threads update them at the same time, with atomic
+/// operations only.
 pub(crate) struct NodeMetrics {
     pub(crate) commands: RequestMetrics,
     pub(crate) queries: RequestMetrics,
@@ -36,14 +37,14 @@ pub(crate) struct BatchMetrics {
     entries: Histogram,
 }
 
-/// Totals of a server since it was started, for all its groups together. To get rates, compare the totals of two
-/// moments.
+/// Totals of a server since it was started, for all its groups together. To get rates, compare the totals of
+/// two moments.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct Totals {
-    /// Commands that were applied and answered here. A follower counts the commands of its own clients. So the sum over
-    /// all servers is the total of the cluster.
+    /// Commands that were applied and answered here. A follower counts the commands of its own clients. So
+    /// the sum over all servers is the total of the cluster.
     pub commands: u64,
     /// Queries that were answered.
     pub queries: u64,

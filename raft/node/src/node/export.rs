@@ -20,9 +20,9 @@ pub struct Export {
     pub membership: Membership,
     /// The [epoch](Options::epoch) of the cluster.
     pub epoch: u64,
-    /// Writes the state in the format that [`StateMachine::restore`](crate::StateMachine::restore) reads. This may take
-    /// long, because the node goes on applying commands. The old state stays in memory until this has finished or is
-    /// dropped.
+    /// Writes the state in the format that [`StateMachine::restore`](crate::StateMachine::restore) reads.
+    /// This may take long, because the node goes on applying commands. The old state stays in memory until
+    /// this has finished or is dropped.
     pub write: WriteSnapshotFn,
 }
 
@@ -50,8 +50,8 @@ pub enum ImportError {
 quorate_consensus::debug_as_display!(ImportError);
 
 impl Export {
-    /// Fills empty `storage` for a node of a **new cluster** with these `voters`, which begins with this state.
-    /// This is also the way out of a lost majority. All commands after [`last`](Self::last) are lost.
+    /// Fills empty `storage` for a node of a **new cluster** with these `voters`, which begins with this
+    /// state. This is also the way out of a lost majority. All commands after [`last`](Self::last) are lost.
     ///
     /// Import the same export with the same voters for each of them, or begin with one voter and add the
     /// others. Always start them with these `options`. The voters need ids that the old cluster has never

@@ -43,21 +43,22 @@ use crate::{
     writer::{Writer, thread::WriterThread},
 };
 
-/// Runs many nodes with few threads: some main loops, one writer, and a pool that calls the state machines. Each node stays on
-/// one loop. Clones refer to the same host. Its threads end with the last clone and the last node.
+/// Runs many nodes with few threads: some main loops, one writer, and a pool that calls the state machines.
+/// Each node stays on one loop. Clones refer to the same host. Its threads end with the last clone and the
+/// last node.
 ///
-/// The writer thread works in rounds. It passes all waiting writes to the storages of their nodes, and then makes them
-/// durable. If the storages are parts of one log, one flush of the disk is enough for all nodes. If each node has its
-/// own log, the thread flushes one log after another, so each node waits for the others. It is better to
-/// [start](crate::Node::start) such nodes without a host.
+/// The writer thread works in rounds. It passes all waiting writes to the storages of their nodes, and then
+/// makes them durable. If the storages are parts of one log, one flush of the disk is enough for all nodes.
+/// If each node has its own log, the thread flushes one log after another, so each node waits for the others.
+/// It is better to [start](crate::Node::start) such nodes without a host.
 ///
-/// All leaders on a host together accept at most 512 MiB of commands that are not committed yet, so that a server with
-/// many groups does not run out of memory when it loses its quorum. Beyond that, they refuse commands as
-/// [`Busy`](crate::RefusalReason::Busy). A leader without uncommitted commands may always accept one, so that busy groups
-/// do not block quiet ones.
+/// All leaders on a host together accept at most 512 MiB of commands that are not committed yet, so that a
+/// server with many groups does not run out of memory when it loses its quorum. Beyond that, they refuse
+/// commands as [`Busy`](crate::RefusalReason::Busy). A leader without uncommitted commands may always accept
+/// one, so that busy groups do not block quiet ones.
 ///
-/// The metrics of all nodes are combined: [`Handle::metrics`](crate::Handle::metrics) of each node shows the durations
-/// and sizes of all of them.
+/// The metrics of all nodes are combined: [`Handle::metrics`](crate::Handle::metrics) of each node shows the
+/// durations and sizes of all of them.
 ///
 /// ```
 /// use quorate_node::{Host, Options, consensus::{Config, MemStorage, NodeId}, transport::MemNetwork};
@@ -112,8 +113,8 @@ const MAX_UNCOMMITTED_BYTES: usize = 512 << 20;
 const POOL_THREADS: usize = 4;
 
 impl Host {
-    /// Starts a host with this number of main loops, but at least one. One loop is enough for hundreds of thousands of commands
-    /// each second.
+    /// Starts a host with this number of main loops, but at least one. One loop is enough for hundreds of
+    /// thousands of commands each second.
     ///
     /// # Errors
     /// Returns an error if the operating system cannot start a thread.
@@ -151,16 +152,18 @@ impl Host {
     }
 
     /// Lets idle groups quiesce. This applies to nodes that are started after this call with a [sender of a
-    /// group](crate::transport::tcp::TcpTransport::sender_of) of this transport, except for [`GroupId::DEFAULT`].
+    /// group](crate::transport::tcp::TcpTransport::sender_of) of this transport, except for
+    /// [`GroupId::DEFAULT`].
     ///
-    /// Without a transport (`None::<&TcpTransport>`), this is the only server, and each of its nodes is the only member
-    /// of its group.
+    /// Without a transport (`None::<&TcpTransport>`), this is the only server, and each of its nodes is the
+    /// only member of its group.
     ///
-    /// A quiesced group needs no processor time. Instead, this server exchanges one signal with each other server in
-    /// every `heartbeat`, for all groups together. A server is considered dead if nothing has arrived from it for an
-    /// `election_timeout`. Set both to the same times as the nodes':
-    /// [`heartbeat_ticks`](crate::consensus::Config::heartbeat_ticks) and [`election_ticks`](crate::consensus::Config::election_ticks). All
-    /// servers must call this. Otherwise the groups that they share do not quiesce.
+    /// A quiesced group needs no processor time. Instead, this server exchanges one signal with each other
+    /// server in every `heartbeat`, for all groups together. A server is considered dead if nothing has
+    /// arrived from it for an `election_timeout`. Set both to the same times as the nodes':
+    /// [`heartbeat_ticks`](crate::consensus::Config::heartbeat_ticks) and
+    /// [`election_ticks`](crate::consensus::Config::election_ticks). All servers must call this. Otherwise
+    /// the groups that they share do not quiesce.
     ///
     /// # Errors
     /// Returns an error if the operating system cannot start a thread.
@@ -182,8 +185,8 @@ impl Host {
 
     /// Starts a node with the state that is in `storage`.
     ///
-    /// The transport must pass messages from peers to the node's [`Handle`](crate::Handle). Until it does, the node
-    /// receives nothing.
+    /// The transport must pass messages from peers to the node's [`Handle`](crate::Handle). Until it does,
+    /// the node receives nothing.
     ///
     /// # Errors
     /// [`StartError`] if the node cannot be started.
@@ -207,7 +210,8 @@ impl Host {
         Ok(node)
     }
 
-    /// Like [`start`](Self::start), for any kind of state machine, and a node that shares a registry of conditions.
+    /// Like [`start`](Self::start), for any kind of state machine, and a node that shares a registry of
+    /// conditions.
     #[doc(hidden)]
     pub fn start_machine<S: StateMachine>(
         &self,
@@ -223,8 +227,8 @@ impl Host {
         if transport.has_participated() && storage.reader().initial_state()?.hard_state.term == Term::ZERO {
             return Err(StartError::StorageLost { node: config.id });
         }
-        // The ids of forwarded commands and of reads come from the seed. With that of an earlier run, the node
-        // would take late answers for current ones.
+        // The ids of forwarded commands and of reads come from the seed. With that of an earlier run, the
+        // node would take late answers for current ones.
         config.seed = crate::env::random_u64();
         let (mut driver, applier) = Driver::open(config, options, state_machine, &storage, conditions)?;
         crate::env::observe(transport.group().0, &mut driver.raw);

@@ -23,13 +23,14 @@ use crate::{
     util::latch::Latch,
 };
 
-/// A running node: a [`RawNode`](crate::consensus::RawNode) with its storage, its transport and its state machine. Dropping it
-/// [stops](Self::stop) the node.
+/// A running node: a [`RawNode`](crate::consensus::RawNode) with its storage, its transport and its state
+/// machine. Dropping it [stops](Self::stop) the node.
 ///
 /// Unless it shares the threads of a [`Host`], a node has its own. For node 1, these are:
 ///
 /// - `quorate-n1-loop`, the main loop;
-/// - `quorate-n1-writer`, which writes the log if the storage [waits for a device](StorageWriter::waits_for_device);
+/// - `quorate-n1-writer`, which writes the log if the storage [waits for a
+///   device](StorageWriter::waits_for_device);
 /// - `quorate-n1-applier`, which calls the state machine;
 /// - `quorate-n1-snapshot`, which exists only while a snapshot is made.
 ///
@@ -54,7 +55,8 @@ pub(super) struct Threads {
 }
 
 impl Threads {
-    /// Waits for the end. Returns the first part that hangs, if one does. The clients of the applier are then told that the node has stopped.
+    /// Waits for the end. Returns the first part that hangs, if one does. The clients of the applier are then
+    /// told that the node has stopped.
     fn join(self) -> Option<Component> {
         let (transfer, timeout) = self.timeouts;
         let hung = if self.main_loop.wait(transfer.saturating_add(timeout)) {
@@ -74,7 +76,8 @@ impl Threads {
 impl<S: StateMachine> Node<S> {
     /// Starts a node with the state that is in `storage`.
     ///
-    /// The transport must pass messages from peers to the node's [`Handle`]. Until it does, the node receives nothing.
+    /// The transport must pass messages from peers to the node's [`Handle`]. Until it does, the node receives
+    /// nothing.
     ///
     /// # Errors
     /// [`StartError`] if the node cannot be started. No thread is left running then.
@@ -107,13 +110,13 @@ impl<S> Node<S> {
     }
 
     /// Stops the node and waits until no thread works for it any more. By then, every waiting client has its
-    /// outcome, and the storage and the transport are dropped. A backlog of committed entries stays in the log,
-    /// and is applied after the next start.
+    /// outcome, and the storage and the transport are dropped. A backlog of committed entries stays in the
+    /// log, and is applied after the next start.
     ///
-    /// A leader first transfers its leadership, so that the other nodes do not have to wait for an election timeout.
-    /// The node refuses new requests, and waits for the outcome of those that it has accepted, and for the
-    /// end of a joint configuration. This takes at most [`Options::stop_transfer_ticks`]. A node that is
-    /// dropped stops without doing this.
+    /// A leader first transfers its leadership, so that the other nodes do not have to wait for an election
+    /// timeout. The node refuses new requests, and waits for the outcome of those that it has accepted, and
+    /// for the end of a joint configuration. This takes at most [`Options::stop_transfer_ticks`]. A node that
+    /// is dropped stops without doing this.
     ///
     /// # Errors
     /// [`StopReason`] if the node had already stopped because of a failure, or if one of its threads [did not

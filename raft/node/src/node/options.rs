@@ -4,32 +4,33 @@ use std::time::Duration;
 
 use crate::overrides::Overrides;
 
-/// Settings of the runtime that drives a node. [`Options::default`] works for most clusters. The settings of the
-/// consensus algorithm itself are in [`Config`](crate::consensus::Config).
+/// Settings of the runtime that drives a node. [`Options::default`] works for most clusters. The settings of
+/// the consensus algorithm itself are in [`Config`](crate::consensus::Config).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Options {
-    /// The length of a tick. [`Config`](crate::consensus::Config) counts its timeouts in ticks. Default: 50 ms. With `Config`'s
-    /// defaults, followers then start an election after 0.5 to 1 s without a leader.
+    /// The length of a tick. [`Config`](crate::consensus::Config) counts its timeouts in ticks. Default: 50
+    /// ms. With `Config`'s defaults, followers then start an election after 0.5 to 1 s without a leader.
     ///
-    /// If this is too small, a short pause of a process or of the network triggers an election, and idle nodes use more
-    /// processor time. If it is too large, it takes longer to notice lost messages and failed leaders. All nodes should
-    /// have the same setting.
+    /// If this is too small, a short pause of a process or of the network triggers an election, and idle
+    /// nodes use more processor time. If it is too large, it takes longer to notice lost messages and failed
+    /// leaders. All nodes should have the same setting.
     pub tick: Duration,
 
-    /// The maximum number of commands and queries in the node's queue. The same limit applies to the commands that wait
-    /// for their outcome, and to the queries that wait for their answer. Beyond it, requests are refused with
-    /// [`Busy`](crate::RefusalReason::Busy). Default: 16,384.
+    /// The maximum number of commands and queries in the node's queue. The same limit applies to the commands
+    /// that wait for their outcome, and to the queries that wait for their answer. Beyond it, requests are
+    /// refused with [`Busy`](crate::RefusalReason::Busy). Default: 16,384.
     ///
-    /// Commands that were [proposed together](crate::Handle::propose_all) count as one request while they are in the
-    /// queue. The node accepts or refuses them as a whole, so they may exceed the limit.
+    /// Commands that were [proposed together](crate::Handle::propose_all) count as one request while they are
+    /// in the queue. The node accepts or refuses them as a whole, so they may exceed the limit.
     ///
-    /// If this is too small, requests are refused when many come at once. If it is too large, an overloaded node uses
-    /// much memory, and every request waits for a long time.
+    /// If this is too small, requests are refused when many come at once. If it is too large, an overloaded
+    /// node uses much memory, and every request waits for a long time.
     pub max_pending_requests: usize,
 
-    /// How long a request waits for a cluster that makes no progress. After that, a query that no leader has confirmed
-    /// is refused. The outcome of a command in the log is [`Unknown`](crate::Outcome::Unknown) if its leader has stepped
-    /// down that long ago, or if nothing was applied in that time. Default: `None`, which means ten election timeouts.
+    /// How long a request waits for a cluster that makes no progress. After that, a query that no leader has
+    /// confirmed is refused. The outcome of a command in the log is [`Unknown`](crate::Outcome::Unknown) if
+    /// its leader has stepped down that long ago, or if nothing was applied in that time. Default: `None`,
+    /// which means ten election timeouts.
     ///
     /// Whenever a call to the state machine has not returned for this long, all requests behind it end too,
     /// except on a `Server` that leads.
@@ -37,25 +38,28 @@ pub struct Options {
     /// Commands wait for their commit one more tick for each 8 KiB of the largest one, because a link may be
     /// slow.
     ///
-    /// By default, a command is refused at once if no leader is known, so that its client can ask another node. If you
-    /// set a timeout, the command first waits a fifth of it for a leader. Set it if your clients cannot ask another node.
+    /// By default, a command is refused at once if no leader is known, so that its client can ask another
+    /// node. If you set a timeout, the command first waits a fifth of it for a leader. Set it if your clients
+    /// cannot ask another node.
     ///
-    /// A node does not start with less than two election timeouts, because requests would fail at every change of
-    /// leaders. If this is too large, clients wait for a cluster that has no quorum.
+    /// A node does not start with less than two election timeouts, because requests would fail at every
+    /// change of leaders. If this is too large, clients wait for a cluster that has no quorum.
     pub request_timeout: Option<Duration>,
 
-    /// The maximum time, in ticks, for which a node that is [stopped](crate::Node::stop) first tries to transfer its
-    /// leadership, and to answer the commands and queries that it has accepted. 0 disables this. Default: 20.
+    /// The maximum time, in ticks, for which a node that is [stopped](crate::Node::stop) first tries to
+    /// transfer its leadership, and to answer the commands and queries that it has accepted. 0 disables this.
+    /// Default: 20.
     ///
-    /// Set this to two election timeouts, because the attempt has ended by then in any case. If it is too small, the
-    /// other nodes have to wait for an election timeout before they elect a new leader. A larger value does no harm.
+    /// Set this to two election timeouts, because the attempt has ended by then in any case. If it is too
+    /// small, the other nodes have to wait for an election timeout before they elect a new leader. A larger
+    /// value does no harm.
     pub stop_transfer_ticks: u32,
 
-    /// The size of the applied entries, in bytes, after which the node makes a new snapshot and compacts the log.
-    /// Default: 64 MiB.
+    /// The size of the applied entries, in bytes, after which the node makes a new snapshot and compacts the
+    /// log. Default: 64 MiB.
     ///
-    /// For each snapshot, a node draws the actual size at random, between three and five quarters of this value.
-    /// So the nodes of a cluster make their snapshots at different times.
+    /// For each snapshot, a node draws the actual size at random, between three and five quarters of this
+    /// value. So the nodes of a cluster make their snapshots at different times.
     ///
     /// After a snapshot of more than 1 MiB, the next one also waits until the applied entries are twice as
     /// large (thesis §5.1.3). So snapshots take a fixed share of the disk's bandwidth. To keep restarts
@@ -66,8 +70,8 @@ pub struct Options {
     /// otherwise the last quarter of this size. None stay if the storage needs room.
     /// `docs/guide/limits.md` has a formula for the whole disk.
     ///
-    /// If this is too small, the node writes the whole state too often. If it is too large, the log takes much room on
-    /// the disk, and a node needs longer to start.
+    /// If this is too small, the node writes the whole state too often. If it is too large, the log takes
+    /// much room on the disk, and a node needs longer to start.
     pub compact_after_bytes: usize,
 
     /// The maximum size of the log, in bytes, that a leader keeps for followers that are far behind. A
@@ -77,13 +81,14 @@ pub struct Options {
     /// A follower also accepts no more entries while this much waits for its state machine, or
     /// `Config::max_applying_bytes` if that is more.
     ///
-    /// The leader keeps less if a new snapshot would reach the follower sooner. So it keeps at most twice the size of
-    /// its snapshot, or twice [`compact_after_bytes`](Self::compact_after_bytes) if that is more. Set this to at least
-    /// the size of a snapshot. If it is too small, a follower on a slow link receives one snapshot after another while
-    /// clients go on writing, and never catches up. If it is too large, one slow follower can fill the leader's disk.
+    /// The leader keeps less if a new snapshot would reach the follower sooner. So it keeps at most twice the
+    /// size of its snapshot, or twice [`compact_after_bytes`](Self::compact_after_bytes) if that is more. Set
+    /// this to at least the size of a snapshot. If it is too small, a follower on a slow link receives one
+    /// snapshot after another while clients go on writing, and never catches up. If it is too large, one slow
+    /// follower can fill the leader's disk.
     ///
-    /// The entries may be spread over files that hold little else of use, such as old entries of other groups. While a
-    /// follower catches up, these files stay too, up to this size.
+    /// The entries may be spread over files that hold little else of use, such as old entries of other
+    /// groups. While a follower catches up, these files stay too, up to this size.
     pub catch_up_log_bytes: u64,
 
     /// The minimum [epoch](crate::leadership::FencingToken::epoch) of fencing tokens. Default: 0.
@@ -143,8 +148,8 @@ impl Options {
         u64::from(self.request_ticks().unwrap_or(0) / 5)
     }
 
-    /// Returns how long a command in the log may stay undecided, and how long the node repeats a query that no leader
-    /// has confirmed.
+    /// Returns how long a command in the log may stay undecided, and how long the node repeats a query that
+    /// no leader has confirmed.
     pub(crate) fn request_timeout_ticks(&self, election_ticks: u64) -> u64 {
         self.request_ticks().map_or(10 * election_ticks, u64::from)
     }

@@ -18,8 +18,8 @@ pub fn check_settings(config: &Config, options: &Options, max_bytes: usize) -> R
     if let Some(timeout) = options.request_timeout.filter(|timeout| *timeout < needed) {
         return Err(StartError::RequestTimeoutTooShort { timeout, needed });
     }
-    // The transport must be able to carry the largest message that the node may send. If it dropped an entry that is too
-    // large, the leader would send that again for ever, and could commit nothing after it.
+    // The transport must be able to carry the largest message that the node may send. If it dropped an entry
+    // that is too large, the leader would send that again for ever, and could commit nothing after it.
     for (name, bytes) in
         [("max_entry_bytes", config.max_entry_bytes), ("max_message_bytes", config.max_message_bytes)]
     {

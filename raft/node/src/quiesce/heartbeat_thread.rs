@@ -31,8 +31,9 @@ pub(crate) struct HeartbeatThread {
 }
 
 impl HeartbeatThread {
-    /// Starts a failure detector. If there is a `transport`, it exchanges server heartbeats with the servers that this
-    /// reaches, one in every `interval`. A server is considered dead after `timeout` without a server heartbeat.
+    /// Starts a failure detector. If there is a `transport`, it exchanges server heartbeats with the servers
+    /// that this reaches, one in every `interval`. A server is considered dead after `timeout` without a
+    /// server heartbeat.
     ///
     /// # Errors
     /// Returns an error if the operating system cannot start a thread.

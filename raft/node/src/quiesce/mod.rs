@@ -1,57 +1,59 @@
 //! Detects failures of other servers for all groups together, so that idle groups can quiesce.
 //!
-//! A server may have thousands of groups, and most of them are idle most of the time. If each of them had its own ticks
-//! and heartbeats, these would keep a processor busy. So an idle group **quiesces**: its nodes get no ticks, and send
-//! nothing.
+//! A server may have thousands of groups, and most of them are idle most of the time. If each of them had its
+//! own ticks and heartbeats, these would keep a processor busy. So an idle group **quiesces**: its nodes get
+//! no ticks, and send nothing.
 //!
-//! Instead of heartbeats for each group, the servers exchange one signal for all groups: every two servers that share a
-//! group send each other a [`ServerHeartbeat`] in every heartbeat interval. The [`FailureDetector`] of each server
-//! creates and processes these. It uses no clock, thread or network.
+//! Instead of heartbeats for each group, the servers exchange one signal for all groups: every two servers
+//! that share a group send each other a [`ServerHeartbeat`] in every heartbeat interval. The
+//! [`FailureDetector`] of each server creates and processes these. It uses no clock, thread or network.
 //!
 //! # Quiescing
 //!
-//! 1. A leader that has been idle for an election timeout gives up its lease and quiesces. With the next server
-//!    heartbeat, its server tells the followers' servers about that, with a [`QuiesceNotice`].
-//! 2. A follower whose server receives the quiesce notice quiesces too, if it is in the same term and has the same log,
-//!    and all of that is committed. Otherwise it stays awake.
+//! 1. A leader that has been idle for an election timeout gives up its lease and quiesces. With the next
+//!    server heartbeat, its server tells the followers' servers about that, with a [`QuiesceNotice`].
+//! 2. A follower whose server receives the quiesce notice quiesces too, if it is in the same term and has the
+//!    same log, and all of that is committed. Otherwise it stays awake.
 //!
 //! # Waking up
 //!
-//! A quiesced node wakes up when it receives anything that it cannot handle at once: a command, a read, or a message
-//! from another node. Its server also wakes it when
+//! A quiesced node wakes up when it receives anything that it cannot handle at once: a command, a read, or a
+//! message from another node. Its server also wakes it when
 //!
-//! - **the server of a member dies or comes back**, if the node is the leader. For a follower, only the leader's server
-//!   counts. A server is considered dead when no server heartbeat has arrived for an election timeout. If its process was
-//!   restarted, or if a server heartbeat was lost, it is considered dead and back again at once, because some news may
-//!   have been lost;
-//! - **the transport reports the leader's server as [down](crate::Handle::report_down)**, if the node is a follower;
-//! - **the leader's server reports that the leader has woken up**. It always does that after a quiesce notice;
-//! - **a follower's server reports that the follower is awake and receives no heartbeats**. A follower reports this
-//!   after a few ticks without heartbeats, long before it starts an election. The leader then wakes up and sends
-//!   heartbeats;
+//! - **the server of a member dies or comes back**, if the node is the leader. For a follower, only the
+//!   leader's server counts. A server is considered dead when no server heartbeat has arrived for an election
+//!   timeout. If its process was restarted, or if a server heartbeat was lost, it is considered dead and back
+//!   again at once, because some news may have been lost;
+//! - **the transport reports the leader's server as [down](crate::Handle::report_down)**, if the node is a
+//!   follower;
+//! - **the leader's server reports that the leader has woken up**. It always does that after a quiesce
+//!   notice;
+//! - **a follower's server reports that the follower is awake and receives no heartbeats**. A follower
+//!   reports this after a few ticks without heartbeats, long before it starts an election. The leader then
+//!   wakes up and sends heartbeats;
 //! - **the log needs a timestamp**, if the node is the leader and its state waits for a time.
 //!
 //! # Why no group stays quiesced when it is needed
 //!
-//! A follower stays quiesced only while its leader's server is alive and the last news from it about the group is a
-//! quiesce notice. If any news is lost, the follower's server notices the missing server heartbeat, and wakes all nodes
-//! that rely on the other server. So if the leader wakes up, stops, or dies, each follower wakes up too. If it then
-//! hears nothing, it starts an election.
+//! A follower stays quiesced only while its leader's server is alive and the last news from it about the
+//! group is a quiesce notice. If any news is lost, the follower's server notices the missing server
+//! heartbeat, and wakes all nodes that rely on the other server. So if the leader wakes up, stops, or dies,
+//! each follower wakes up too. If it then hears nothing, it starts an election.
 //!
-//! In all other cases, at least one node of the group is awake, and it wakes the others. A follower that is awake and
-//! hears nothing reports that to the leader's server, or to all servers if it knows no leader. A candidate asks for
-//! votes. A new leader sends heartbeats.
+//! In all other cases, at least one node of the group is awake, and it wakes the others. A follower that is
+//! awake and hears nothing reports that to the leader's server, or to all servers if it knows no leader. A
+//! candidate asks for votes. A new leader sends heartbeats.
 //!
-//! A new learner may not know any current member. So a leader stays awake while a learner is silent, unless the learner's
-//! server is dead.
+//! A new learner may not know any current member. So a leader stays awake while a learner is silent, unless
+//! the learner's server is dead.
 //!
 //! # Why it is safe
 //!
-//! For a node, quiescence is the same as a pause in which its process is suspended. The guarantees of Raft do not depend
-//! on time, except for lease reads. A leader gives up its lease before it quiesces. After it has woken up, it answers
-//! lease reads only when a quorum has answered a new heartbeat. When the leader has died, a follower catches up on
-//! ticks that it has missed, so that it can vote sooner. It never gets more ticks than the time that has really
-//! passed, so it keeps the promise on which leases rely.
+//! For a node, quiescence is the same as a pause in which its process is suspended. The guarantees of Raft do
+//! not depend on time, except for lease reads. A leader gives up its lease before it quiesces. After it has
+//! woken up, it answers lease reads only when a quorum has answered a new heartbeat. When the leader has
+//! died, a follower catches up on ticks that it has missed, so that it can vote sooner. It never gets more
+//! ticks than the time that has really passed, so it keeps the promise on which leases rely.
 //!
 //! If a program uses leadership guards, the leader does not quiesce, because guards need heartbeats.
 
@@ -75,8 +77,8 @@ use crate::{
     transport::heartbeat::{QuiesceNotice, ServerHeartbeat},
 };
 
-/// The maximum number of groups whose quiesce notices are remembered. Further groups stay awake. So a faulty server
-/// cannot fill the memory of the others.
+/// The maximum number of groups whose quiesce notices are remembered. Further groups stay awake. So a faulty
+/// server cannot fill the memory of the others.
 const GROUPS_MAX: usize = 1 << 18;
 
 /// The information of one server about the others, and about its own quiesced nodes.
@@ -140,15 +142,15 @@ impl FailureDetector {
         Self { boot_id, timeout, now, ..Self::default() }
     }
 
-    /// Must be called in every heartbeat interval. Returns a server heartbeat for each server that shares a group with
-    /// this one. Adds the nodes that must wake up to `signals`.
+    /// Must be called in every heartbeat interval. Returns a server heartbeat for each server that shares a
+    /// group with this one. Adds the nodes that must wake up to `signals`.
     pub(crate) fn tick(
         &mut self,
         now: Duration,
         signals: &mut QuiesceSignals,
     ) -> Vec<(NodeId, ServerHeartbeat)> {
-        // If this process was suspended, the other servers have probably considered it dead, and their nodes may have
-        // elected other leaders.
+        // If this process was suspended, the other servers have probably considered it dead, and their nodes
+        // may have elected other leaders.
         let was_suspended = now.saturating_sub(self.now) >= self.timeout;
         self.now = now;
         let boot_id = self.boot_id;
@@ -194,11 +196,12 @@ impl FailureDetector {
         }
     }
 
-    /// Asks for the idle leader of `notice.group` on this server whether it may quiesce. If it may, its followers are
-    /// told.
+    /// Asks for the idle leader of `notice.group` on this server whether it may quiesce. If it may, its
+    /// followers are told.
     ///
-    /// `members` are the servers of all other members. The flag says whether the leader relies on that member. It does
-    /// not rely on members that do not answer. The leader is woken after about `wake_after` at the latest.
+    /// `members` are the servers of all other members. The flag says whether the leader relies on that
+    /// member. It does not rely on members that do not answer. The leader is woken after about `wake_after`
+    /// at the latest.
     pub(crate) fn may_leader_quiesce(
         &mut self,
         notice: QuiesceNotice,
@@ -222,8 +225,8 @@ impl FailureDetector {
         may_quiesce
     }
 
-    /// Asks for an idle follower on this server whether it may quiesce. `leader` is the server of its leader. `at`
-    /// contains the follower's term and the last entry of its log, all of which is committed.
+    /// Asks for an idle follower on this server whether it may quiesce. `leader` is the server of its leader.
+    /// `at` contains the follower's term and the last entry of its log, all of which is committed.
     pub(crate) fn may_follower_quiesce(&mut self, leader: NodeId, at: QuiesceNotice) -> bool {
         let is_alive = self.servers.get(&leader).is_some_and(Peer::is_alive);
         let Some(group) = self.groups.get_mut(&at.group) else { return false };
@@ -234,9 +237,9 @@ impl FailureDetector {
         may_quiesce
     }
 
-    /// Handles that a node on this server is awake and hears nothing from its leader. `leader` is the leader's server,
-    /// if it is known. `at` is the node's term and last index, if it is idle. `members` are the servers of all other
-    /// members.
+    /// Handles that a node on this server is awake and hears nothing from its leader. `leader` is the
+    /// leader's server, if it is known. `at` is the node's term and last index, if it is idle. `members` are
+    /// the servers of all other members.
     pub(crate) fn on_silence(
         &mut self,
         group: GroupId,
@@ -260,7 +263,8 @@ impl FailureDetector {
         if server.is_dead() { SilenceAction::LeaderIsDead } else { SilenceAction::Wait }
     }
 
-    /// Records that the node on this server has woken up or stopped. If it is a quiesced leader, its followers are told.
+    /// Records that the node on this server has woken up or stopped. If it is a quiesced leader, its
+    /// followers are told.
     pub(crate) fn wake_up(&mut self, group: GroupId) {
         let Some(known) = self.groups.get_mut(&group) else { return };
         let quiesced = known.quiesced.take();
@@ -315,8 +319,8 @@ impl FailureDetector {
         }
     }
 
-    /// Wakes the nodes that rely on `server`, because it has died, has come back, was restarted, or a server heartbeat
-    /// from it was lost.
+    /// Wakes the nodes that rely on `server`, because it has died, has come back, was restarted, or a server
+    /// heartbeat from it was lost.
     fn wake_dependents(&mut self, server: NodeId, signals: &mut QuiesceSignals) {
         for (id, group) in &mut self.groups {
             group.notice.take_if(|(leader, _)| *leader == server);

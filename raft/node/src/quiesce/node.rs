@@ -1,7 +1,9 @@
-//! Lets a node quiesce and wakes it up. The documentation of the [parent module](super) explains why this is safe.
+//! Lets a node quiesce and wakes it up. The documentation of the [parent module](super) explains why this is
+//! safe.
 //!
-//! A quiesced node gets no ticks. Its loop still runs it whenever something arrives. The node wakes up only if that changes
-//! its state. For example, a query that its state machine can answer at once does not wake it.
+//! A quiesced node gets no ticks. Its loop still runs it whenever something arrives. The node wakes up only
+//! if that changes its state. For example, a query that its state machine can answer at once does not wake
+//! it.
 
 use std::time::Duration;
 
@@ -15,8 +17,8 @@ use crate::{
 /// Whether a node is quiesced, and the information with which it decides that.
 #[derive(Default)]
 pub(crate) struct Quiescence {
-    /// The node's registration with the server's failure detector. Without one, it never quiesces. Dropping it wakes the
-    /// followers that rely on this node.
+    /// The node's registration with the server's failure detector. Without one, it never quiesces. Dropping
+    /// it wakes the followers that rely on this node.
     registration: Option<Registration>,
     /// The term and the last index of the node when it quiesced. `None` while it is awake.
     quiesced_at: Option<(Term, LogIndex)>,
@@ -26,8 +28,8 @@ pub(crate) struct Quiescence {
     may_quiesce: bool,
     /// The number of ticks since the last message or request.
     quiet_ticks: u64,
-    /// The time when this follower last quiesced, and its count of ticks at that time. Cleared when it hears from
-    /// its leader again.
+    /// The time when this follower last quiesced, and its count of ticks at that time. Cleared when it hears
+    /// from its leader again.
     quiesced_since: Option<(Duration, u64)>,
 }
 
@@ -40,8 +42,8 @@ impl Quiescence {
         self.quiesced_at.is_some()
     }
 
-    /// Records a request from a client. Only when the request has been processed is it known whether the node must wake
-    /// up for it.
+    /// Records a request from a client. Only when the request has been processed is it known whether the node
+    /// must wake up for it.
     pub(crate) fn on_request(&mut self) {
         self.quiet_ticks = 0;
     }
@@ -57,8 +59,8 @@ impl Quiescence {
     /// Records a message that will be processed next.
     pub(crate) fn on_message(&mut self, envelope: &Envelope, raw: &RawNode) {
         if envelope.message.shows_leader() {
-            // From now on, the leader's lease may rely on this node's answer. So ticks from before must not count any
-            // more.
+            // From now on, the leader's lease may rely on this node's answer. So ticks from before must not
+            // count any more.
             self.quiesced_since = None;
         }
         // Answers to heartbeats that this leader has sent before it quiesced do not wake it.
@@ -70,8 +72,8 @@ impl Quiescence {
         }
     }
 
-    /// Wakes the node up or lets it quiesce, after its `Ready`. A node that `is_needed` for something that its driver does
-    /// not know of stays awake. Returns whether anything has changed.
+    /// Wakes the node up or lets it quiesce, after its `Ready`. A node that `is_needed` for something that
+    /// its driver does not know of stays awake. Returns whether anything has changed.
     pub(crate) fn update(
         &mut self,
         driver: &mut Driver,
@@ -114,7 +116,8 @@ impl Quiescence {
         } else if is_tick
             && (self.quiesced_since.is_some() || driver.contacts.misses_its_leader(raw, &driver.context))
         {
-            // A node that was just woken must not quiesce again because of an old report that its leader is quiesced.
+            // A node that was just woken must not quiesce again because of an old report that its leader is
+            // quiesced.
             let at = (self.quiesced_since.is_none() && is_idle()).then_some((term, last));
             // The leader may be quiesced or dead, or there may be none. The failure detector knows which.
             Some(registration.ask(|group, detector| {
@@ -146,8 +149,9 @@ impl Quiescence {
         driver.dispatch.sync();
     }
 
-    /// Catches up on the ticks that the node has missed, because the leader's server has died. It gets no more
-    /// than an election timeout. Otherwise the nodes of many groups would all start elections at the same time.
+    /// Catches up on the ticks that the node has missed, because the leader's server has died. It gets no
+    /// more than an election timeout. Otherwise the nodes of many groups would all start elections at the
+    /// same time.
     fn catch_up(&mut self, driver: &mut Driver, now: Duration) {
         let Some((since, ticks)) = self.quiesced_since.take() else { return };
         let context = &driver.context;

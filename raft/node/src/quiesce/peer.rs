@@ -7,8 +7,8 @@ use crate::{
     transport::heartbeat::{QuiesceNotice, ServerHeartbeat},
 };
 
-/// The maximum number of groups in one server heartbeat. The others follow in the next server heartbeats, so that a
-/// server heartbeat never delays the messages behind it for long.
+/// The maximum number of groups in one server heartbeat. The others follow in the next server heartbeats, so
+/// that a server heartbeat never delays the messages behind it for long.
 const UPDATES_MAX: usize = 4096;
 
 /// Another server with which server heartbeats are exchanged.
@@ -53,8 +53,8 @@ impl Peer {
         self.liveness == Liveness::Dead
     }
 
-    /// Returns whether the server has just died. This is the case if no server heartbeat has arrived for too long, or
-    /// if this process was suspended and could not receive any.
+    /// Returns whether the server has just died. This is the case if no server heartbeat has arrived for too
+    /// long, or if this process was suspended and could not receive any.
     pub(super) fn check_timeout(&mut self, now: Duration, timeout: Duration, was_suspended: bool) -> bool {
         let was_alive = self.is_alive();
         let (Liveness::Unknown(since) | Liveness::Alive(since)) = self.liveness else { return false };
@@ -69,8 +69,8 @@ impl Peer {
         self.heard.is_some_and(|(boot_id, number)| boot_id == heartbeat.boot_id && number >= heartbeat.number)
     }
 
-    /// Processes a server heartbeat. Returns whether the nodes that rely on the server must wake up, because it was not
-    /// alive before, or because a server heartbeat was lost.
+    /// Processes a server heartbeat. Returns whether the nodes that rely on the server must wake up, because
+    /// it was not alive before, or because a server heartbeat was lost.
     pub(super) fn receive(&mut self, heartbeat: &ServerHeartbeat, now: Duration) -> bool {
         let was_alive = self.is_alive();
         let boot_id = heartbeat.boot_id;

@@ -1,7 +1,7 @@
 //! The nodes that the failure detector of a server can call.
 //!
-//! A thread calls nodes only after it has released the failure detector. So a node may get a call late, and after a
-//! newer one. Therefore it asks the failure detector again before it quiesces.
+//! A thread calls nodes only after it has released the failure detector. So a node may get a call late, and
+//! after a newer one. Therefore it asks the failure detector again before it quiesces.
 //!
 //! `tests/models/threads/` tries every order in which threads can execute this.
 
@@ -73,9 +73,9 @@ impl Drop for Registration {
         // Another node of the same group may have been registered in its place.
         if nodes.get(&self.group).is_some_and(|node| Arc::ptr_eq(node, &self.node)) {
             let left = nodes.remove(&self.group);
-            // Keep the nodes locked until the failure detector has forgotten this one. Otherwise another node of the
-            // group could register and quiesce meanwhile, and the failure detector would forget that one and never wake
-            // it.
+            // Keep the nodes locked until the failure detector has forgotten this one. Otherwise another node
+            // of the group could register and quiesce meanwhile, and the failure detector would forget that
+            // one and never wake it.
             self.registry.detector.lock().leave(self.group);
             drop(nodes);
             // Drop this after the lock is released, because this may drop the node itself.

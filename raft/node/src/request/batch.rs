@@ -12,8 +12,8 @@ use crate::env::sync::Mutex;
 
 /// A client that waits for the outcomes of a batch, or of a part of it.
 ///
-/// The type of the responses is erased, so that one main loop can serve nodes with different state machines. If a waiter
-/// is dropped, its client gets the outcome that the node has stopped.
+/// The type of the responses is erased, so that one main loop can serve nodes with different state machines.
+/// If a waiter is dropped, its client gets the outcome that the node has stopped.
 pub(crate) struct Waiter {
     batch: Arc<dyn AnyBatch>,
     /// The positions in the batch that this waiter stands for, and that have no outcome yet.
@@ -139,7 +139,8 @@ impl Waiter {
         Self { batch: Arc::clone(&self.batch), positions, is_in_doubt: self.is_in_doubt }
     }
 
-    /// Records that the commands may take effect from now on. If the waiter is dropped after this, their outcome is unknown.
+    /// Records that the commands may take effect from now on. If the waiter is dropped after this, their
+    /// outcome is unknown.
     pub(crate) fn mark_in_doubt(&mut self) {
         self.is_in_doubt = true;
     }

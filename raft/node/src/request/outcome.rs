@@ -9,12 +9,13 @@ use crate::consensus::{ConfChangeError, NodeId, ProposeError, Term, TransferErro
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[must_use = "a command may have been refused"]
 pub enum Outcome<T> {
-    /// The command was applied on this node, and this is the state machine's response. For a query, this is the answer.
+    /// The command was applied on this node, and this is the state machine's response. For a query, this is
+    /// the answer.
     Applied(T),
     /// The request has not taken effect and never will. It is safe to try again.
     Refused(Refusal),
-    /// The command may have taken effect, may still take effect, or may never do so. If the client tries again, the
-    /// command may be applied twice, unless it is made so that this does no harm.
+    /// The command may have taken effect, may still take effect, or may never do so. If the client tries
+    /// again, the command may be applied twice, unless it is made so that this does no harm.
     Unknown(UnknownReason),
 }
 
@@ -49,8 +50,8 @@ pub enum RefusalReason {
     #[error("no leader is known: try again after an election timeout")]
     NoLeader,
     /// Another node is the leader, and this one does not forward commands to it
-    /// ([`Config::forward_proposals`](crate::consensus::Config::forward_proposals)). Changes of the membership and transfers of
-    /// leadership are never forwarded.
+    /// ([`Config::forward_proposals`](crate::consensus::Config::forward_proposals)). Changes of the
+    /// membership and transfers of leadership are never forwarded.
     #[error("another node is the leader: ask there")]
     NotLeader,
     /// The command is larger than [`Config::max_entry_bytes`](crate::consensus::Config::max_entry_bytes). On
@@ -73,8 +74,8 @@ pub enum RefusalReason {
     /// Too many requests are waiting already. Send fewer.
     #[error("too many requests are waiting already: send fewer")]
     Busy,
-    /// The leader's disk is full, or its process has no file descriptors left. Until that changes, every command is
-    /// refused. Queries are still answered.
+    /// The leader's disk is full, or its process has no file descriptors left. Until that changes, every
+    /// command is refused. Queries are still answered.
     #[error("the leader's disk is full, or its process has no free file descriptor: its log says which")]
     StorageFull,
     /// The leader is transferring its leadership. Try again in a moment.
@@ -149,21 +150,21 @@ pub enum RefusalReason {
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum UnknownReason {
-    /// The command was in the log when its leader stepped down or stopped making progress, and its outcome was not
-    /// decided in time ([`Options::request_timeout`](crate::Options::request_timeout)).
+    /// The command was in the log when its leader stepped down or stopped making progress, and its outcome
+    /// was not decided in time ([`Options::request_timeout`](crate::Options::request_timeout)).
     #[error("the outcome was not decided in time: the command may be applied or not")]
     Undecided,
-    /// This node has received a snapshot from the leader instead of the entry at the command's index. So it does not
-    /// know which entry was committed there.
+    /// This node has received a snapshot from the leader instead of the entry at the command's index. So it
+    /// does not know which entry was committed there.
     #[error("a snapshot has replaced its part of the log: the command was applied or not")]
     PassedBySnapshot,
-    /// This node lost its leadership before the operation on the membership had finished. The new leader does not
-    /// continue the operation, but a change that is already in the log may still be committed. Look at the membership,
-    /// and ask again if necessary.
+    /// This node lost its leadership before the operation on the membership had finished. The new leader does
+    /// not continue the operation, but a change that is already in the log may still be committed. Look at
+    /// the membership, and ask again if necessary.
     #[error("this node lost its leadership meanwhile: check the membership, and ask the new leader")]
     LeadershipLost,
-    /// Only the first of the commands that were [proposed together](crate::Handle::propose_all) were applied. The
-    /// others never will be.
+    /// Only the first of the commands that were [proposed together](crate::Handle::propose_all) were applied.
+    /// The others never will be.
     #[error("only {applied} of the commands were applied, and the others never will be")]
     PartlyApplied {
         /// The number of commands that were applied.
@@ -272,8 +273,8 @@ impl RefusalReason {
             | Self::VersionPending
 
             | Self::ReadTimeout => true,
-            // For these, the user has to do something first: ask another node, make room on a disk, or change the
-            // command.
+            // For these, the user has to do something first: ask another node, make room on a disk, or change
+            // the command.
             Self::NotLeader
             | Self::TermNotLed { .. }
             | Self::StorageFull
@@ -312,8 +313,8 @@ pub enum MembershipError {
     /// Another change came between the planning of this one and its proposal.
     #[error("the membership has changed meanwhile: look at it, and try again")]
     Outdated,
-    /// A new voter was added as a learner, and did not catch up in time. It stays a learner. The same operation can be
-    /// started again, and then continues from there.
+    /// A new voter was added as a learner, and did not catch up in time. It stays a learner. The same
+    /// operation can be started again, and then continues from there.
     #[error("{node} did not catch up in time: check that it is running, then try again")]
     NotCaughtUp {
         /// The node in question.

@@ -22,11 +22,12 @@ use crate::{
 
 /// The future outcome of a command or a query.
 ///
-/// The client can wait for it, poll it, await it as a future, or set a callback. Dropping the ticket does not cancel
-/// the command.
+/// The client can wait for it, poll it, await it as a future, or set a callback. Dropping the ticket does not
+/// cancel the command.
 ///
-/// After a batch of commands was applied, all their tickets are filled before any thread is woken. So a thread with
-/// many open commands should wait for the oldest one, and then [take](Self::try_take) all outcomes that have arrived.
+/// After a batch of commands was applied, all their tickets are filled before any thread is woken. So a
+/// thread with many open commands should wait for the oldest one, and then [take](Self::try_take) all
+/// outcomes that have arrived.
 #[must_use = "a command may be refused, and only the ticket tells"]
 pub struct Ticket<T> {
     slot: Arc<Slot<T>>,
@@ -46,8 +47,8 @@ quorate_consensus::debug_as_display!(StillPending<T> where T);
 
 /// Tells a client the outcome of its request.
 ///
-/// Every client gets an answer. If a completion is dropped, for example because a thread has panicked, its client is
-/// told that the node has stopped.
+/// Every client gets an answer. If a completion is dropped, for example because a thread has panicked, its
+/// client is told that the node has stopped.
 pub struct Completion<T> {
     /// `None` after the client was told.
     slot: Option<Arc<Slot<T>>>,
@@ -87,9 +88,9 @@ impl<T> Ticket<T> {
     /// Waits for the outcome, at most for `timeout`.
     ///
     /// # Errors
-    /// [`StillPending`] after the timeout. The command may still be applied later. Also returned, without waiting, if
-    /// the outcome was [taken](Self::try_take) before, or if the node needs this thread to answer: in a method of its state
-    /// machine, or in a [callback](Self::on_done).
+    /// [`StillPending`] after the timeout. The command may still be applied later. Also returned, without
+    /// waiting, if the outcome was [taken](Self::try_take) before, or if the node needs this thread to
+    /// answer: in a method of its state machine, or in a [callback](Self::on_done).
     pub fn wait(self, timeout: Duration) -> Result<Outcome<T>, StillPending<T>> {
         let begin = Instant::now();
         let timeout = if self.applier.needs_this_thread() { Duration::ZERO } else { timeout };
@@ -109,9 +110,9 @@ impl<T> Ticket<T> {
         self.slot.lock().take()
     }
 
-    /// Calls `callback` with the outcome. If that has arrived already, this thread calls it now. Otherwise a thread of
-    /// the node calls it later, so it must be short and must not block. It is not called if the outcome was [taken](Self::try_take)
-    /// before.
+    /// Calls `callback` with the outcome. If that has arrived already, this thread calls it now. Otherwise a
+    /// thread of the node calls it later, so it must be short and must not block. It is not called if the
+    /// outcome was [taken](Self::try_take) before.
     pub fn on_done(self, callback: impl FnOnce(Outcome<T>) + Send + 'static) {
         let mut state = self.slot.lock();
         match state.take() {
@@ -154,8 +155,8 @@ impl<T> Completion<T> {
         self.slot.as_ref().is_none_or(|slot| Arc::strong_count(slot) == 1)
     }
 
-    /// Records that the request may take effect from now on. If the completion is dropped after this, the outcome is
-    /// unknown.
+    /// Records that the request may take effect from now on. If the completion is dropped after this, the
+    /// outcome is unknown.
     pub fn mark_in_doubt(&mut self) {
         self.is_in_doubt = true;
     }
@@ -203,8 +204,8 @@ impl<T> State<T> {
     }
 }
 
-/// Takes the outcome, or returns `None` if it was taken before. If there is no outcome yet, records which thread or
-/// task to wake.
+/// Takes the outcome, or returns `None` if it was taken before. If there is no outcome yet, records which
+/// thread or task to wake.
 fn poll<T>(slot: &Slot<T>, sleeper: impl FnOnce() -> Sleeper) -> Poll<Option<Outcome<T>>> {
     let mut state = slot.lock();
     if let State::Waiting(waiting) = &mut *state {

@@ -15,17 +15,19 @@ pub type BoxError = Box<dyn Error + Send + Sync>;
 /// A replicated state machine. Every node applies the same commands in the same order to its own copy.
 ///
 /// It must be **deterministic**: the same commands in the same order must lead to the same state and the same
-/// responses, on every node, and also when a node applies them again after a restart. So do not read clocks or files,
-/// draw random numbers, or depend on the order in which a hash map iterates. If a command needs the time, its proposer
-/// puts the time into the command.
+/// responses, on every node, and also when a node applies them again after a restart. So do not read clocks
+/// or files, draw random numbers, or depend on the order in which a hash map iterates. If a command needs the
+/// time, its proposer puts the time into the command.
 ///
-/// The node calls one method at a time. That is never on the thread of the main loop, so a slow call delays no heartbeat. If a
-/// method panics, this node stops, and other nodes in the process continue. If [`apply`](Self::apply) panics,
-/// [`StopReason::CommandPanicked`](crate::StopReason::CommandPanicked) tells the index of the command. The
-/// node would stop at the same command after every restart. To continue, start a new version of the state machine on
-/// all nodes that applies this command without a panic, or ignores the command at that index.
+/// The node calls one method at a time. That is never on the thread of the main loop, so a slow call delays
+/// no heartbeat. If a method panics, this node stops, and other nodes in the process continue. If
+/// [`apply`](Self::apply) panics, [`StopReason::CommandPanicked`](crate::StopReason::CommandPanicked) tells
+/// the index of the command. The node would stop at the same command after every restart. To continue, start
+/// a new version of the state machine on all nodes that applies this command without a panic, or ignores the
+/// command at that index.
 ///
-/// To replicate your own type without encoding anything yourself, implement [`Replicated`](crate::Replicated) instead.
+/// To replicate your own type without encoding anything yourself, implement [`Replicated`](crate::Replicated)
+/// instead.
 ///
 /// # A state on disk
 /// A state in memory needs only the four required methods. A state in a database has three more:
@@ -78,19 +80,19 @@ pub trait StateMachine: Send + 'static {
     /// The answer to a query.
     type Answer: Send + 'static;
 
-    /// Applies one command. Indexes come in ascending order, and each at most once. Some are missing, because Raft uses
-    /// a few entries itself.
+    /// Applies one command. Indexes come in ascending order, and each at most once. Some are missing, because
+    /// Raft uses a few entries itself.
     ///
-    /// An invalid command is committed like any other. Report the error in the response, and make sure that it is the
-    /// same on every node.
+    /// An invalid command is committed like any other. Report the error in the response, and make sure that
+    /// it is the same on every node.
     ///
     /// # Errors
     /// An error **stops this node**, which applies the command again after its next start. Return one only if
     /// other nodes may succeed: if the disk has failed, or [`UnknownCommand`] for a newer program's command.
     fn apply(&mut self, id: EntryId, command: &Bytes) -> Result<Self::Response, BoxError>;
 
-    /// Answers a query from the current state. Before the node calls this, it makes sure that the state is as current
-    /// as the client demands ([`Consistency`](crate::Consistency)).
+    /// Answers a query from the current state. Before the node calls this, it makes sure that the state is as
+    /// current as the client demands ([`Consistency`](crate::Consistency)).
     fn query(&self, query: Self::Query) -> Self::Answer;
 
     /// Begins a snapshot of the current state.
@@ -98,9 +100,9 @@ pub trait StateMachine: Send + 'static {
     /// This call must be fast, because no commands are applied while it runs. The returned
     /// closure writes the snapshot on another thread, while the state machine continues to apply commands.
     ///
-    /// So keep a large state in a persistent map (crates `rpds`, `imbl`). A clone of such a map shares its memory with
-    /// the original, and takes no time. An `Arc` around a map of the standard library does not help: the next
-    /// [`apply`](Self::apply) would have to copy the whole map in `Arc::make_mut`.
+    /// So keep a large state in a persistent map (crates `rpds`, `imbl`). A clone of such a map shares its
+    /// memory with the original, and takes no time. An `Arc` around a map of the standard library does not
+    /// help: the next [`apply`](Self::apply) would have to copy the whole map in `Arc::make_mut`.
     ///
     /// The node removes the log behind a snapshot if the closure succeeds. So it should fail if
     /// [`restore`](Self::restore) could not read its output.
@@ -113,13 +115,14 @@ pub trait StateMachine: Send + 'static {
     /// An error stops the node, because its state may be incomplete.
     fn restore(&mut self, last: EntryId, snapshot: &mut dyn Read) -> Result<(), BoxError>;
 
-    /// Checks whether this version of the state machine knows `command`. The node calls this before it adds a command
-    /// to the log, and refuses unknown commands
+    /// Checks whether this version of the state machine knows `command`. The node calls this before it adds a
+    /// command to the log, and refuses unknown commands
     /// ([`RefusalReason::UnknownCommand`](crate::RefusalReason::UnknownCommand)).
     ///
-    /// By default, every command is accepted, and [`apply`](Self::apply) reports invalid ones in its response. A state
-    /// machine that decodes its commands should refuse those that it cannot decode here. Then a client that is newer
-    /// than the servers gets an error. Otherwise the command would be committed, and would stop the servers.
+    /// By default, every command is accepted, and [`apply`](Self::apply) reports invalid ones in its
+    /// response. A state machine that decodes its commands should refuse those that it cannot decode here.
+    /// Then a client that is newer than the servers gets an error. Otherwise the command would be committed,
+    /// and would stop the servers.
     ///
     /// Commands from clients in the node's own process are checked on the client's thread.
     ///

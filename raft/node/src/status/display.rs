@@ -1,4 +1,5 @@
-//! Prints a node's status as text: a line for the node, a line for each member, and a line for each condition.
+//! Prints a node's status as text: a line for the node, a line for each member, and a line for each
+//! condition.
 
 use serde::Serialize as _;
 use std::fmt;

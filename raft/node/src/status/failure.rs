@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use crate::group::{MAIN_NAME, describe_group};
 
 /// Why a replica on a `Server` no longer applies commands: its state has panicked or returned an error. The
-/// replica still stores the log and votes. The guide (`docs/guide/recovery.md`) says how to continue, and so does the text
-/// that this type prints.
+/// replica still stores the log and votes. The guide (`docs/guide/recovery.md`) says how to continue, and so
+/// does the text that this type prints.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Failure {
     /// The name of the group.
@@ -21,8 +21,8 @@ pub struct Failure {
     pub cause: FailureCause,
     /// The message of the panic or the error.
     pub message: String,
-    /// The command as JSON, or in hexadecimal if it cannot be decoded. A long one is cut off after 1,000 bytes. `None`
-    /// unless the method is `apply`.
+    /// The command as JSON, or in hexadecimal if it cannot be decoded. A long one is cut off after 1,000
+    /// bytes. `None` unless the method is `apply`.
     pub command: Option<String>,
 }
 

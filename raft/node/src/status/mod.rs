@@ -16,7 +16,8 @@ use crate::{
     leadership::guard::SharedGuard,
 };
 
-/// The status of a node at one moment. It prints with a line for each member of the cluster, followed by its [conditions](Self::conditions):
+/// The status of a node at one moment. It prints with a line for each member of the cluster, followed by its
+/// [conditions](Self::conditions):
 ///
 /// ```text
 /// n1 (leader, term 7): log up to 1210, committed 1204, applied 1204
@@ -26,8 +27,8 @@ use crate::{
 ///   ! n3 does not answer: check that it is running, and that it and this node can reach each other
 /// ```
 ///
-/// Only a leader knows the progress of the other members. A follower only hears from its leader. So ask the leader for
-/// the status of the cluster.
+/// Only a leader knows the progress of the other members. A follower only hears from its leader. So ask the
+/// leader for the status of the cluster.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct NodeStatus {
@@ -45,20 +46,21 @@ pub struct NodeStatus {
     pub waiting_queries: usize,
     /// The number of [`Ready`](crate::consensus::Ready)s that storage is writing; at most a tick old.
     pub readys_being_written: usize,
-    /// The number of committed entries that the state machine was given and has not applied yet; at most a tick old.
+    /// The number of committed entries that the state machine was given and has not applied yet; at most a
+    /// tick old.
     pub entries_being_applied: u64,
     /// Whether the storage is full. A leader then refuses commands. At most a tick old.
     pub is_storage_full: bool,
     /// Counts of events since the node was started; at most a tick old.
     pub counters: Counters,
-    /// Whether the node is quiesced because its group is idle. The rest of the status is then from the time when it
-    /// quiesced.
+    /// Whether the node is quiesced because its group is idle. The rest of the status is then from the time
+    /// when it quiesced.
     pub is_quiesced: bool,
-    /// The time since the node last received a message from each other member, in whole ticks. A member from which it
-    /// has never received one is missing.
+    /// The time since the node last received a message from each other member, in whole ticks. A member from
+    /// which it has never received one is missing.
     pub last_heard: Vec<(NodeId, Duration)>,
-    /// The members from which this leader has received nothing for two election timeouts. Empty if the node is not the
-    /// leader.
+    /// The members from which this leader has received nothing for two election timeouts. Empty if the node
+    /// is not the leader.
     pub silent_members: Vec<NodeId>,
     /// The latest leadership guard of this node. It may have expired.
     pub(crate) guard: Option<Arc<SharedGuard>>,
@@ -89,8 +91,8 @@ pub struct Counters {
     pub leader_changes: u64,
     /// Messages from peers that were processed.
     pub messages: u64,
-    /// Messages that were rejected because no correct peer sends them. Usually two nodes have the same id, or an
-    /// address is wrong.
+    /// Messages that were rejected because no correct peer sends them. Usually two nodes have the same id, or
+    /// an address is wrong.
     pub messages_rejected: u64,
     /// Messages from peers that were dropped because the queue was full.
     pub messages_dropped: u64,
@@ -120,8 +122,8 @@ pub struct MemberStatus {
     pub matched: Option<u64>,
     /// How the leader sends entries to the member. Only a leader knows it, and only of the others.
     pub progress: Option<ProgressState>,
-    /// The time since the node last received a message from this member, in milliseconds. `None` for the node itself,
-    /// and if there never was a message.
+    /// The time since the node last received a message from this member, in milliseconds. `None` for the node
+    /// itself, and if there never was a message.
     pub last_heard_ms: Option<u64>,
     /// Whether the member is one of the [silent ones](NodeStatus::silent_members).
     pub is_silent: bool,

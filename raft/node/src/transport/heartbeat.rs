@@ -16,18 +16,18 @@ use crate::{
 pub struct ServerHeartbeat {
     /// A random number that the sender chose when it was started.
     pub boot_id: u64,
-    /// The number of the server heartbeat for this receiver. It grows by one each time, so that the receiver notices
-    /// missing server heartbeats.
+    /// The number of the server heartbeat for this receiver. It grows by one each time, so that the receiver
+    /// notices missing server heartbeats.
     pub number: u64,
     /// The groups whose leader is on the sender and has quiesced.
     pub quiesced: Vec<QuiesceNotice>,
-    /// The groups whose replica on the receiver must not quiesce. The sender's replica was their quiesced leader and has
-    /// woken up, or it has lost contact to its leader.
+    /// The groups whose replica on the receiver must not quiesce. The sender's replica was their quiesced
+    /// leader and has woken up, or it has lost contact to its leader.
     pub awake: Vec<GroupId>,
 }
 
-/// Announces that a leader has quiesced. A follower may quiesce too if it is in the same term and has committed all
-/// entries up to `last`.
+/// Announces that a leader has quiesced. A follower may quiesce too if it is in the same term and has
+/// committed all entries up to `last`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct QuiesceNotice {
     /// The group.
@@ -38,7 +38,8 @@ pub struct QuiesceNotice {
     pub last: LogIndex,
 }
 
-/// A transport that carries heartbeats between servers. [`TcpTransport`](crate::transport::tcp::TcpTransport) is the only one.
+/// A transport that carries heartbeats between servers. [`TcpTransport`](crate::transport::tcp::TcpTransport)
+/// is the only one.
 pub trait HeartbeatTransport: Clone + Send + 'static {
     /// Returns the random number that distinguishes this process from earlier ones on the same server.
     fn boot_id(&self) -> u64;

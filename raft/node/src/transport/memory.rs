@@ -17,12 +17,12 @@ use crate::{
 
 /// A network of nodes in one process, whose links can be cut and healed. Clones refer to the same network.
 ///
-/// The sender's thread delivers a message directly to the receiver's inbox. As on a real network, a message is lost
-/// without an error if the receiver does not exist or the link is cut. For snapshots, the network reports to the sender
-/// whether they have arrived.
+/// The sender's thread delivers a message directly to the receiver's inbox. As on a real network, a message
+/// is lost without an error if the receiver does not exist or the link is cut. For snapshots, the network
+/// reports to the sender whether they have arrived.
 ///
-/// A node that has voted or replicated entries on this network must keep its storage. It does not start again with empty
-/// storage, unless you call [`forget`](Self::forget).
+/// A node that has voted or replicated entries on this network must keep its storage. It does not start again
+/// with empty storage, unless you call [`forget`](Self::forget).
 ///
 /// # Two nodes, one link
 /// ```
@@ -65,8 +65,8 @@ impl MemNetwork {
 
     /// Allows `node` to start with empty storage, with the next [`transport`](Self::transport).
     ///
-    /// This is safe if the node was removed from its cluster. **Otherwise acknowledged commands can be lost**, because the
-    /// node may help to elect a leader that does not have them.
+    /// This is safe if the node was removed from its cluster. **Otherwise acknowledged commands can be
+    /// lost**, because the node may help to elect a leader that does not have them.
     pub fn forget(&self, node: NodeId) {
         self.hub.write().participants.remove(&node);
     }
@@ -162,8 +162,8 @@ impl Hub {
         if let Some(inbox) = receiver {
             inbox.deliver(envelope);
         }
-        // The leader sends no appends to this node until it knows whether the snapshot has arrived, so report that.
-        // Other messages need no report.
+        // The leader sends no appends to this node until it knows whether the snapshot has arrived, so report
+        // that. Other messages need no report.
         if let Some(sender) = self.nodes.get(&from)
             && is_snapshot
         {

@@ -1,11 +1,13 @@
 //! The encoding of commands, replies and states: the byte `0x02`, and then the value in CBOR (RFC 8949).
 //! `docs/wire-format.md` specifies how serde's types are written.
 //!
-//! The crate `cbor4ii` reads and writes the items of CBOR. Its own mapping to serde is not used, because like all others
-//! it turns `Some(None)` into `None`, has no limit of depth for encoding, and does not report ignored fields.
+//! The crate `cbor4ii` reads and writes the items of CBOR. Its own mapping to serde is not used, because like
+//! all others it turns `Some(None)` into `None`, has no limit of depth for encoding, and does not report
+//! ignored fields.
 //!
-//! No mapping can preserve every value, because serde's attributes can make `Serialize` and `Deserialize` disagree. So
-//! each value is decoded again when it is encoded, and compared with the original by its [`fingerprint`].
+//! No mapping can preserve every value, because serde's attributes can make `Serialize` and `Deserialize`
+//! disagree. So each value is decoded again when it is encoded, and compared with the original by its
+//! [`fingerprint`].
 
 mod depth;
 mod deserializer;
@@ -38,7 +40,8 @@ use super::verify::write_and_verify;
 
 const FORMAT: u8 = 0x02;
 
-/// The tag for a `Some` around null, which would otherwise be read as `None`. Its bytes are the letters "Some".
+/// The tag for a `Some` around null, which would otherwise be read as `None`. Its bytes are the letters
+/// "Some".
 const SOME_TAG: u64 = 0x536f_6d65;
 
 /// The tag for a byte string that stands for an array of `u8` (RFC 8746).
@@ -56,8 +59,8 @@ const PROBED_STATE_BYTES_MAX: u64 = 4 << 20;
 /// The reason for [`EncodingError::NotPreserved`] if decoding succeeds.
 const OTHER_VALUE: &str = "it is decoded as another value";
 
-/// Encodes a value, and verifies that decoding returns the same one. Programs need this only if they propose commands
-/// as bytes, for example through a [`Handle`](crate::Handle), or store values in a database.
+/// Encodes a value, and verifies that decoding returns the same one. Programs need this only if they propose
+/// commands as bytes, for example through a [`Handle`](crate::Handle), or store values in a database.
 ///
 /// # Errors
 /// [`EncodingError`] if the value [would not be preserved](super#which-types).
@@ -65,8 +68,8 @@ pub fn encode<T: Serialize + DeserializeOwned>(value: &T) -> Result<Bytes, Encod
     encode_within::<T>(value, usize::MAX)
 }
 
-/// Like [`encode`], but gives up before the bytes are twice as many as `max_bytes`. A state may be so large that encoding all
-/// of it would stall its replica.
+/// Like [`encode`], but gives up before the bytes are twice as many as `max_bytes`. A state may be so large
+/// that encoding all of it would stall its replica.
 pub fn encode_within<T: Serialize + DeserializeOwned>(
     value: impl Borrow<T>,
     max_bytes: usize,
@@ -83,7 +86,8 @@ pub fn encode_to_vec<T: Serialize + DeserializeOwned>(
     let mut bytes = Vec::with_capacity(128);
     serialize::<T>(value.borrow(), &mut bytes, Overflow::Grow { max_bytes })?;
     let original = fingerprint::<T>(value.borrow())?;
-    // If the value is owned, its decoded copy can take its memory. A large reply then exists twice, and not three times.
+    // If the value is owned, its decoded copy can take its memory. A large reply then exists twice, and not
+    // three times.
     drop(value);
     let decoded = decode::<T>(&bytes).map_err(not_preserved)?;
     if fingerprint(&decoded)? != original {
@@ -100,8 +104,8 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodingError> {
     Ok(Deserializer::new(Input::Slice(bytes))?.read_all()?)
 }
 
-/// Decodes a command. Unlike [`decode`], this refuses fields that the type does not have: a server that applied the
-/// command without them would do something else than its sender and the other servers expect.
+/// Decodes a command. Unlike [`decode`], this refuses fields that the type does not have: a server that
+/// applied the command without them would do something else than its sender and the other servers expect.
 ///
 /// # Errors
 /// The same as [`decode`], and [`EncodingError::UnknownField`].
@@ -109,8 +113,9 @@ pub fn decode_command<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T
     decode_known(bytes, usize::MAX)
 }
 
-/// Like [`decode_command`], for a command that is not in the log yet. This limits the work that its sender can cause. A
-/// command in the log must never meet such a limit, because a server that cannot decode it has to stop.
+/// Like [`decode_command`], for a command that is not in the log yet. This limits the work that its sender
+/// can cause. A command in the log must never meet such a limit, because a server that cannot decode it has
+/// to stop.
 pub fn decode_new_command<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodingError> {
     decode_known(bytes, PROBED_BYTES_MAX)
 }

@@ -23,8 +23,8 @@ use crate::{
 
 /// The [`StateMachine`] of a [`Replicated`] type: see [the module](super).
 ///
-/// A query is a closure that reads the state on the state machine's thread, and passes on its result itself. If it panics, the
-/// state machine continues. [`Handle::query_command`] asks [`Replicated::query`] instead.
+/// A query is a closure that reads the state on the state machine's thread, and passes on its result itself.
+/// If it panics, the state machine continues. [`Handle::query_command`] asks [`Replicated::query`] instead.
 ///
 /// ```
 /// # use quorate_node::{Handle, Replicated, typed::Typed};
@@ -36,8 +36,8 @@ use crate::{
 /// ```
 ///
 /// The leader adds its time and its [epoch](Options::epoch) to each command, for
-/// [`advance_time`](Replicated::advance_time) and [`begin_epoch`](Replicated::begin_epoch). Snapshots have them
-/// too, so read an export with [`restore`](StateMachine::restore). A node refuses to start with another
+/// [`advance_time`](Replicated::advance_time) and [`begin_epoch`](Replicated::begin_epoch). Snapshots have
+/// them too, so read an export with [`restore`](StateMachine::restore). A node refuses to start with another
 /// [`VERSION`](Replicated::VERSION) than 1. To compare nodes, call [`digest`](Replicated::digest) in a query.
 #[derive(Clone, Default, Debug)]
 pub struct Typed<R> {

@@ -1,8 +1,8 @@
 //! Reads a snapshot back while it is written.
 //!
-//! Whether a state can be decoded depends on its value, and not only on its type. Without this check, a snapshot that
-//! cannot be read would be noticed only when it is needed. By then, every node would have removed the log that the
-//! snapshot replaces, and the backups would have the same fault.
+//! Whether a state can be decoded depends on its value, and not only on its type. Without this check, a
+//! snapshot that cannot be read would be noticed only when it is needed. By then, every node would have
+//! removed the log that the snapshot replaces, and the backups would have the same fault.
 
 use std::io::{self, Read, Write};
 
@@ -11,8 +11,8 @@ use crate::{
     util::{pipe::pipe, tap::Tap},
 };
 
-/// Calls `write` with `output`, and returns the result of `verify`, which reads the same bytes on another thread. So the
-/// bytes are never all in memory. If `verify` fails, the output may be incomplete.
+/// Calls `write` with `output`, and returns the result of `verify`, which reads the same bytes on another
+/// thread. So the bytes are never all in memory. If `verify` fails, the output may be incomplete.
 ///
 /// # Errors
 /// The error of `write`, unless `verify` has caused it by failing.

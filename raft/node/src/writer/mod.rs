@@ -1,8 +1,9 @@
 //! Executes jobs with the storage: writes several `Ready`s with one sync (group commit).
 //!
-//! A full storage is not an error. Writes then wait here, in their order, until there is room. They are not reported as
-//! durable, so no entry is acknowledged too early. Installing a snapshot does not have to wait: it contains only data
-//! that are durable already, and it allows the storage to delete old entries and so make room.
+//! A full storage is not an error. Writes then wait here, in their order, until there is room. They are not
+//! reported as durable, so no entry is acknowledged too early. Installing a snapshot does not have to wait:
+//! it contains only data that are durable already, and it allows the storage to delete old entries and so
+//! make room.
 
 pub(crate) mod thread;
 
@@ -20,8 +21,8 @@ use crate::{
 /// A job for the storage.
 #[derive(Debug)]
 pub(crate) enum WriteJob {
-    /// Write the contents of a `Ready`: its snapshot, its entries and its hard state. The other fields were taken out,
-    /// except for the number and `must_sync`.
+    /// Write the contents of a `Ready`: its snapshot, its entries and its hard state. The other fields were
+    /// taken out, except for the number and `must_sync`.
     Write(Box<Ready>),
     /// Install a snapshot that was saved before, and compact the log: see
     /// [`StorageWriter::compact`](crate::consensus::StorageWriter::compact).
@@ -63,19 +64,20 @@ pub(crate) struct WriteReport {
 
 /// A [`Writer`] with a storage of any type.
 pub(crate) trait AnyWriter: Send {
-    /// Passes `jobs` to the storage, in their order. A thread that writes for several nodes does this for all of them
-    /// before the first [`sync`](Self::sync), because their storages may share one log. If the storage fails, `sync` returns
-    /// the error.
+    /// Passes `jobs` to the storage, in their order. A thread that writes for several nodes does this for all
+    /// of them before the first [`sync`](Self::sync), because their storages may share one log. If the
+    /// storage fails, `sync` returns the error.
     fn stage(&mut self, jobs: Vec<WriteJob>);
 
-    /// Makes the staged writes durable, with one sync for all (group commit), and reports all work since the last call.
+    /// Makes the staged writes durable, with one sync for all (group commit), and reports all work since the
+    /// last call.
     ///
-    /// If the storage is full, the report says so, and covers only what was written. The other jobs are kept until a
-    /// later call.
+    /// If the storage is full, the report says so, and covers only what was written. The other jobs are kept
+    /// until a later call.
     ///
     /// # Errors
-    /// [`StopReason`] if the storage failed or panicked. It is then unknown what is durable, so the storage is never
-    /// used again: all further calls return the same error.
+    /// [`StopReason`] if the storage failed or panicked. It is then unknown what is durable, so the storage
+    /// is never used again: all further calls return the same error.
     fn sync(&mut self) -> Result<WriteReport, StopReason>;
 }
 
@@ -90,8 +92,8 @@ pub(crate) struct Writer<W: StorageWriter> {
     wants_sync: bool,
     /// The work since the last report.
     report: WriteReport,
-    /// If the storage is full, the reason. Then only [`WriteJob::ReclaimSpace`] tries again, because an attempt may be
-    /// expensive.
+    /// If the storage is full, the reason. Then only [`WriteJob::ReclaimSpace`] tries again, because an
+    /// attempt may be expensive.
     out_of_space: Option<Arc<io::Error>>,
     failure: Option<StopReason>,
 }

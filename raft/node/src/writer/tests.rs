@@ -107,7 +107,8 @@ fn compaction_runs_after_earlier_writes_are_synced() {
     assert!(matches!(report.compacted, Some(Err(_))), "a failed compaction does not stop the writer");
 }
 
-/// In another program, a failed sync was tried again and succeeded, although the kernel had already dropped the data.
+/// In another program, a failed sync was tried again and succeeded, although the kernel had already dropped
+/// the data.
 #[test]
 fn a_storage_that_has_failed_is_never_touched_again() {
     let full = || Err(StorageError::Io(io::Error::other("no space left")));
@@ -144,7 +145,8 @@ fn writes_to_a_full_disk_are_queued_in_order_and_not_acknowledged() {
     assert_eq!((report.number, report.readys, report.out_of_space.is_some()), (5, 2, false));
 }
 
-/// If installing a snapshot had to wait for room, it would wait for ever, because only the snapshot can make room.
+/// If installing a snapshot had to wait for room, it would wait for ever, because only the snapshot can make
+/// room.
 #[test]
 fn compaction_does_not_wait_for_writes_blocked_by_a_full_disk() {
     let disk = Disk::with_room_for(0);

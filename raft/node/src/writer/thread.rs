@@ -1,11 +1,13 @@
 //! The thread that writes for all nodes of a host.
 //!
-//! It works in rounds. It takes all nodes that have jobs, and has each storage [stage](crate::consensus::StorageWriter::stage) them.
-//! Then it has each storage [sync](crate::consensus::StorageWriter::sync), and reports the result to the node's loop. If the storages
-//! are parts of one log, the first sync makes the writes of all of them durable, and the others have nothing left to do.
+//! It works in rounds. It takes all nodes that have jobs, and has each storage
+//! [stage](crate::consensus::StorageWriter::stage) them. Then it has each storage
+//! [sync](crate::consensus::StorageWriter::sync), and reports the result to the node's loop. If the storages
+//! are parts of one log, the first sync makes the writes of all of them durable, and the others have nothing
+//! left to do.
 //!
-//! A snapshot from a leader may be large, and must be copied first. Another thread does that, so that only this node
-//! has to wait for it.
+//! A snapshot from a leader may be large, and must be copied first. Another thread does that, so that only
+//! this node has to wait for it.
 
 use std::{io, iter, sync::Arc};
 
@@ -26,8 +28,8 @@ use crate::{
     writer::{AnyWriter, WriteJob},
 };
 
-/// The maximum size of the entries, in bytes, that one node may write in a round, so that the other nodes do not have
-/// to wait too long. A single larger job is allowed.
+/// The maximum size of the entries, in bytes, that one node may write in a round, so that the other nodes do
+/// not have to wait too long. A single larger job is allowed.
 const ROUND_BYTES: usize = 1 << 20;
 
 /// Schedules tasks on the writer thread. The thread ends with the last clone and the last task.
@@ -37,7 +39,8 @@ pub(crate) struct WriterThread(Sender<Vec<Arc<WriteTask>>>);
 /// The storage of one node, and its jobs.
 pub(crate) struct WriteTask {
     pub(crate) queue: JobQueue<WriteJob>,
-    /// `None` after the end. The guard is dropped last, because a caller that waits for it may open the storage again.
+    /// `None` after the end. The guard is dropped last, because a caller that waits for it may open the
+    /// storage again.
     writer: Mutex<Option<(Box<dyn AnyWriter>, LatchGuard)>>,
     to_loop: LoopSender,
     thread: WriterThread,

@@ -1,8 +1,8 @@
 //! Checks the invariants of Raft (§5, Figure 3) after every call to the core of every node.
 //!
-//! It sees only what an [`observer`] sees of a [`RawNode`](quorate::consensus::RawNode), so it does not depend on how the node is
-//! driven. It keeps no copy of any log. Each term continues the log after one entry of an earlier term, so all logs are
-//! paths in one tree, and the last entry of a log identifies the others.
+//! It sees only what an [`observer`] sees of a [`RawNode`](quorate::consensus::RawNode), so it does not
+//! depend on how the node is driven. It keeps no copy of any log. Each term continues the log after one entry
+//! of an earlier term, so all logs are paths in one tree, and the last entry of a log identifies the others.
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "most messages promise nothing")]
 
@@ -114,7 +114,8 @@ impl Group {
             || (now.term == before.term && before.vote.is_none_or(|vote| now.vote == Some(vote)));
         // A write that was in progress may have replaced entries.
         let mut ends = pending.iter().map(|(_, view)| view.last).chain([durable.last]);
-        // The repair of a torn write may have stored a committed snapshot of a later term, which replaces entries as one from the leader does.
+        // The repair of a torn write may have stored a committed snapshot of a later term, which replaces
+        // entries as one from the leader does.
         let is_replaced =
             node.last.term > durable.last.term && node.last.index <= now.commit.min(self.commit);
         ensure(has_vote && (is_replaced || ends.any(|last| self.may_hold(node.last, last))), RECOVERY, || {
@@ -219,8 +220,8 @@ impl Group {
         })
     }
 
-    /// Checks that a log which ended with `before`, and was written from `first` to `last`, has kept only what the
-    /// leader of `last` has too.
+    /// Checks that a log which ended with `before`, and was written from `first` to `last`, has kept only
+    /// what the leader of `last` has too.
     fn check_prefix(&self, before: EntryId, first: LogIndex, last: EntryId) -> Checked {
         let kept = self.id_at(before, LogIndex(first.0 - 1));
         ensure(kept.is_none_or(|kept| self.may_hold(last, kept)), LOG_MATCHING, || {

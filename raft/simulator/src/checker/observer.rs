@@ -141,7 +141,8 @@ impl Observer {
         let group = checker.groups.entry(self.group).or_default();
         let Some(before) = before else {
             if checker.restored.contains(&host) && !group.disks.contains_key(&(host, node.id)) {
-                // An old copy of a directory cannot know of later votes, and may stand for election before anybody tells it.
+                // An old copy of a directory cannot know of later votes, and may stand for election before
+                // anybody tells it.
                 group.votes.retain(|(term, voter), _| *voter != node.id || *term <= node.hard_state.term);
             }
             if checker.damaged.contains(&host) {

@@ -13,7 +13,8 @@ use super::{
     pages::{PAGE_BYTES, Page, Pages, Piece, SECTOR_BYTES, pieces},
 };
 
-/// How many versions of a page are kept between two syncs. More of them would cost memory, and find nothing new.
+/// How many versions of a page are kept between two syncs. More of them would cost memory, and find nothing
+/// new.
 const VERSIONS_MAX: usize = 8;
 
 /// The contents of a file.
@@ -23,8 +24,8 @@ pub(super) struct Content {
     cached: Pages,
     /// What survives a crash.
     durable: Pages,
-    /// All versions of each page since the last sync, oldest first. A hole is `None`. The kernel may have written any
-    /// of them to the disk.
+    /// All versions of each page since the last sync, oldest first. A hole is `None`. The kernel may have
+    /// written any of them to the disk.
     dirty: BTreeMap<u64, Vec<Option<Page>>>,
     /// All sizes since the last sync, oldest first.
     sizes: Vec<u64>,
@@ -89,7 +90,8 @@ impl Content {
 
     /// Makes everything that was written durable.
     ///
-    /// Only dirty pages are written. Pages that an earlier failed sync has dropped count as clean, and stay lost.
+    /// Only dirty pages are written. Pages that an earlier failed sync has dropped count as clean, and stay
+    /// lost.
     pub(super) fn sync(&mut self) {
         self.overwritten.clear();
         for page in std::mem::take(&mut self.dirty).into_keys() {
@@ -100,8 +102,8 @@ impl Content {
         }
     }
 
-    /// Fails a sync: some of the written pages become durable, and the others never will. Programs may still see them
-    /// until the kernel needs the memory.
+    /// Fails a sync: some of the written pages become durable, and the others never will. Programs may still
+    /// see them until the kernel needs the memory.
     pub(super) fn fail_sync(&mut self, random: &mut Pcg64Mcg) -> Losses {
         let losses = self.settle(Unsynced::Random, random);
         if random.random() {
@@ -110,7 +112,8 @@ impl Content {
         losses
     }
 
-    /// Drops the clean pages in this range from the cache. Afterwards, programs see what a failed sync has lost there.
+    /// Drops the clean pages in this range from the cache. Afterwards, programs see what a failed sync has
+    /// lost there.
     pub(super) fn evict(&mut self, bytes: Range<u64>) {
         let end = bytes.end.min(self.durable.size()).min(self.cached.size()) / PAGE_BYTES as u64;
         for page in (bytes.start / PAGE_BYTES as u64..end).filter(|page| !self.dirty.contains_key(page)) {
@@ -191,14 +194,16 @@ impl Content {
             || pieces(offset, length).all(|piece| !self.unreadable.contains(&piece.page))
     }
 
-    /// Returns `false` if the write covers only a part of an unreadable page. The kernel would have to read the rest.
+    /// Returns `false` if the write covers only a part of an unreadable page. The kernel would have to read
+    /// the rest.
     pub(super) fn can_write(&self, offset: u64, length: usize) -> bool {
         self.unreadable.is_empty()
             || pieces(offset, length)
                 .all(|piece| piece.range.len() == PAGE_BYTES || !self.unreadable.contains(&piece.page))
     }
 
-    /// Forgets the damage in the part of a page that a write changes. A repair writes the rest of the page as it was.
+    /// Forgets the damage in the part of a page that a write changes. A repair writes the rest of the page as
+    /// it was.
     fn overwrite_damage(&mut self, piece: &Piece, bytes: &[u8], offset: u64) {
         let (start, mut before) = (offset + piece.range.start as u64, vec![0; bytes.len()]);
         self.cached.read(&mut before, start);

@@ -55,8 +55,8 @@ impl Operation {
         Self::SetSize,
     ];
 
-    /// Returns whether the operation needs a new file descriptor. Syncing a directory does not, because a log keeps its
-    /// directory open.
+    /// Returns whether the operation needs a new file descriptor. Syncing a directory does not, because a log
+    /// keeps its directory open.
     #[must_use]
     pub const fn takes_descriptor(self) -> bool {
         matches!(self, Self::List | Self::Open | Self::Lock)
@@ -69,20 +69,20 @@ pub enum Fault {
     /// The power fails during the operation. This operation fails, and so do all later ones until
     /// [`restart`](super::SimulatedFileSystem::restart).
     Crash,
-    /// The device fails (EIO). If it was a write, some of the first bytes may be written. If it was the sync of a file,
-    /// some pages have reached the disk and the others never will: the kernel marks them as clean, so the next sync
-    /// reports success. If it was the sync of a directory, some names are durable, and the others become durable with
-    /// the next sync.
+    /// The device fails (EIO). If it was a write, some of the first bytes may be written. If it was the sync
+    /// of a file, some pages have reached the disk and the others never will: the kernel marks them as clean,
+    /// so the next sync reports success. If it was the sync of a directory, some names are durable, and the
+    /// others become durable with the next sync.
     Broken,
     /// The disk is full (ENOSPC), and nothing was done.
     NoSpace,
-    /// The process has no file descriptor left (EMFILE), and nothing was done. It only happens to operations that need
-    /// one, see [`Operation::takes_descriptor`].
+    /// The process has no file descriptor left (EMFILE), and nothing was done. It only happens to operations
+    /// that need one, see [`Operation::takes_descriptor`].
     NoDescriptors,
     /// A signal has interrupted the operation (EINTR), and nothing was done.
     Interrupted,
-    /// A read or write transfers only some of the bytes, at least one, and returns how many. Other operations are not
-    /// affected.
+    /// A read or write transfers only some of the bytes, at least one, and returns how many. Other operations
+    /// are not affected.
     Short,
 }
 

@@ -1,14 +1,14 @@
 //! An in-memory file system that can simulate crashes, I/O errors, a full disk, and corruption.
 //!
-//! [`SimulatedFileSystem`] implements [`FileSystem`](quorate::log::FileSystem), and guarantees exactly what this
-//! trait promises, and no more. For each file, it keeps the **durable** bytes and all versions of each page (4 KiB)
-//! since the last sync. For each directory, it keeps the durable names and everything that was created, renamed and
-//! removed since the last sync. After a power failure, a page that was not synced may have its old contents, any of its
-//! later versions, or a mixture of them by sectors (512 bytes). This is decided for each page, each file size and each
-//! name on its own.
+//! [`SimulatedFileSystem`] implements [`FileSystem`](quorate::log::FileSystem), and guarantees exactly what
+//! this trait promises, and no more. For each file, it keeps the **durable** bytes and all versions of each
+//! page (4 KiB) since the last sync. For each directory, it keeps the durable names and everything that was
+//! created, renamed and removed since the last sync. After a power failure, a page that was not synced may
+//! have its old contents, any of its later versions, or a mixture of them by sectors (512 bytes). This is
+//! decided for each page, each file size and each name on its own.
 //!
-//! All of this is in the memory of one process. To test with real processes that are killed and started again, use
-//! `lin-kv --lose-unsynced`, which has its own file system for this.
+//! All of this is in the memory of one process. To test with real processes that are killed and started
+//! again, use `lin-kv --lose-unsynced`, which has its own file system for this.
 //!
 //! | to test what happens if | use |
 //! |---|---|
@@ -23,8 +23,8 @@
 //!
 //! # Example: crash at every operation
 //!
-//! This test crashes a program at every operation. The program keeps a counter in a file. After each crash, the file
-//! must have the last synced value or a later one:
+//! This test crashes a program at every operation. The program keeps a counter in a file. After each crash,
+//! the file must have the last synced value or a later one:
 //!
 //! ```
 //! use std::{io, path::Path};
@@ -99,12 +99,12 @@ use machine::Machine;
 use names::Target;
 use pages::PAGE_BYTES;
 
-/// An in-memory file system that can simulate crashes, I/O errors, a full disk, and corruption. See the [module
-/// documentation](self).
+/// An in-memory file system that can simulate crashes, I/O errors, a full disk, and corruption. See the
+/// [module documentation](self).
 ///
-/// Clones are handles to the same disk, for example one for the program and one for the test. They can be used from
-/// several threads. The faults depend only on the seed and on the order of the calls. All paths begin at the root
-/// directory, which always exists.
+/// Clones are handles to the same disk, for example one for the program and one for the test. They can be
+/// used from several threads. The faults depend only on the seed and on the order of the calls. All paths
+/// begin at the root directory, which always exists.
 #[derive(Clone)]
 pub struct SimulatedFileSystem {
     machine: Arc<Mutex<Machine>>,
@@ -128,9 +128,9 @@ impl SimulatedFileSystem {
         Self { machine: Arc::new(Mutex::new(Machine::new(seed))) }
     }
 
-    /// Returns an independent copy of the disk, with the same synced and unsynced contents and the same planned faults.
-    /// `seed` decides the random choices of the copy. No file is open there. If this machine is down, the copy is down
-    /// too.
+    /// Returns an independent copy of the disk, with the same synced and unsynced contents and the same
+    /// planned faults. `seed` decides the random choices of the copy. No file is open there. If this machine
+    /// is down, the copy is down too.
     #[must_use]
     pub fn fork(&self, seed: u64) -> Self {
         let mut machine = self.machine.lock().clone();
@@ -139,8 +139,9 @@ impl SimulatedFileSystem {
         Self { machine: Arc::new(Mutex::new(machine)) }
     }
 
-    /// Makes `fault` happen to the operation with this number. Operations of all kinds are counted together, beginning
-    /// with 1, and restarts do not reset the count. [`Statistics::operations`] is the number of the latest operation.
+    /// Makes `fault` happen to the operation with this number. Operations of all kinds are counted together,
+    /// beginning with 1, and restarts do not reset the count. [`Statistics::operations`] is the number of the
+    /// latest operation.
     pub fn fail_at(&self, number: u64, fault: Fault) {
         self.add_rule(When::At(number), fault);
     }
@@ -169,8 +170,8 @@ impl SimulatedFileSystem {
         self.machine.lock().rules.clear();
     }
 
-    /// Sets whether the process gets new file descriptors. If `are_withheld` is true, [`Fault::NoDescriptors`] happens
-    /// to every operation that needs one.
+    /// Sets whether the process gets new file descriptors. If `are_withheld` is true,
+    /// [`Fault::NoDescriptors`] happens to every operation that needs one.
     pub fn withhold_descriptors(&self, are_withheld: bool) {
         let mut machine = self.machine.lock();
         machine.rules.retain(|rule| rule.fault != Fault::NoDescriptors);
@@ -182,9 +183,9 @@ impl SimulatedFileSystem {
         }
     }
 
-    /// Limits the size of the disk. `None` means no limit. Files use whole pages of 4 KiB. Names use no space, and
-    /// neither do parts of a file that were never written. The space of a removed file is free again when nobody has it
-    /// open any more.
+    /// Limits the size of the disk. `None` means no limit. Files use whole pages of 4 KiB. Names use no
+    /// space, and neither do parts of a file that were never written. The space of a removed file is free
+    /// again when nobody has it open any more.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.machine.lock().capacity_bytes = bytes;
     }
@@ -206,8 +207,8 @@ impl SimulatedFileSystem {
         self.machine.lock().is_down
     }
 
-    /// Restarts the machine, after a power failure if there was none yet. Each thing that was not synced is randomly
-    /// lost or not. Files that processes had open and locks that they held are released.
+    /// Restarts the machine, after a power failure if there was none yet. Each thing that was not synced is
+    /// randomly lost or not. Files that processes had open and locks that they held are released.
     pub fn restart(&self) {
         self.restart_with(Unsynced::Random);
     }
@@ -217,8 +218,9 @@ impl SimulatedFileSystem {
         self.machine.lock().restart(unsynced);
     }
 
-    /// Ends all processes and starts them again, while the machine keeps running. The processes find everything that
-    /// was written. Unsynced data stays unsynced, so a later power failure can still destroy it.
+    /// Ends all processes and starts them again, while the machine keeps running. The processes find
+    /// everything that was written. Unsynced data stays unsynced, so a later power failure can still destroy
+    /// it.
     ///
     /// If the machine is [down](Self::is_down), it is restarted first.
     pub fn restart_processes(&self) {
@@ -233,8 +235,8 @@ impl SimulatedFileSystem {
     /// Flips one bit of a file, on the disk and in memory. Bit 0 is the lowest bit of the byte at `offset`.
     ///
     /// # Errors
-    /// Returns [`io::ErrorKind::NotFound`] if there is no such file, and [`io::ErrorKind::UnexpectedEof`] if the file
-    /// is too short.
+    /// Returns [`io::ErrorKind::NotFound`] if there is no such file, and [`io::ErrorKind::UnexpectedEof`] if
+    /// the file is too short.
     pub fn flip_bit(&self, path: &Path, offset: u64, bit: u8) -> io::Result<()> {
         self.damage(path, offset, |content| {
             content.damage(offset..offset + 1, |_, byte| byte ^ (1 << (bit % 8)));
@@ -251,7 +253,8 @@ impl SimulatedFileSystem {
         self.damage(path, offset, |content| content.damage(start..start + page, |_, _| 0))
     }
 
-    /// Replaces the page that begins at `offset` with these bytes, as a write that was meant for another place would.
+    /// Replaces the page that begins at `offset` with these bytes, as a write that was meant for another
+    /// place would.
     pub(crate) fn misplace_page(&self, path: &Path, offset: u64, page: &[u8]) -> io::Result<()> {
         let new = |at: u64, old| {
             usize::try_from(at - offset).ok().and_then(|at| page.get(at).copied()).unwrap_or(old)
@@ -259,8 +262,8 @@ impl SimulatedFileSystem {
         self.damage(path, offset, |content| content.damage(offset..offset + PAGE_BYTES as u64, new))
     }
 
-    /// Makes the 4 KiB page that contains `offset` a bad block. Reading it fails, and so does writing only a part of it,
-    /// until the whole page is written again.
+    /// Makes the 4 KiB page that contains `offset` a bad block. Reading it fails, and so does writing only a
+    /// part of it, until the whole page is written again.
     ///
     /// # Errors
     /// The same as for [`flip_bit`](Self::flip_bit).
@@ -292,7 +295,8 @@ impl SimulatedFileSystem {
         self.machine.lock().files.values_mut().for_each(Content::undo_damage);
     }
 
-    /// Makes the contents of a file durable, as the kernel may at any time. This does not count as an operation.
+    /// Makes the contents of a file durable, as the kernel may at any time. This does not count as an
+    /// operation.
     pub(crate) fn write_back(&self, path: &Path) -> io::Result<()> {
         let mut machine = self.machine.lock();
         let file = machine.file_at(path)?;

@@ -1,7 +1,8 @@
 //! Moves files and directories into other directories.
 //!
-//! Such a move changes two directories, and a file system writes both changes to its journal together. So after a power
-//! failure, a file has either its old or its new place. If a move survives, all earlier ones do too.
+//! Such a move changes two directories, and a file system writes both changes to its journal together. So
+//! after a power failure, a file has either its old or its new place. If a move survives, all earlier ones do
+//! too.
 
 use std::{
     io,
@@ -49,8 +50,8 @@ impl Machine {
         }
     }
 
-    /// Decides after a power failure which moves have survived, and undoes the others. The names of each directory are
-    /// the durable ones already.
+    /// Decides after a power failure which moves have survived, and undoes the others. The names of each
+    /// directory are the durable ones already.
     pub(super) fn recover_moves(&mut self, unsynced: Unsynced) {
         let mut moves = std::mem::take(&mut self.moves);
         let survive = match unsynced {

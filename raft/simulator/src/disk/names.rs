@@ -85,8 +85,8 @@ impl Names {
         self.durable = self.cached.clone();
     }
 
-    /// Fails a sync: some of the changes are durable. The others become durable with a later sync, because file systems
-    /// write names to a journal first and do not lose them while they run.
+    /// Fails a sync: some of the changes are durable. The others become durable with a later sync, because
+    /// file systems write names to a journal first and do not lose them while they run.
     pub(super) fn fail_sync(&mut self, random: &mut Pcg64Mcg) {
         for change in &self.pending {
             if random.random() {
@@ -95,8 +95,8 @@ impl Names {
         }
     }
 
-    /// Simulates a power failure and a restart. Any of the changes may be lost, but a rename is never half done.
-    /// Returns how many changes were undone.
+    /// Simulates a power failure and a restart. Any of the changes may be lost, but a rename is never half
+    /// done. Returns how many changes were undone.
     pub(super) fn crash(&mut self, unsynced: Unsynced, random: &mut Pcg64Mcg) -> u64 {
         let mut undone = 0;
         for change in std::mem::take(&mut self.pending) {

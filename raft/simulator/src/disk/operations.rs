@@ -26,8 +26,8 @@ fn perform<T>(
     match machine.begin(operation, life)? {
         None | Some(Fault::Short) => act(&mut machine),
         Some(Fault::Crash) => {
-            // The power has failed during the operation. Like everything that is not synced, it may have happened or
-            // not.
+            // The power has failed during the operation. Like everything that is not synced, it may have
+            // happened or not.
             let done = act(&mut machine);
             let error = machine.stop();
             // Dropping a handle locks the machine, so the lock has to be released first.

@@ -6,8 +6,8 @@ use super::{Fault, Operation};
 
 /// How many operations a simulated file system has executed, and how many faults there were.
 ///
-/// A test that tries many faults should check these numbers. If a fault never happened, the test has proved nothing
-/// about it.
+/// A test that tries many faults should check these numbers. If a fault never happened, the test has proved
+/// nothing about it.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Statistics {
     operations: BTreeMap<Operation, u64>,
@@ -21,8 +21,8 @@ pub struct Statistics {
 }
 
 impl Statistics {
-    /// Returns how many operations there were, of all kinds, including failed ones. This is also the number of the
-    /// latest operation.
+    /// Returns how many operations there were, of all kinds, including failed ones. This is also the number
+    /// of the latest operation.
     #[must_use]
     pub fn operations(&self) -> u64 {
         self.operations.values().sum()

@@ -58,8 +58,8 @@ fn unsynced_pages_and_size_survive_a_crash_independently() {
         let first_bytes: Vec<u8> = after.chunks(PAGE_BYTES).map(|page| page[0]).collect();
         outcomes.insert(first_bytes);
     }
-    // Each of the two old pages is old or new. The third page is missing, or only the size of the file survived, or all
-    // of it.
+    // Each of the two old pages is old or new. The third page is missing, or only the size of the file
+    // survived, or all of it.
     assert_eq!(outcomes.len(), 4 * 3, "{outcomes:?}");
 }
 

@@ -19,7 +19,8 @@ use super::{
 
 /// The wall clock at the start of a simulation: 2030-01-01.
 const START_UNIX_MILLIS: u64 = 1_893_456_000_000;
-/// The time that a yield takes. Threads yield in loops that wait for the clock, so a shorter time costs more switches.
+/// The time that a yield takes. Threads yield in loops that wait for the clock, so a shorter time costs more
+/// switches.
 const YIELD: Duration = Duration::from_micros(30);
 /// A thread that reads the clock this often without blocking waits for a time that will never come.
 const CLOCK_READS_MAX: u32 = 5_000_000;

@@ -30,8 +30,8 @@ impl Clock {
         self.shown + Duration::from_nanos(u64::try_from(counted).unwrap_or(u64::MAX))
     }
 
-    /// Returns how much true time passes after `now` until the clock shows `duration` more. Returns `None` if the clock
-    /// is stopped.
+    /// Returns how much true time passes after `now` until the clock shows `duration` more. Returns `None` if
+    /// the clock is stopped.
     pub(super) fn until_counted(&self, duration: Duration) -> Option<Duration> {
         let rate = MILLION + i128::from(self.rate);
         if rate <= 0 {

@@ -2,9 +2,11 @@
 
 use std::{cmp::Reverse, collections::BinaryHeap, time::Duration};
 
-/// The planned events, ordered by time. Events at the same time happen in the order in which they were planned.
+/// The planned events, ordered by time. Events at the same time happen in the order in which they were
+/// planned.
 pub(super) struct EventQueue<E> {
-    /// The time, the number, and the position of each event. Those of cancelled events stay until they are the first.
+    /// The time, the number, and the position of each event. Those of cancelled events stay until they are
+    /// the first.
     moments: BinaryHeap<Reverse<(Duration, u64, usize)>>,
     places: Vec<Option<E>>,
     free: Vec<usize>,

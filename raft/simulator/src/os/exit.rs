@@ -1,19 +1,19 @@
 //! Ends the threads of killed processes, so that their stacks and everything that they refer to are freed.
 //!
-//! The test's threads unwind, and drop their servers and clients. The library's threads then stop as they do in
-//! production. Unwinding them too would leak memory, because they have to break cycles of references. That is only done
-//! to those that do not stop.
+//! The test's threads unwind, and drop their servers and clients. The library's threads then stop as they do
+//! in production. Unwinding them too would leak memory, because they have to break cycles of references. That
+//! is only done to those that do not stop.
 //!
-//! These threads run before all others, and wait in a time of their own. So the rest of the world sees a process end at
-//! once.
+//! These threads run before all others, and wait in a time of their own. So the rest of the world sees a
+//! process end at once.
 
 use super::{
     kernel::{Kernel, Nanos},
     threads::{Key, MAIN, Owner, Slot},
 };
 
-/// After this time of its own, the timers of a killed process stand still. Its server is evidently kept somewhere else,
-/// and can only stop when it is dropped there.
+/// After this time of its own, the timers of a killed process stand still. Its server is evidently kept
+/// somewhere else, and can only stop when it is dropped there.
 const TIME_MAX: Nanos = 3_000_000_000;
 /// After this many turns, the library's threads are unwound too.
 const TURNS_TO_STOP: u32 = 20_000;

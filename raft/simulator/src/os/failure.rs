@@ -1,6 +1,7 @@
 //! The reasons for which the simulated operating system ends a run.
 
-/// Why a [`run`](super::run) has ended before its first thread returned. Threads are named `machine/process/thread`.
+/// Why a [`run`](super::run) has ended before its first thread returned. Threads are named
+/// `machine/process/thread`.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
     /// A thread has panicked. This counts even if the panic was caught, unless its process

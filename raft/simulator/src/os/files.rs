@@ -58,7 +58,8 @@ impl ProcessFiles {
         }
         let result = heap::uncounted(operation);
         if result.is_err() && self.disk.is_down() {
-            // The disk was told to crash in this operation. The thread must not see the error, so it unwinds here.
+            // The disk was told to crash in this operation. The thread must not see the error, so it unwinds
+            // here.
             let now = kernel::with(|kernel| {
                 kernel.power_off(self.machine, Unsynced::Random);
                 kernel.own_time()

@@ -1,5 +1,5 @@
-//! The handles with which a test creates machines, processes and threads, and injects faults. None of their methods
-//! blocks, except those that join a thread. They can only be used inside their simulation.
+//! The handles with which a test creates machines, processes and threads, and injects faults. None of their
+//! methods blocks, except those that join a thread. They can only be used inside their simulation.
 
 use std::{net::IpAddr, rc::Rc, sync::Arc, time::Duration};
 
@@ -40,8 +40,8 @@ impl Os {
         Duration::from_nanos(kernel::with(|kernel| kernel.now))
     }
 
-    /// Adds a line to the trace, with the time and the thread. `line` is called only if the trace is kept, and not for
-    /// a process that was killed.
+    /// Adds a line to the trace, with the time and the thread. `line` is called only if the trace is kept,
+    /// and not for a process that was killed.
     pub fn trace(&self, line: impl FnOnce() -> String) {
         let is_wanted =
             |kernel: &mut Kernel| kernel.config.keep_trace && !kernel.is_killed(kernel.threads.current);
@@ -70,8 +70,8 @@ impl Os {
         kernel::with(|kernel| kernel.tcp.links.insert((from, to), link));
     }
 
-    /// Drops all packets in one direction. New connections between the two machines time out. The bytes of existing
-    /// ones arrive after [`unblock`](Self::unblock).
+    /// Drops all packets in one direction. New connections between the two machines time out. The bytes of
+    /// existing ones arrive after [`unblock`](Self::unblock).
     pub fn block(&self, from: IpAddr, to: IpAddr) {
         kernel::with(|kernel| {
             kernel.record(|_| format!("blocks {from} -> {to}"));
@@ -183,13 +183,14 @@ impl Machine {
         Process(kernel::with(|kernel| kernel.start_process(self.0, name)))
     }
 
-    /// Cuts the power. All processes are killed, but other machines are not told that their connections have ended.
-    /// `unsynced` decides what happens to data that was not synced.
+    /// Cuts the power. All processes are killed, but other machines are not told that their connections have
+    /// ended. `unsynced` decides what happens to data that was not synced.
     pub fn power_off(&self, unsynced: Unsynced) {
         kernel::with(|kernel| kernel.power_off(self.0, unsynced));
     }
 
-    /// Powers the machine on. It then refuses connections, and resets its old ones when it receives bytes for them.
+    /// Powers the machine on. It then refuses connections, and resets its old ones when it receives bytes for
+    /// them.
     ///
     /// # Panics
     /// Panics if another machine with this address is on.
@@ -225,13 +226,13 @@ impl Process {
         }
     }
 
-    /// Kills the process, like `kill -9`. Its sockets are closed and its file locks released. What it has written to
-    /// files stays, but is not synced.
+    /// Kills the process, like `kill -9`. Its sockets are closed and its file locks released. What it has
+    /// written to files stays, but is not synced.
     ///
-    /// To free the memory, the threads that the test has spawned unwind when the caller blocks next. This drops their
-    /// servers and clients, which stop the library's threads. All of that takes no time, and reaches neither the
-    /// network nor the disk. But it may still write log messages, apply committed commands and call callbacks, which
-    /// can ask whether the process [is alive](Self::is_alive).
+    /// To free the memory, the threads that the test has spawned unwind when the caller blocks next. This
+    /// drops their servers and clients, which stop the library's threads. All of that takes no time, and
+    /// reaches neither the network nor the disk. But it may still write log messages, apply committed
+    /// commands and call callbacks, which can ask whether the process [is alive](Self::is_alive).
     pub fn kill(&self) {
         kernel::with(|kernel| kernel.kill(self.0));
     }

@@ -39,7 +39,8 @@ pub(super) struct Kernel {
     pub(super) config: Config,
     pub(super) now: Nanos,
     pub(super) random: Random,
-    /// The numbers that programs draw. They have their own generator, so that one more draw does not reorder threads.
+    /// The numbers that programs draw. They have their own generator, so that one more draw does not reorder
+    /// threads.
     pub(super) entropy: Random,
     pub(super) machines: Vec<MachineState>,
     pub(super) processes: Vec<ProcessState>,

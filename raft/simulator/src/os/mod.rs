@@ -1,8 +1,9 @@
-//! A simulated operating system, on which the real [`Server`](quorate::Server) and its clients run from a seed.
+//! A simulated operating system, on which the real [`Server`](quorate::Server) and its clients run from a
+//! seed.
 //!
-//! It has [machines](Machine) with clocks and disks, [processes](Process), threads and TCP. All threads are coroutines
-//! on the real thread that calls [`run`]. One runs until it blocks, and the seed chooses the next. When all are
-//! blocked, the time jumps to the next timer. A test is ordinary blocking code:
+//! It has [machines](Machine) with clocks and disks, [processes](Process), threads and TCP. All threads are
+//! coroutines on the real thread that calls [`run`]. One runs until it blocks, and the seed chooses the next.
+//! When all are blocked, the time jumps to the next timer. A test is ordinary blocking code:
 //!
 //! ```
 //! use std::{io::Read, time::Duration};
@@ -21,11 +22,11 @@
 //!
 //! Code in a simulation has to follow three rules:
 //!
-//! - It uses the clock, threads, channels and sockets of this module, and not those of `std`. It does not depend on the
-//!   order of a `HashMap`.
+//! - It uses the clock, threads, channels and sockets of this module, and not those of `std`. It does not
+//!   depend on the order of a `HashMap`.
 //! - It does not block while it holds a lock, unless the lock is from [`sync`].
-//! - It uses a server or a client only on threads of the process that has created it, and does not return it from
-//!   [`run`]. Each call acts for the process of the calling thread.
+//! - It uses a server or a client only on threads of the process that has created it, and does not return it
+//!   from [`run`]. Each call acts for the process of the calling thread.
 
 mod calls;
 mod clock;
@@ -78,16 +79,18 @@ pub struct Outcome<T> {
     pub result: Result<T, Failure>,
     /// The simulated time that has passed.
     pub elapsed: Duration,
-    /// A hash of which thread ran when, and of the sizes of all writes to the network. It is the same for equal runs.
+    /// A hash of which thread ran when, and of the sizes of all writes to the network. It is the same for
+    /// equal runs.
     pub digest: u64,
-    /// The threads whose destructors never returned after their process was killed. Their memory is not freed.
+    /// The threads whose destructors never returned after their process was killed. Their memory is not
+    /// freed.
     pub leaked_threads: Vec<String>,
     /// The events of the operating system and the lines of [`Os::trace`], if [`Config::keep_trace`] is set.
     pub trace: Vec<String>,
 }
 
-/// Runs `main` as the first thread of a simulation, until it returns or the simulation fails. All processes are then
-/// killed. The first thread has a machine of its own, with the address 10.255.255.254.
+/// Runs `main` as the first thread of a simulation, until it returns or the simulation fails. All processes
+/// are then killed. The first thread has a machine of its own, with the address 10.255.255.254.
 ///
 /// Several simulations can run at the same time, on different real threads.
 ///

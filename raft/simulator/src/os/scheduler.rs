@@ -1,6 +1,7 @@
 //! Switches between the stacks of simulated threads, and unwinds the threads of killed processes.
 //!
-//! The first thread runs on the real stack. While it is blocked, it resumes the other threads, which are coroutines.
+//! The first thread runs on the real stack. While it is blocked, it resumes the other threads, which are
+//! coroutines.
 
 use std::{
     any::Any,
@@ -22,7 +23,8 @@ use crate::panics;
 const STACK_WORDS: usize = (2 << 20) / size_of::<usize>();
 
 thread_local! {
-    /// The coroutine of each slot. It runs all threads that get this slot, because mapping a new stack is slow.
+    /// The coroutine of each slot. It runs all threads that get this slot, because mapping a new stack is
+    /// slow.
     static COROUTINES: RefCell<Vec<Option<Generator<'static, (), ()>>>> = const { RefCell::new(Vec::new()) };
     /// Whether an earlier simulation has abandoned a thread in the middle of unwinding.
     static HAS_LEAKED_PANIC: Cell<bool> = const { Cell::new(false) };
@@ -76,8 +78,8 @@ pub(super) fn suspend(key: Option<Key>, deadline: Option<Nanos>) -> bool {
 
 /// Returns whether the running thread is unwinding, and reports its panic if that is new.
 ///
-/// The standard library only knows whether any of the simulated threads is unwinding. So the kernel lists those that
-/// have blocked in a destructor.
+/// The standard library only knows whether any of the simulated threads is unwinding. So the kernel lists
+/// those that have blocked in a destructor.
 pub(super) fn is_unwinding() -> bool {
     let panic = panics::take();
     kernel::with(|kernel| {
@@ -172,7 +174,8 @@ fn drop_locals() {
     }
 }
 
-/// Kills all processes, lets their threads unwind, and frees the stacks. The first thread calls this at its end.
+/// Kills all processes, lets their threads unwind, and frees the stacks. The first thread calls this at its
+/// end.
 pub(super) fn shut_down() {
     drop_locals();
     is_unwinding();

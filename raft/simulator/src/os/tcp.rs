@@ -1,7 +1,8 @@
 //! The network between machines: what happens to the segments of a connection after they were sent.
 //!
-//! As in TCP, bytes are never lost or reordered. If they cannot reach the other machine, they wait until they can.
-//! Unlike in TCP, the kernel never gives up on them, and acknowledgements take no time and pass every partition.
+//! As in TCP, bytes are never lost or reordered. If they cannot reach the other machine, they wait until they
+//! can. Unlike in TCP, the kernel never gives up on them, and acknowledgements take no time and pass every
+//! partition.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},

@@ -80,7 +80,8 @@ pub(super) struct Threads {
     pub(super) ready: Vec<Slot>,
     waiting: BTreeMap<(Key, u64), Slot>,
     lock_waiters: usize,
-    /// The threads of killed processes that can run, and the timeouts of the others. They go before all other threads.
+    /// The threads of killed processes that can run, and the timeouts of the others. They go before all other
+    /// threads.
     pub(super) killed_ready: VecDeque<Slot>,
     pub(super) killed_timers: BTreeSet<(Nanos, u64, Slot)>,
     /// The ids of the threads that may be unwinding.
@@ -215,8 +216,8 @@ impl Kernel {
         self.wake(Key::Lock, self.threads.lock_waiters);
     }
 
-    /// Chooses the thread that runs next, and lets time pass until there is one. Returns `None` if all processes are
-    /// killed and none of their threads can run.
+    /// Chooses the thread that runs next, and lets time pass until there is one. Returns `None` if all
+    /// processes are killed and none of their threads can run.
     pub(super) fn schedule(&mut self) -> Option<Slot> {
         loop {
             if let Some(slot) = self.next_killed().or_else(|| self.next_ready()) {

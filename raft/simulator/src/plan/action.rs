@@ -10,8 +10,8 @@ use super::{Corruption, Fault, serde_micros};
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Target {
-    /// The machine with this number, or the next one that has a server. Machines are counted from 1: first the initial
-    /// members, then the spare ones.
+    /// The machine with this number, or the next one that has a server. Machines are counted from 1: first
+    /// the initial members, then the spare ones.
     Machine(u64),
     /// That of the leader at that moment, or any if there is none.
     Leader,
@@ -21,8 +21,8 @@ pub enum Target {
 
 /// What happens to a cluster of [`Server`](quorate::Server)s.
 ///
-/// Some actions wait until the cluster has settled, or check something before they end. All later actions are delayed
-/// by that time.
+/// Some actions wait until the cluster has settled, or check something before they end. All later actions are
+/// delayed by that time.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Action {
@@ -36,15 +36,16 @@ pub enum Action {
         #[serde(with = "serde_micros")]
         lasts: Duration,
     },
-    /// All faults end, and then one machine has a fault for as long as a client needs to be served by the others.
+    /// All faults end, and then one machine has a fault for as long as a client needs to be served by the
+    /// others.
     Endure {
         /// The machine.
         target: Target,
         /// The fault.
         fault: Fault,
     },
-    /// All faults end, and then a follower needs a large snapshot over a slow link, while a client goes on writing. The
-    /// leader must keep the entries after that snapshot.
+    /// All faults end, and then a follower needs a large snapshot over a slow link, while a client goes on
+    /// writing. The leader must keep the entries after that snapshot.
     CatchUp,
     /// An operator begins an operation, and repeats it if it fails.
     Admin {
@@ -52,11 +53,13 @@ pub enum Action {
         op: AdminOp,
         /// The interface that the operator uses.
         via: Via,
-        /// The process that runs the first attempt is killed after this time. Zero means that it is not killed.
+        /// The process that runs the first attempt is killed after this time. Zero means that it is not
+        /// killed.
         #[serde(with = "serde_micros")]
         interrupt: Duration,
     },
-    /// All faults end, and then a minority of the voters stops, often with all read replicas. All clients must continue without them.
+    /// All faults end, and then a minority of the voters stops, often with all read replicas. All clients
+    /// must continue without them.
     Outage {
         /// The first server that stops.
         target: Target,
@@ -69,8 +72,8 @@ pub enum Action {
         /// The interface that the operator uses.
         via: Via,
     },
-    /// All faults end, and then a new server vanishes while it catches up. Clients, timers and the next join must not
-    /// wait for it. In the end, the operator removes it, or its join times out.
+    /// All faults end, and then a new server vanishes while it catches up. Clients, timers and the next join
+    /// must not wait for it. In the end, the operator removes it, or its join times out.
     FailJoin {
         /// The time from its start to its end. With zero, it ends as soon as it is a learner.
         #[serde(with = "serde_micros")]
@@ -78,8 +81,9 @@ pub enum Action {
         /// The interface that the operator uses.
         via: Via,
     },
-    /// All faults end, and then a server that is to become a voter catches up slowly, and is lost. It must have
-    /// no vote before it has applied its groups. Until then, the others must be able to remove it, and to serve.
+    /// All faults end, and then a server that is to become a voter catches up slowly, and is lost. It must
+    /// have no vote before it has applied its groups. Until then, the others must be able to remove it, and
+    /// to serve.
     LoseJoiner {
         /// Whether it is a read replica that is being promoted.
         is_promoted: bool,
@@ -93,15 +97,16 @@ pub enum Action {
         /// How it is lost.
         end: Fault,
     },
-    /// All faults end, and then an operator begins to replace a server, and cancels that. The old server must stay.
+    /// All faults end, and then an operator begins to replace a server, and cancels that. The old server must
+    /// stay.
     CancelReplace {
         /// The old server.
         target: Target,
         /// The interface that the operator uses.
         via: Via,
     },
-    /// Some or all servers start again at other addresses, in the middle of whatever else happens. They must find each
-    /// other, and store the new addresses.
+    /// Some or all servers start again at other addresses, in the middle of whatever else happens. They must
+    /// find each other, and store the new addresses.
     Renumber {
         /// Whether they get each other's addresses. Otherwise servers of other clusters may get the old ones.
         rotates: bool,
@@ -113,26 +118,27 @@ pub enum Action {
         #[serde(with = "serde_micros")]
         again: Duration,
     },
-    /// All faults end, and then the operators add new servers and remove all old ones, while the clients are idle. The
-    /// clients must find the new servers.
+    /// All faults end, and then the operators add new servers and remove all old ones, while the clients are
+    /// idle. The clients must find the new servers.
     Migrate {
         /// The interface that the operators use.
         via: Via,
     },
-    /// All faults end, and then a query blocks the state machine of a server. It must run once and succeed, and the other
-    /// servers must serve the clients meanwhile.
+    /// All faults end, and then a query blocks the state machine of a server. It must run once and succeed,
+    /// and the other servers must serve the clients meanwhile.
     SlowQuery {
         /// The server.
         target: Target,
     },
-    /// All faults end, and then clients that are greedy, do not read, or vanish send far more slow requests with large replies
-    /// than the group can serve. There must be no election, and a modest client must be served promptly.
+    /// All faults end, and then clients that are greedy, do not read, or vanish send far more slow requests
+    /// with large replies than the group can serve. There must be no election, and a modest client must be
+    /// served promptly.
     Overload {
         /// The server to which they send them.
         target: Target,
     },
-    /// All faults end, and the status must find nothing wrong. Then it must find the impairment. If it still says that the
-    /// cluster can take failures, that many voters are killed, and all groups must continue.
+    /// All faults end, and the status must find nothing wrong. Then it must find the impairment. If it still
+    /// says that the cluster can take failures, that many voters are killed, and all groups must continue.
     CheckHealth {
         /// What is wrong with the cluster, if anything is.
         impairment: Option<Impairment>,
@@ -141,14 +147,15 @@ pub enum Action {
         /// The server that is killed first.
         victim: Target,
     },
-    /// All faults end, and then a large command makes the state large. The command and a backup must pass slow links, and
-    /// a new server must get the state.
+    /// All faults end, and then a large command makes the state large. The command and a backup must pass
+    /// slow links, and a new server must get the state.
     LargeCommand,
-    /// All faults end, and then one client opens many sessions, which must be closed when it exits. Another one, whose
-    /// connection broke before its reply arrived, must still get that reply, unless its session was evicted.
+    /// All faults end, and then one client opens many sessions, which must be closed when it exits. Another
+    /// one, whose connection broke before its reply arrived, must still get that reply, unless its session
+    /// was evicted.
     GreedyClient,
-    /// All faults end, and then no client sends anything. A lease must end on time, and the log's time must keep up with
-    /// the true time.
+    /// All faults end, and then no client sends anything. A lease must end on time, and the log's time must
+    /// keep up with the true time.
     Quiet {
         /// For how long.
         #[serde(with = "serde_micros")]
@@ -156,8 +163,9 @@ pub enum Action {
         /// How the main group loses its leader after that.
         then: LeaderLoss,
     },
-    /// All faults end, and then all servers are killed while further clients send one command after another. These give up
-    /// before the servers are back, and must not be told that a command had no effect if it had.
+    /// All faults end, and then all servers are killed while further clients send one command after another.
+    /// These give up before the servers are back, and must not be told that a command had no effect if it
+    /// had.
     KillAllUnderLoad {
         /// How long the servers are down.
         #[serde(with = "serde_micros")]
@@ -165,7 +173,8 @@ pub enum Action {
     },
     /// Files are damaged, and the servers must repair them.
     Corrupt(Corruption),
-    /// All servers stop, and the disks of several are lost. The operators recover a new cluster from the others.
+    /// All servers stop, and the disks of several are lost. The operators recover a new cluster from the
+    /// others.
     Disaster {
         /// The machine of the new cluster's first server.
         target: Target,
@@ -173,8 +182,8 @@ pub enum Action {
         lost: Vec<u64>,
         /// A random number that chooses one of the other disks, and damage to a file there.
         damage: Option<u64>,
-        /// Whether the leader is cut off first, with commands that it cannot commit, until there is a new one. Its disk
-        /// is not lost.
+        /// Whether the leader is cut off first, with commands that it cannot commit, until there is a new
+        /// one. Its disk is not lost.
         #[serde(default)]
         after_election: bool,
     },
@@ -182,39 +191,44 @@ pub enum Action {
     RestoreBackup {
         /// The machine of the new cluster's first server.
         target: Target,
-        /// Whether the backup is taken just before. Then many clients open their sessions after it, and outlive their
-        /// cluster. As many connect to the new one.
+        /// Whether the backup is taken just before. Then many clients open their sessions after it, and
+        /// outlive their cluster. As many connect to the new one.
         is_fresh: bool,
     },
-    /// All faults end, and then a command has another effect on one server than on the others. The servers must find that,
-    /// and a rebuild must repair it for good.
+    /// All faults end, and then a command has another effect on one server than on the others. The servers
+    /// must find that, and a rebuild must repair it for good.
     Diverge {
         /// The server.
         target: Target,
         /// Whether an operator compares the replicas at once. Otherwise the servers must do so by themselves.
         verifies: bool,
-        /// The power of the server fails this long after the first rebuild has begun. Zero means that it does not.
+        /// The power of the server fails this long after the first rebuild has begun. Zero means that it does
+        /// not.
         #[serde(with = "serde_micros")]
         interrupt: Duration,
     },
-    /// An operator rebuilds a replica that is right, while the other faults continue. No client may notice it.
+    /// An operator rebuilds a replica that is right, while the other faults continue. No client may notice
+    /// it.
     Rebuild {
         /// The server of the replica.
         target: Target,
     },
-    /// A client sends a command at which the state fails, and an operator skips it while the other faults continue. If a
-    /// server has applied it, the operator restarts the others with a corrected program instead.
+    /// A client sends a command at which the state fails, and an operator skips it while the other faults
+    /// continue. If a server has applied it, the operator restarts the others with a corrected program
+    /// instead.
     Panic {
         /// How the state fails.
         bug: Bug,
         /// A server that gets a corrected program early, and loses its power during the skip.
         corrected: Option<Target>,
-        /// How long after the beginning of the skip that happens. Zero means that the server has the corrected program from
-        /// the beginning, and then stays down for longer than an attempt to skip waits.
+        /// How long after the beginning of the skip that happens. Zero means that the server has the
+        /// corrected program from the beginning, and then stays down for longer than an attempt to skip
+        /// waits.
         #[serde(with = "serde_micros")]
         after: Duration,
     },
-    /// The machine of the remote clients loses its power, so their connections are not closed. They start again.
+    /// The machine of the remote clients loses its power, so their connections are not closed. They start
+    /// again.
     RestartClients,
     /// No client sends anything.
     Idle {
@@ -250,7 +264,8 @@ pub enum LeaderLoss {
     NetworkFailure,
 }
 
-/// An administrative operation. Those that concern a group apply to the [group of the action](super::Planned::group).
+/// An administrative operation. Those that concern a group apply to the [group of the
+/// action](super::Planned::group).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AdminOp {
@@ -270,13 +285,15 @@ pub enum AdminOp {
     Replace(Target),
     /// Transfers the leadership of the group.
     Transfer(Target),
-    /// Lets all programs start the group. If this is the first operation on a group, it does not exist before.
+    /// Lets all programs start the group. If this is the first operation on a group, it does not exist
+    /// before.
     CreateGroup,
     /// Removes the group.
     RemoveGroup,
     /// Moves the group's replica from this server to one that has none.
     MoveReplica(Target),
-    /// Distributes the leaders of the groups evenly. Unless it is interrupted, all faults end first, and its effect is checked.
+    /// Distributes the leaders of the groups evenly. Unless it is interrupted, all faults end first, and its
+    /// effect is checked.
     BalanceLeaders,
     /// Asks for the reports on all servers and groups.
     Inspect,
@@ -336,7 +353,8 @@ pub enum ClientRoute {
     AllAddresses,
     /// It is given the address of one server.
     OneAddress,
-    /// It is given a port of a proxy for one server or for each, and cannot reach the addresses that the servers advertise.
+    /// It is given a port of a proxy for one server or for each, and cannot reach the addresses that the
+    /// servers advertise.
     Proxy,
     /// It runs in the process of each server, and uses the server's own handles.
     Local,

@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use super::serde_micros;
 
-/// The conditions of a network. TCP hides duplicates and reordering, so only [bare nodes](super::Plan::bare_nodes) see them.
+/// The conditions of a network. TCP hides duplicates and reordering, so only [bare
+/// nodes](super::Plan::bare_nodes) see them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NetworkConditions {
@@ -16,13 +17,15 @@ pub struct NetworkConditions {
     /// The longest delay, except for messages that are overtaken.
     #[serde(with = "serde_micros")]
     pub delay_max: Duration,
-    /// How many of a thousand messages are lost. With TCP, it is the chance that a connection breaks within 20 ms.
+    /// How many of a thousand messages are lost. With TCP, it is the chance that a connection breaks within
+    /// 20 ms.
     pub lost: u32,
     /// How many of a thousand messages arrive twice.
     pub doubled: u32,
     /// How many of a thousand messages are overtaken by later ones. All others on a link arrive in order.
     pub overtaken: u32,
-    /// The bandwidth of each TCP link in each direction, in bytes per second. `None` means that there is no limit.
+    /// The bandwidth of each TCP link in each direction, in bytes per second. `None` means that there is no
+    /// limit.
     pub bandwidth: Option<u64>,
 }
 
@@ -54,7 +57,8 @@ pub struct ClientSettings {
     pub lost: u32,
     /// The maximum number of requests of all clients in the fault phase.
     pub requests: u64,
-    /// Whether a [typed](crate::typed) workload expects that backups are restored. Otherwise such actions are left out.
+    /// Whether a [typed](crate::typed) workload expects that backups are restored. Otherwise such actions are
+    /// left out.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub expect_restores: bool,
     /// See [`Simulation::extreme_arguments`](crate::Simulation::extreme_arguments).

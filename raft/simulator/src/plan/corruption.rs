@@ -6,13 +6,13 @@ use serde::{Deserialize, Serialize};
 
 use super::{PowerLoss, Target, serde_micros};
 
-/// Flipped bits, zeroed pages and pages that cannot be read. Each `choice` is a random number that decides which of these
-/// happens, and where.
+/// Flipped bits, zeroed pages and pages that cannot be read. Each `choice` is a random number that decides
+/// which of these happens, and where.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Corruption {
-    /// Any places in the files of some servers are damaged, while the other faults continue. An intact copy of each entry
-    /// that may be committed remains on some server.
+    /// Any places in the files of some servers are damaged, while the other faults continue. An intact copy
+    /// of each entry that may be committed remains on some server.
     Scattered {
         /// The servers.
         targets: Vec<Target>,
@@ -30,19 +30,20 @@ pub enum Corruption {
     AllCopies {
         /// Decides the damage.
         choice: u64,
-        /// Whether the servers keep running. Then they must replace the entry with snapshots. Otherwise the group must wait
-        /// and say what is missing, until one copy can be read again.
+        /// Whether the servers keep running. Then they must replace the entry with snapshots. Otherwise the
+        /// group must wait and say what is missing, until one copy can be read again.
         are_running: bool,
     },
-    /// All faults end, and then a running server loses both copies of the last records in its log. It must write them again.
+    /// All faults end, and then a running server loses both copies of the last records in its log. It must
+    /// write them again.
     BothZones {
         /// The server.
         target: Target,
         /// Decides the damage.
         choice: u64,
     },
-    /// All faults end, and then a bare majority acknowledges a command, is idle, and is killed. The entry is damaged on all of
-    /// these servers but one, which stays down. The others must wait for it.
+    /// All faults end, and then a bare majority acknowledges a command, is idle, and is killed. The entry is
+    /// damaged on all of these servers but one, which stays down. The others must wait for it.
     LastWrite {
         /// The server that keeps its copy.
         target: Target,

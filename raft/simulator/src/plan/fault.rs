@@ -40,8 +40,8 @@ pub enum Fault {
     Partition(u64),
     /// Its packets to one other machine are lost.
     Cut(u64),
-    /// A firewall resets its connections to one server or to all, and refuses new ones. So both sides falsely report
-    /// each other as [down](quorate::consensus::RawNode::report_down).
+    /// A firewall resets its connections to one server or to all, and refuses new ones. So both sides falsely
+    /// report each other as [down](quorate::consensus::RawNode::report_down).
     Firewall(Option<u64>),
     /// Its links are slow.
     SlowLinks,
@@ -80,12 +80,14 @@ pub enum Fault {
     FailSync,
     /// The server is started again with an empty disk.
     EmptyDirectory,
-    /// A file of the directory is lost, cut short, or damaged in two pages in a row. That is often beyond repair.
+    /// A file of the directory is lost, cut short, or damaged in two pages in a row. That is often beyond
+    /// repair.
     DamageDirectory {
         /// A random number that chooses the file and the damage.
         choice: u64,
     },
-    /// All faults end, and then the files in the directory are deleted while the server runs. It must stop by itself.
+    /// All faults end, and then the files in the directory are deleted while the server runs. It must stop by
+    /// itself.
     DeleteDirectory,
     /// The directory is copied, as a power failure would leave it.
     CopyDirectory,
@@ -97,9 +99,11 @@ pub enum Fault {
     /// The clock jumps forward by the length of the fault.
     ClockJump,
 
-    /// This initial member gets a list of initial members without the machine with this number, unless it has run before.
+    /// This initial member gets a list of initial members without the machine with this number, unless it has
+    /// run before.
     OmitInitialMember(u64),
-    /// The server gets the program that supports the latest version of the state, or else the one for the first.
+    /// The server gets the program that supports the latest version of the state, or else the one for the
+    /// first.
     Install {
         /// Whether it is the latest program.
         latest: bool,

@@ -1,7 +1,7 @@
 //! Describes everything that happens in one simulation, as data.
 //!
-//! A [`Plan`] is drawn from a seed and a profile before the simulation starts, and then executed. It can be stored,
-//! read again, and made smaller, because a plan without one of its actions is a valid plan too.
+//! A [`Plan`] is drawn from a seed and a profile before the simulation starts, and then executed. It can be
+//! stored, read again, and made smaller, because a plan without one of its actions is a valid plan too.
 
 mod action;
 mod conditions;
@@ -63,15 +63,16 @@ pub struct Plan {
     /// The time after the fault phase in which the cluster must recover.
     #[serde(with = "serde_micros")]
     pub liveness_phase: Duration,
-    /// Each machine runs a [`Node`](quorate::node::Node) instead of a [`Server`](quorate::Server), with a transport that loses,
-    /// repeats and reorders messages. A user's workload runs on servers in any case.
+    /// Each machine runs a [`Node`](quorate::node::Node) instead of a [`Server`](quorate::Server), with a
+    /// transport that loses, repeats and reorders messages. A user's workload runs on servers in any case.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub bare_nodes: bool,
     /// Clients send large commands, and the only actions are orderly restarts. A user's workload replaces
     /// this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub load: Option<Load>,
-    /// Whether a thread waits for the leadership of the main group on each server. It always does with a user's workload.
+    /// Whether a thread waits for the leadership of the main group on each server. It always does with a
+    /// user's workload.
     pub keeps_guard: bool,
     /// Servers, their admins and their clients each have the secret of their role, and a hostile client sends
     /// requests that its role forbids.
@@ -96,7 +97,8 @@ impl Plan {
         !self.actions.iter().any(|planned| is_of_clock(&planned.action))
     }
 
-    /// Gives the plan exactly `count` named groups, on the machines of all initial members. A workload needs them.
+    /// Gives the plan exactly `count` named groups, on the machines of all initial members. A workload needs
+    /// them.
     pub(crate) fn set_groups(&mut self, count: usize) {
         let mut random = Random::new(self.seed, "needed groups");
         let group = |_| GroupSettings {
@@ -160,8 +162,8 @@ pub struct Planned {
     /// The time since the beginning.
     #[serde(with = "serde_micros")]
     pub at: Duration,
-    /// The group in which it happens, counted from 0. It decides which node is the leader, and which membership
-    /// changes. What happens to a machine happens to all groups.
+    /// The group in which it happens, counted from 0. It decides which node is the leader, and which
+    /// membership changes. What happens to a machine happens to all groups.
     #[serde(default, skip_serializing_if = "is_first")]
     pub group: usize,
     /// The action.

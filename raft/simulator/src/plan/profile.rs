@@ -78,14 +78,15 @@ impl Profile {
         }
     }
 
-    /// Returns the events that must have happened at least once over enough seeds. A profile that exercises nothing
-    /// proves nothing.
+    /// Returns the events that must have happened at least once over enough seeds. A profile that exercises
+    /// nothing proves nothing.
     #[must_use]
     pub fn expected(self) -> Vec<Count> {
         drawing::expected(self)
     }
 
-    /// Returns the plan for this seed. If the number of voters is not given, the seed decides it too: from 1 to 5.
+    /// Returns the plan for this seed. If the number of voters is not given, the seed decides it too: from 1
+    /// to 5.
     #[must_use]
     pub fn draw(self, seed: u64, voters: Option<u64>) -> Plan {
         drawing::draw(self, seed, voters)

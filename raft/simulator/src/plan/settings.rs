@@ -15,10 +15,11 @@ use quorate::{
 
 /// Generates [`NodeSettings`] from the fields of [`Config`] and [`Options`].
 ///
-/// Both are built field by field, so a field that is added there and is missing here does not compile. The values are
-/// drawn in `drawing/settings.rs`, where a test checks that each setting takes several values.
+/// Both are built field by field, so a field that is added there and is missing here does not compile. The
+/// values are drawn in `drawing/settings.rs`, where a test checks that each setting takes several values.
 ///
-/// The overrides are limits that users cannot set. Their defaults are what the library uses with its default election timeout.
+/// The overrides are limits that users cannot set. Their defaults are what the library uses with its default
+/// election timeout.
 macro_rules! settings {
     (
         Config { $($(#[$config_meta:meta])* $config:ident: $config_type:ty,)* }
@@ -26,11 +27,11 @@ macro_rules! settings {
         ConfigOverrides { $($core:ident: $core_type:ty = $core_default:expr,)* }
         Overrides { $($(#[$runtime_meta:meta])* $runtime:ident: $runtime_type:ty = $runtime_default:expr,)* }
     ) => {
-        /// The configuration of all nodes of a cluster: everything that a user can set, and some limits that are
-        /// fixed for users.
+        /// The configuration of all nodes of a cluster: everything that a user can set, and some limits that
+        /// are fixed for users.
         ///
-        /// A setting that is missing in a stored plan has its default value. So old plans still work after new settings
-        /// were added.
+        /// A setting that is missing in a stored plan has its default value. So old plans still work after
+        /// new settings were added.
         #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
         #[serde(default, deny_unknown_fields)]
         pub struct NodeSettings {
@@ -59,7 +60,8 @@ macro_rules! settings {
             pub segment_bytes: u64,
         }
 
-        /// The default settings of the library. Only the files of the log are smaller, because the disks are in memory.
+        /// The default settings of the library. Only the files of the log are smaller, because the disks are
+        /// in memory.
         impl Default for NodeSettings {
             fn default() -> Self {
                 let (config, options) = (Config::new(NodeId(1), 0), Options::default());

@@ -7,8 +7,8 @@ use quorate::{NodeId, consensus::ConfigError, log::DiskOptions, node::OptionsErr
 
 /// The maximum of all durations in a plan. So their sums cannot overflow a [`Duration`].
 const LONGEST: Duration = Duration::from_secs(24 * 60 * 60);
-/// The minimum time between two ticks, and between two requests of a client. With less, a simulation would hardly make
-/// progress.
+/// The minimum time between two ticks, and between two requests of a client. With less, a simulation would
+/// hardly make progress.
 const SHORTEST: Duration = Duration::from_millis(1);
 /// The rate of a clock that has stopped, and of one that is eleven times too fast.
 const RATES: (i32, i32) = (-1_000_000, 10_000_000);

@@ -42,7 +42,8 @@ pub(super) fn client_window(plan: &Plan) -> usize {
     [1, 8, 2_048][Random::new(plan.seed, "windows").index(3)]
 }
 
-/// Returns the priority of a host's server as a leader. They differ in a third of the plans without a heavy load.
+/// Returns the priority of a host's server as a leader. They differ in a third of the plans without a heavy
+/// load.
 pub(super) fn priority(plan: &Plan, host: usize) -> u32 {
     let mut random = Random::new(plan.seed, "leader priorities");
     if plan.load.is_some() || !random.per_mille(333) {
@@ -51,8 +52,8 @@ pub(super) fn priority(plan: &Plan, host: usize) -> u32 {
     std::iter::repeat_with(|| [0, 0, 1, 2][random.index(4)]).nth(host).unwrap_or_default()
 }
 
-/// Returns the limits for sessions and for the bytes of their replies. They are small for half of the seeds, unless the
-/// checks of a user's workload would have to expect that.
+/// Returns the limits for sessions and for the bytes of their replies. They are small for half of the seeds,
+/// unless the checks of a user's workload would have to expect that.
 pub(super) fn session_limits(plan: &Plan) -> Option<(usize, u64)> {
     (!workload::exists() && Random::new(plan.seed, "sessions").per_mille(500)).then_some((25, 128 << 10))
 }
@@ -150,7 +151,8 @@ pub(super) trait Handle: Send + Sync {
     /// Returns the status of the replica on this server, if there is one.
     fn status(&self) -> Option<NodeStatus>;
 
-    /// Returns the state of the replica on this server. Only its [`View`] is copied, unless `is_complete` is true.
+    /// Returns the state of the replica on this server. Only its [`View`] is copied, unless `is_complete` is
+    /// true.
     fn local_state(&self, is_complete: bool) -> Result<Contents, CallError>;
 }
 
@@ -219,7 +221,8 @@ fn start<S: AnyLedger>(
     Ok(Box::new(TypedServer { server, state, context: context.clone() }))
 }
 
-/// Runs the only server of another cluster, until its process is killed. Its operators have switched off its timeouts.
+/// Runs the only server of another cluster, until its process is killed. Its operators have switched off its
+/// timeouts.
 pub(super) fn run_foreign_server(context: &Context, directory: &str, address: &str) {
     let builder = builder(context, (0, directory), address).logger(quorate::logging::discard());
     let builder = builder.timeout(Duration::MAX).configure(|config| config.tcp.timeout = Duration::MAX);

@@ -1,6 +1,8 @@
-//! A second program for the same machines: a [`Node`] with a transport that loses, repeats and reorders messages.
+//! A second program for the same machines: a [`Node`] with a transport that loses, repeats and reorders
+//! messages.
 //!
-//! TCP hides these faults from servers, but other transports have them. Each node runs a client in its own process.
+//! TCP hides these faults from servers, but other transports have them. Each node runs a client in its own
+//! process.
 
 use std::{collections::BTreeMap, io::Read, path::Path, sync::Arc, time::Duration};
 
@@ -178,8 +180,8 @@ struct Host {
     machine: Machine,
     process: Option<Process>,
     start_at: Duration,
-    /// How many operations its disk had failed before the start, whether it has lacked room or descriptors since, and
-    /// whether the node has started.
+    /// How many operations its disk had failed before the start, whether it has lacked room or descriptors
+    /// since, and whether the node has started.
     failures: u64,
     was_exhausted: bool,
     has_started: bool,
@@ -199,7 +201,8 @@ struct Host {
     exit: Option<String>,
 }
 
-/// What the threads of all machines share. Like [`Shared`](super::shared::Shared), it is never locked while a thread blocks.
+/// What the threads of all machines share. Like [`Shared`](super::shared::Shared), it is never locked while a
+/// thread blocks.
 struct World {
     hosts: Vec<Host>,
     faults: Injector,
@@ -355,7 +358,8 @@ impl Program {
         }
     }
 
-    /// Sends one request after another, and checks the replies. After the last fault, it must get a reply of each kind.
+    /// Sends one request after another, and checks the replies. After the last fault, it must get a reply of
+    /// each kind.
     fn use_node(&self, handle: &Handle<Ledger>) {
         let (context, plan) = (&self.context, &self.context.plan);
         let mut random = Random::new(plan.seed, &format!("client {} at {:?}", self.at, context.now()));

@@ -94,7 +94,8 @@ impl ServerCluster {
         Ok(())
     }
 
-    /// Lets time pass until `is_done` returns true, or for `limit` at most. Returns the last result of `is_done`.
+    /// Lets time pass until `is_done` returns true, or for `limit` at most. Returns the last result of
+    /// `is_done`.
     pub(super) fn run_until(
         &mut self,
         limit: Duration,
@@ -143,7 +144,8 @@ impl ServerCluster {
 
     fn tick_settled(&mut self) {
         for group in 1..=self.context.plan.groups.len() {
-            // A program that was starting the group during its removal has created it again, or it is from a backup.
+            // A program that was starting the group during its removal has created it again, or it is from a
+            // backup.
             let ids: Vec<_> =
                 self.hosts.statuses().filter_map(|status| Some(status.group(group)?.id)).collect();
             let is_back = {
@@ -172,8 +174,8 @@ impl ServerCluster {
         result
     }
 
-    /// Ends all faults and installs the latest program everywhere, if any server has it. Then the cluster must settle,
-    /// and repair all damage.
+    /// Ends all faults and installs the latest program everywhere, if any server has it. Then the cluster
+    /// must settle, and repair all damage.
     pub(super) fn heal(&mut self) -> Step {
         self.hosts.end_network_faults();
         let is_latest = workload::programs::has_earlier()
@@ -264,7 +266,8 @@ impl ServerCluster {
             .map_or(Ok(()), |text| Err(self.context.violate(0, PROGRESS, format!("after {limit:?}, {text}"))))
     }
 
-    /// Waits until all replicas of each group have the same state, and compares that with what clients were told.
+    /// Waits until all replicas of each group have the same state, and compares that with what clients were
+    /// told.
     pub(super) fn converge(&mut self) -> Step {
         let was_idle = std::mem::replace(&mut self.context.lock().is_idle, true);
         self.expect(|cluster| {

@@ -1,10 +1,11 @@
 //! The [ledger](super::ledger) as a state on disk, in a small database with a write-ahead log.
 //!
-//! A commit appends a record to the file, and does not sync it. A power failure may lose or damage any of these records,
-//! and the database then continues from the commit before the first one that is missing. A sync replaces the file with
-//! one record that has everything.
+//! A commit appends a record to the file, and does not sync it. A power failure may lose or damage any of
+//! these records, and the database then continues from the commit before the first one that is missing. A
+//! sync replaces the file with one record that has everything.
 //!
-//! The program for version 1 commits batches. The latest program commits each command, and rejects some commits.
+//! The program for version 1 commits batches. The latest program commits each command, and rejects some
+//! commits.
 
 use std::{
     collections::BTreeMap,
@@ -62,7 +63,8 @@ struct Record {
 struct Log {
     file: Box<dyn File>,
     end: u64,
-    /// The checksum of the last record. The next one depends on it, so that leftovers of a crash are not valid.
+    /// The checksum of the last record. The next one depends on it, so that leftovers of a crash are not
+    /// valid.
     checksum: u64,
 }
 
@@ -158,8 +160,8 @@ impl<const VERSION: u32> OnDiskStateMachine for Database<VERSION> {
             transaction.blob = Some(blob);
         }
         if !Self::BATCH_COMMITS && number.is_multiple_of(5) {
-            // The history needs every command to take effect, so only the reply is replaced, and the changes stay for
-            // the next commit. The library cannot tell the difference.
+            // The history needs every command to take effect, so only the reply is replaced, and the changes
+            // stay for the next commit. The library cannot tell the difference.
             transaction.rejection = Some(reply.clone());
             reply.broken_rule =
                 Some("a client has got the reply that a rejected commit has replaced".to_owned());

@@ -37,7 +37,8 @@ pub(super) struct History {
     /// The position of each command that was acknowledged, by its number.
     acknowledged: BTreeMap<u64, u64>,
     time_samples: Vec<TimeSample>,
-    /// The commands whose clients were told that they have no effect, and those that were sent to an earlier cluster.
+    /// The commands whose clients were told that they have no effect, and those that were sent to an earlier
+    /// cluster.
     pub(super) refused: BTreeSet<u64>,
 }
 
@@ -77,7 +78,8 @@ impl History {
         self.acknowledged.insert(number, view.position);
     }
 
-    /// Checks that the log's time has not run ahead between this command and any other. A lease would end early.
+    /// Checks that the log's time has not run ahead between this command and any other. A lease would end
+    /// early.
     pub(super) fn on_time_sample(&mut self, new: TimeSample) -> Result<(), BrokenGuarantee> {
         for known in &self.time_samples {
             let (earlier, later) = if known.time < new.time { (known, &new) } else { (&new, known) };
@@ -89,7 +91,8 @@ impl History {
         Ok(())
     }
 
-    /// Returns the history of a new cluster that must contain the first `position` commands, and may lack the others.
+    /// Returns the history of a new cluster that must contain the first `position` commands, and may lack the
+    /// others.
     pub(super) fn truncated(&self, position: u64) -> Self {
         let mut kept = self.clone();
         kept.latest = position;

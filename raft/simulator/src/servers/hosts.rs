@@ -80,7 +80,8 @@ pub(super) struct Host {
     pub(super) disk_history: DiskHistory,
 }
 
-/// What has happened to the disk of a host since its program was last started. Nothing earlier is a reason to exit.
+/// What has happened to the disk of a host since its program was last started. Nothing earlier is a reason to
+/// exit.
 #[derive(Clone, Copy, Default)]
 pub(super) struct DiskHistory {
     /// Whether the disk was full, or the process got no file descriptors.
@@ -226,7 +227,8 @@ impl Hosts {
         self.wanted().into_iter().filter(|at| self.all[*at].options.is_learner).collect()
     }
 
-    /// Returns the addresses of the members of the cluster, as far as the operators know, without that of one host.
+    /// Returns the addresses of the members of the cluster, as far as the operators know, without that of one
+    /// host.
     pub(super) fn members_except(&self, at: usize) -> Vec<String> {
         let members = self.wanted().into_iter().filter(|other| *other != at && self.all[*other].was_member);
         members.map(|member| self.all[member].address()).collect()
@@ -507,7 +509,8 @@ impl Hosts {
         self.publish_addresses();
     }
 
-    /// Returns the groups that must work without these servers. That is true of all for which the library has chosen.
+    /// Returns the groups that must work without these servers. That is true of all for which the library has
+    /// chosen.
     pub(super) fn groups_with_majority(&self, stopped: &[usize]) -> Vec<usize> {
         let mut groups = self.context.wanted_groups();
         groups.retain(|group| {
@@ -553,8 +556,8 @@ impl Hosts {
         }
     }
 
-    /// Does what the guide says before a server starts without its data. With a list that names only itself, it would
-    /// create another cluster, or find none.
+    /// Does what the guide says before a server starts without its data. With a list that names only itself,
+    /// it would create another cluster, or find none.
     pub(super) fn on_data_lost(&mut self, at: usize) {
         self.lost_data_at = Some(self.context.now());
         self.network.stop_foreign_servers();

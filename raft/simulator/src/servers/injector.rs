@@ -24,7 +24,8 @@ const SLOW: Link = Link {
     buffer_bytes: 16 << 10,
 };
 
-/// The faults that have begun and not ended. A machine works normally again after the last of several equal ones.
+/// The faults that have begun and not ended. A machine works normally again after the last of several equal
+/// ones.
 pub(super) struct Injector {
     context: Context,
     /// The machines for servers, each with the last process that was started there.

@@ -1,7 +1,7 @@
 //! The state that the simulated servers replicate: a list of the commands that were applied.
 //!
-//! Each reply says how many commands the state contains, and has a digest of them. So the order of all requests is
-//! known, and the [history](super::history) can check each reply at once, without a search.
+//! Each reply says how many commands the state contains, and has a digest of them. So the order of all
+//! requests is known, and the [history](super::history) can check each reply at once, without a search.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -36,7 +36,8 @@ pub(super) struct Contents {
     pub(super) view: View,
     /// The position of each command, by its number.
     pub(super) positions: BTreeMap<u64, u64>,
-    /// Whether a command that [is not deterministic](divergence) has had its other effect here. No reply shows this.
+    /// Whether a command that [is not deterministic](divergence) has had its other effect here. No reply
+    /// shows this.
     pub(super) is_marked: bool,
     /// The numbers of the [planted](panics) commands that were applied. No reply shows them.
     pub(super) poisons: BTreeSet<u64>,
@@ -104,8 +105,8 @@ pub(super) enum Command {
     /// Does the same as `Append`, and applies a command that needs this version to the user's state.
     User(u64, u32, Bytes),
     Get,
-    /// Does the same as `Get`, but [blocks](load::block_query) the state machine first. On disk, it holds a lock that
-    /// commits need.
+    /// Does the same as `Get`, but [blocks](load::block_query) the state machine first. On disk, it holds a
+    /// lock that commits need.
     SlowGet,
     /// Does the same as `Get`, but blocks only its own thread first. It is read in the background.
     BackgroundGet,

@@ -23,7 +23,8 @@ pub(super) const SLOW: Duration = Duration::from_secs(4);
 const EXPORT_BYTES: usize = 3 << 19;
 
 thread_local! {
-    /// How often the slow query has begun, or `None` if it may end. All simulated threads run on this real thread.
+    /// How often the slow query has begun, or `None` if it may end. All simulated threads run on this real
+    /// thread.
     static SLOW_QUERY_RUNS: Cell<Option<u32>> = const { Cell::new(None) };
 }
 
@@ -92,8 +93,8 @@ impl Blob {
         self.0.is_empty()
     }
 
-    /// Returns what a state on disk adds to its snapshot while it contains this blob. So the snapshot is large, and the
-    /// simulation need not write as much with each commit.
+    /// Returns what a state on disk adds to its snapshot while it contains this blob. So the snapshot is
+    /// large, and the simulation need not write as much with each commit.
     pub(super) fn padding(&self) -> Self {
         Self::new(if self.0.is_empty() { 0 } else { EXPORT_BYTES })
     }

@@ -1,8 +1,8 @@
 //! Simulates the real [`Server`](quorate::Server), `Client` and `Admin`, through their public API.
 //!
-//! They run as ordinary blocking code on the threads of a [simulated operating system](crate::os). One further thread,
-//! the [`ServerCluster`], executes the plan. It also plays the operators, who do what the guide and the error messages say.
-//! So the simulation tests this advice too.
+//! They run as ordinary blocking code on the threads of a [simulated operating system](crate::os). One
+//! further thread, the [`ServerCluster`], executes the plan. It also plays the operators, who do what the
+//! guide and the error messages say. So the simulation tests this advice too.
 //!
 //! | file | |
 //! |---|---|

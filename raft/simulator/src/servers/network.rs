@@ -1,4 +1,5 @@
-//! The network between the machines: connections that break, the proxy of some clients, and servers of other clusters.
+//! The network between the machines: connections that break, the proxy of some clients, and servers of other
+//! clusters.
 
 use std::{io, net::Shutdown, sync::Arc, time::Duration};
 

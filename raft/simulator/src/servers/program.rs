@@ -1,5 +1,5 @@
-//! The program that runs a server. It starts the server and its groups, runs the local clients, and publishes what the
-//! public API shows of the server.
+//! The program that runs a server. It starts the server and its groups, runs the local clients, and publishes
+//! what the public API shows of the server.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -205,14 +205,16 @@ impl Program {
         }
     }
 
-    /// Checks that a replica which was deleted does not come back under its node id. It would not know its votes.
+    /// Checks that a replica which was deleted does not come back under its node id. It would not know its
+    /// votes.
     fn check_replica_ids(&self, context: &Context) {
         let server = self.server.status().core.id;
         for (group, (_, handle)) in self.all_groups() {
             let (Some(id), node) = (handle.id(), handle.status().map(|status| status.core.id)) else {
                 continue;
             };
-            // A replica that this server must still have is only being restarted, for a skip, a rebuild or a repair.
+            // A replica that this server must still have is only being restarted, for a skip, a rebuild or a
+            // repair.
             let is_placed = |it: &Placement| it.id == id && (it.is_moving || it.replicas.contains(&server));
             if node.is_none() && (id == GroupId::MAIN || self.server.groups().iter().any(is_placed)) {
                 continue;
@@ -294,7 +296,8 @@ fn failures_of(groups: &BTreeMap<usize, StartedGroup>) -> BTreeMap<usize, Arc<Fa
     groups.iter().filter_map(|(group, (_, handle))| Some((*group, handle.status()?.failure?))).collect()
 }
 
-/// Runs the program on the machine with the index `host`. The main thread kills its process when it has an [`Exit`].
+/// Runs the program on the machine with the index `host`. The main thread kills its process when it has an
+/// [`Exit`].
 pub(super) fn run(context: &Context, host: usize, options: &ServerOptions, output: &Arc<Mutex<Output>>) {
     let server = match api::start_server(
         context,

@@ -30,8 +30,8 @@ pub(crate) struct Context {
     pub(super) shared: Arc<Mutex<Shared>>,
 }
 
-/// The data that all simulated threads share. A thread must not block while it holds the lock, so it must not call the
-/// library or drop one of its handles either.
+/// The data that all simulated threads share. A thread must not block while it holds the lock, so it must not
+/// call the library or drop one of its handles either.
 #[derive(Default)]
 pub(crate) struct Shared {
     pub(crate) trace: Trace,
@@ -68,7 +68,8 @@ pub(crate) struct Shared {
     pub(super) apply_times: BTreeMap<IpAddr, Duration>,
     /// The same for decoding a large state.
     pub(super) restore_times: BTreeMap<IpAddr, Duration>,
-    /// The first reply of a user's state to each command, by the group and the digest of all commands up to it.
+    /// The first reply of a user's state to each command, by the group and the digest of all commands up to
+    /// it.
     pub(super) first_replies: BTreeMap<(usize, u64), bytes::Bytes>,
     /// The advice of a leader to update the program of a new server, from its name on.
     pub(super) update_advice: Option<String>,
@@ -89,8 +90,9 @@ pub(super) struct GroupState {
     pub(super) is_wanted: bool,
     /// The servers on which the programs create it. They leave the choice to the library if this is empty.
     pub(super) placement: Vec<String>,
-    /// Increases when the group is created, when its removal begins, and when another cluster begins. The reply to a
-    /// request is only compared with the history if this has not changed since its handle was made.
+    /// Increases when the group is created, when its removal begins, and when another cluster begins. The
+    /// reply to a request is only compared with the history if this has not changed since its handle was
+    /// made.
     pub(super) incarnation: u64,
     /// The latest id under which a server knows it.
     pub(super) id: Option<GroupId>,
@@ -192,8 +194,8 @@ impl Context {
         }
     }
 
-    /// Returns a logger that writes a server's messages into the trace. It takes the same messages whether or not the
-    /// trace is kept, because they start threads of the server, and so affect the run.
+    /// Returns a logger that writes a server's messages into the trace. It takes the same messages whether or
+    /// not the trace is kept, because they start threads of the server, and so affect the run.
     pub(super) fn logger(&self, name: String) -> Logger {
         let (process, context) = (AssertUnwindSafe(Process::current()), AssertUnwindSafe(self.clone()));
         Logger::root(TraceDrain { context, process, name }, o!())
@@ -224,7 +226,8 @@ impl Drain for TraceDrain {
         if let Some((_, advice)) = warning.split_once("of its state, and the program on") {
             self.context.lock().update_advice = Some(advice.to_owned());
         }
-        // The type is only named if the state is the problem. Without snapshots, a simulation would test much less.
+        // The type is only named if the state is the problem. Without snapshots, a simulation would test much
+        // less.
         if warning.starts_with("cannot make a snapshot") && warning.contains("Ledger") {
             self.context.report(0, Err(BrokenGuarantee::new("snapshots of the state", warning)));
         }

@@ -18,8 +18,8 @@ use crate::{
     os::{self, Machine},
 };
 
-/// Starts a server on a machine, applies a command, and cuts the power. Returns the id of the cluster and the number of
-/// commands in its state, unless the power has failed before.
+/// Starts a server on a machine, applies a command, and cuts the power. Returns the id of the cluster and the
+/// number of commands in its state, unless the power has failed before.
 fn run_server(
     machine: &Machine,
     directory: &'static str,

@@ -10,7 +10,8 @@ impl Search<'_> {
     pub(super) fn end_with_the_violation(&mut self) {
         let end = self.violation.at + Duration::from_millis(1);
         self.keeps(|plan| end_fault_phase(plan, end.min(plan.fault_phase)));
-        // With a user's workload, the fault phase begins only after the bootstrap, so it may still be much too long.
+        // With a user's workload, the fault phase begins only after the bootstrap, so it may still be much
+        // too long.
         let half =
             |plan: &mut Plan| end_fault_phase(plan, Duration::from_secs(plan.fault_phase.as_secs() / 2));
         while self.keeps(half) {}
@@ -24,7 +25,8 @@ impl Search<'_> {
             plan.clients.count = usize::try_from(count).unwrap_or(usize::MAX);
         });
         self.lower(self.plan.clients.requests, 0, |plan, requests| plan.clients.requests = requests);
-        // If the workload needs its groups, a plan without them would be a different test, and not a smaller one.
+        // If the workload needs its groups, a plan without them would be a different test, and not a smaller
+        // one.
         if !self.plan.groups.iter().any(|group| group.is_needed) {
             self.keeps(drop_groups);
             for number in (0..self.plan.groups.len()).rev() {

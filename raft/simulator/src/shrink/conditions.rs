@@ -41,7 +41,8 @@ impl Search<'_> {
     }
 }
 
-/// These settings keep their values, because each depends on the others. Segments stay small because disks are in memory.
+/// These settings keep their values, because each depends on the others. Segments stay small because disks
+/// are in memory.
 const KEPT: [&str; 4] = ["tick", "election_ticks", "heartbeat_ticks", "segment_bytes"];
 
 /// Returns the default values of the other settings, by their names.

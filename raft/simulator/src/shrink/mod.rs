@@ -1,7 +1,7 @@
 //! Makes a plan that causes a violation as small as possible, so that a person can understand it.
 //!
-//! The search removes or simplifies a part of the plan, and carries the plan out again. If the same guarantee is still
-//! violated, the change is kept. This is repeated until no change works any more:
+//! The search removes or simplifies a part of the plan, and carries the plan out again. If the same guarantee
+//! is still violated, the change is kept. This is repeated until no change works any more:
 //!
 //! | file | what it simplifies |
 //! |---|---|
@@ -30,9 +30,10 @@ pub struct Shrunk {
 
 /// Makes a plan smaller that causes `violation`.
 ///
-/// `breaks` executes a plan, and returns the violation that it causes. It must be deterministic. At most `runs`
-/// plans are tried. Their order depends only on the results of `breaks`. To stop early, for example after a timeout,
-/// `breaks` can return that there was no violation. Then the search soon ends with the smallest plan so far.
+/// `breaks` executes a plan, and returns the violation that it causes. It must be deterministic. At most
+/// `runs` plans are tried. Their order depends only on the results of `breaks`. To stop early, for example
+/// after a timeout, `breaks` can return that there was no violation. Then the search soon ends with the
+/// smallest plan so far.
 pub fn shrink(
     plan: Plan,
     violation: Violation,
@@ -83,8 +84,8 @@ impl Search<'_> {
         }
     }
 
-    /// Makes a number as small as possible while the violation stays. Tries the minimum first, and then a binary
-    /// search.
+    /// Makes a number as small as possible while the violation stays. Tries the minimum first, and then a
+    /// binary search.
     fn lower(&mut self, present: u64, least: u64, change: impl Fn(&mut Plan, u64)) {
         if present <= least || self.keeps(|plan| change(plan, least)) {
             return;

@@ -7,8 +7,8 @@ use crate::plan::{Action, Fault, NetworkConditions, Planned, PowerLoss, Profile,
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Returns a plan with crashes of nodes 1 to 5 in turn, one every 333 milliseconds. Every seventh action is a pause
-/// instead.
+/// Returns a plan with crashes of nodes 1 to 5 in turn, one every 333 milliseconds. Every seventh action is a
+/// pause instead.
 fn plan(actions: u64) -> Plan {
     let mut plan = Profile::Mixed.draw(1, Some(5));
     plan.spares = 2;

@@ -1,7 +1,7 @@
 //! Records what has happened in a simulation.
 //!
-//! All records go into a hash, which shows whether two runs were identical. The records themselves are only kept on
-//! request, because that takes longer than the simulation.
+//! All records go into a hash, which shows whether two runs were identical. The records themselves are only
+//! kept on request, because that takes longer than the simulation.
 
 mod html;
 mod record;

@@ -1,4 +1,5 @@
-//! Wraps workloads of all types in a single type, so that the simulator is not compiled again for each of them.
+//! Wraps workloads of all types in a single type, so that the simulator is not compiled again for each of
+//! them.
 
 use std::{any::Any, time::Duration};
 
@@ -24,9 +25,11 @@ pub fn typed<W: TypedWorkload<State: Replicated>>(workload: W) -> Typed {
     Typed(Box::new(ErasedWorkload { workload, erase: Initial::in_memory, earlier: None }))
 }
 
-/// Prepares a [`TypedWorkload`] whose state is on disk for a simulation. The states of all groups must be on disk then.
+/// Prepares a [`TypedWorkload`] whose state is on disk for a simulation. The states of all groups must be on
+/// disk then.
 ///
-/// The database runs unchanged, with real files in a temporary directory. Their contents follow the simulated machine:
+/// The database runs unchanged, with real files in a temporary directory. Their contents follow the simulated
+/// machine:
 ///
 /// | on the machine | what the database finds when it is opened again |
 /// |---|---|
@@ -34,15 +37,18 @@ pub fn typed<W: TypedWorkload<State: Replicated>>(workload: W) -> Typed {
 /// | the power fails | the same, or its files as they were after its last [`sync`](OnDiskStateMachine::sync) |
 /// | the disk is emptied, or restored from a copy | nothing, or its files as they were at the time of that copy |
 ///
-/// While the disk is full or broken, the simulator fails commits and syncs in the database's place. Replicas are compared
-/// by their [`digest`](OnDiskStateMachine::digest)s.
+/// While the disk is full or broken, the simulator fails commits and syncs in the database's place. Replicas
+/// are compared by their [`digest`](OnDiskStateMachine::digest)s.
 ///
-/// The simulator does not see the database's own calls of the operating system. So these are **not simulated**:
+/// The simulator does not see the database's own calls of the operating system. So these are **not
+/// simulated**:
 ///
-/// - Torn writes, errors and crashes inside a method, and a `sync` that syncs too little. Test with real processes too.
+/// - Torn writes, errors and crashes inside a method, and a `sync` that syncs too little. Test with real
+///   processes too.
 /// - Threads of the database. Turn them off, or a seed may not repeat its run.
 /// - [Batches](OnDiskStateMachine::BATCH_COMMITS) of more than one command.
-/// - [Extreme arguments](crate::Simulation::extreme_arguments), which are tried on a copy of a state in memory.
+/// - [Extreme arguments](crate::Simulation::extreme_arguments), which are tried on a copy of a state in
+///   memory.
 ///
 /// Each sync copies all files, so keep the state small.
 pub fn on_disk<D: OnDiskStateMachine, W: TypedWorkload<State = OnDisk<D>>>(workload: W) -> Typed {
@@ -59,19 +65,21 @@ pub struct Typed(Box<dyn AnyTypedWorkload>);
 impl Typed {
     /// Simulates a rolling update from an earlier program, whose initial state is `earlier`.
     ///
-    /// All servers begin with the earlier program, in its latest version. They get the workload's program one after another
-    /// during the faults, and some plans roll them back. So each program must read the snapshots of the other. The clients
-    /// have the new program from the beginning, so their new commands wait or fail until the update is complete.
+    /// All servers begin with the earlier program, in its latest version. They get the workload's program one
+    /// after another during the faults, and some plans roll them back. So each program must read the
+    /// snapshots of the other. The clients have the new program from the beginning, so their new commands
+    /// wait or fail until the update is complete.
     ///
-    /// It is a violation if the earlier program cannot decode a command that does not
-    /// [wait for a new version](Replicated::introduced_in), if the programs give different replies to a command, or if
-    /// the replicas differ after the update.
+    /// It is a violation if the earlier program cannot decode a command that does not [wait for a new
+    /// version](Replicated::introduced_in), if the programs give different replies to a command, or if the
+    /// replicas differ after the update.
     #[must_use]
     pub fn updated_from<R: Replicated>(self, earlier: R) -> Self {
         self.with_earlier::<R>(Initial::in_memory(earlier))
     }
 
-    /// Like [`updated_from`](Self::updated_from), for a state on disk. Each program also opens the files of the other.
+    /// Like [`updated_from`](Self::updated_from), for a state on disk. Each program also opens the files of
+    /// the other.
     #[must_use]
     pub fn updated_from_on_disk<D: OnDiskStateMachine>(self, earlier: OnDisk<D>) -> Self {
         self.with_earlier::<OnDisk<D>>(Initial::OnDisk(database::erase(earlier)))
@@ -303,8 +311,8 @@ impl<W: TypedWorkload> AnyTypedWorkload for ErasedWorkload<W> {
     }
 }
 
-/// Returns the value as JSON, because replicated types do not have to implement `Debug`. If JSON cannot express it,
-/// returns its length.
+/// Returns the value as JSON, because replicated types do not have to implement `Debug`. If JSON cannot
+/// express it, returns its length.
 fn text<T: Serialize + DeserializeOwned>(bytes: &Bytes) -> String {
     let json = typed::decode::<T>(bytes).ok().and_then(|value| serde_json::to_string(&value).ok());
     json.map_or_else(|| format!("{} bytes", bytes.len()), |json| json.chars().take(TEXT_MAX).collect())

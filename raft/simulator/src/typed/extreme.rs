@@ -21,8 +21,8 @@ const NUMBERS: [i128; 9] = [
 /// How many changes are tried for one variant. Many give a value that the type does not allow.
 const ATTEMPTS: usize = 8;
 
-/// Returns `command` with some numbers at the limits of their types, and some texts and lists empty or odd. Returns `None`
-/// if JSON cannot express the command.
+/// Returns `command` with some numbers at the limits of their types, and some texts and lists empty or odd.
+/// Returns `None` if JSON cannot express the command.
 pub(super) fn variant<T: Serialize + DeserializeOwned>(command: &T, random: &mut Random) -> Option<T> {
     let mut json = serde_json::to_value(command).ok()?;
     for _ in 0..ATTEMPTS {

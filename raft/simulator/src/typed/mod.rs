@@ -1,4 +1,5 @@
-//! Simulates a [`Replicated`](quorate::Replicated) type or a state on disk, with commands and replies of its own types.
+//! Simulates a [`Replicated`](quorate::Replicated) type or a state on disk, with commands and replies of its
+//! own types.
 //!
 //! ```
 //! use std::time::Duration;
@@ -46,15 +47,16 @@
 //! ```
 //!
 //! The state runs on real [`Server`](quorate::Server)s, with every profile, and each client is a real
-//! [`Client`](quorate::Client). It repeats a command until it is answered or its timeout has passed, and the command
-//! takes effect only once. Some timeouts are very short. Such commands may still take effect later, as in production.
+//! [`Client`](quorate::Client). It repeats a command until it is answered or its timeout has passed, and the
+//! command takes effect only once. Some timeouts are very short. Such commands may still take effect later,
+//! as in production.
 //!
 //! Traces show commands and replies as JSON, because replicated types do not have to implement `Debug`.
 //!
 //! # Rolling updates
-//! If the state has a [version](quorate::Replicated::VERSION) above 1, the cluster begins that version soon after its
-//! start, or when the plan has upgraded all servers. To test the update from the program that you have released, keep
-//! its state type in your tests, and pass its initial state to [`Typed::updated_from`].
+//! If the state has a [version](quorate::Replicated::VERSION) above 1, the cluster begins that version soon
+//! after its start, or when the plan has upgraded all servers. To test the update from the program that you
+//! have released, keep its state type in your tests, and pass its initial state to [`Typed::updated_from`].
 //!
 //! # States on disk
 //! For an [`OnDiskStateMachine`](quorate::typed::OnDiskStateMachine), set [`TypedWorkload::State`] to
@@ -81,8 +83,8 @@ pub use erased::{Typed, on_disk, typed};
 
 /// Describes what clients do with a replicated state, and what must always be true: see [the module](self).
 ///
-/// A workload must be as deterministic as the state itself. It may use no other random numbers than those of the
-/// [`Random`] that it is given.
+/// A workload must be as deterministic as the state itself. It may use no other random numbers than those of
+/// the [`Random`] that it is given.
 pub trait TypedWorkload: 'static {
     /// A [`Replicated`](quorate::Replicated) type, or [`OnDisk`](quorate::typed::OnDisk).
     type State: State;
@@ -90,8 +92,8 @@ pub trait TypedWorkload: 'static {
     /// Returns the initial state of every node.
     fn state(&self) -> Self::State;
 
-    /// Returns what this client does next. Clients are counted from 0, and each does one thing at a time. `now` is the
-    /// time since the beginning.
+    /// Returns what this client does next. Clients are counted from 0, and each does one thing at a time.
+    /// `now` is the time since the beginning.
     fn next(
         &mut self,
         client: usize,
@@ -105,20 +107,22 @@ pub trait TypedWorkload: 'static {
     }
 
     /// Is called with what a thread on this node sees that waits for leadership, like
-    /// [`Group::leadership`](quorate::Group::leadership). Use it to simulate work that only the leader may do: see
-    /// [`Leadership`].
+    /// [`Group::leadership`](quorate::Group::leadership). Use it to simulate work that only the leader may
+    /// do: see [`Leadership`].
     fn on_leadership(&mut self, node: NodeId, now: Duration, leadership: Leadership, random: &mut Random) {
         let _ = (node, now, leadership, random);
     }
 
-    /// Is called when a backup [is restored](crate::Simulation::restores). The backup contains every step that has ended
-    /// before the time `taken`, and perhaps later ones. All clients start again, so the steps in progress never end.
+    /// Is called when a backup [is restored](crate::Simulation::restores). The backup contains every step
+    /// that has ended before the time `taken`, and perhaps later ones. All clients start again, so the steps
+    /// in progress never end.
     fn on_restore(&mut self, taken: Duration) {
         let _ = taken;
     }
 
-    /// Checks the state of a replica. It is called after each command, and whenever time has passed or a version has begun.
-    /// It gets the state itself, or the view of a state on disk. It is not called for the state of an earlier program.
+    /// Checks the state of a replica. It is called after each command, and whenever time has passed or a
+    /// version has begun. It gets the state itself, or the view of a state on disk. It is not called for the
+    /// state of an earlier program.
     ///
     /// # Errors
     /// Returns a description of what is wrong.
@@ -127,8 +131,8 @@ pub trait TypedWorkload: 'static {
         Ok(())
     }
 
-    /// Checks the state at the end. All faults are over then, all clients have finished, and all members have the same
-    /// state.
+    /// Checks the state at the end. All faults are over then, all clients have finished, and all members have
+    /// the same state.
     ///
     /// # Errors
     /// Returns a description of what is wrong.
@@ -137,13 +141,13 @@ pub trait TypedWorkload: 'static {
         Ok(())
     }
 
-    /// Creates the workload for the group with this number, on the same servers. This workload belongs to the first
-    /// group, which has number 0. [`Simulation::groups`](crate::Simulation::groups) sets the number of further groups.
-    /// Without it, some plans have further groups by chance.
+    /// Creates the workload for the group with this number, on the same servers. This workload belongs to the
+    /// first group, which has number 0. [`Simulation::groups`](crate::Simulation::groups) sets the number of
+    /// further groups. Without it, some plans have further groups by chance.
     ///
-    /// The state may be of another type. Workloads that need to know about each other can share an `Rc`. After all
-    /// groups have come to rest, [`check_end`](Self::check_end) is called for each of them, in the order of their
-    /// numbers. So the last group can compare all states.
+    /// The state may be of another type. Workloads that need to know about each other can share an `Rc`.
+    /// After all groups have come to rest, [`check_end`](Self::check_end) is called for each of them, in the
+    /// order of their numbers. So the last group can compare all states.
     ///
     /// ```ignore
     /// fn for_another_group(&self, _number: usize) -> Option<Typed> {
@@ -177,16 +181,16 @@ pub struct Done<R: State> {
     pub ended: Duration,
     /// The command that the client has sent.
     pub command: R::Command,
-    /// The result, like that of [`Group::call`](quorate::Group::call). After [`CallError::TimedOut`], the command may
-    /// still take effect.
+    /// The result, like that of [`Group::call`](quorate::Group::call). After [`CallError::TimedOut`], the
+    /// command may still take effect.
     pub result: Result<R::Reply, CallError>,
 }
 
 /// What a thread sees that waits for leadership on a node.
 ///
-/// The thread of each node first sees `Started`, then `Held` any number of times, and finally `Ended`. The guards of
-/// two nodes do not overlap, unless a clock is faulty. To simulate a thread that is suspended in the middle of a write,
-/// let the workload finish the write later without checking the guard again.
+/// The thread of each node first sees `Started`, then `Held` any number of times, and finally `Ended`. The
+/// guards of two nodes do not overlap, unless a clock is faulty. To simulate a thread that is suspended in
+/// the middle of a write, let the workload finish the write later without checking the guard again.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Leadership {
     /// The node holds a guard with this token from now on.

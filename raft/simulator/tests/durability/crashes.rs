@@ -9,7 +9,8 @@ use crate::{
     sweep::{actions, after_power_failed, at_each, is_replay, node, operations, seeds},
 };
 
-/// Opens the log after a crash, with another crash after so many operations. Repeats this until the log is open.
+/// Opens the log after a crash, with another crash after so many operations. Repeats this until the log is
+/// open.
 fn recover(files: SimulatedFileSystem, model: &Model, crash_after: u64) -> Node {
     let mut node = Node::on(files, model.clone());
     node.files.fail_at(node.files.statistics().operations() + crash_after, Fault::Crash);
@@ -77,8 +78,8 @@ fn crash_of_the_process_alone_keeps_unsynced_data_and_recovery_syncs_it() {
     }
 }
 
-/// A write of two frames is torn: the first is lost, and the second is there. Then a frame of the same length as the
-/// first is written in its place, so that the second would follow it.
+/// A write of two frames is torn: the first is lost, and the second is there. Then a frame of the same length
+/// as the first is written in its place, so that the second would follow it.
 #[test]
 fn what_a_torn_write_has_left_never_comes_back() {
     let entry = |term, index: u64| {

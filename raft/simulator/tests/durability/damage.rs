@@ -1,4 +1,5 @@
-//! Tests logs with flipped bits, zeroed pages and missing files: a log must either be intact, or report the damage.
+//! Tests logs with flipped bits, zeroed pages and missing files: a log must either be intact, or report the
+//! damage.
 
 use std::{collections::BTreeMap, ops::Range, path::PathBuf};
 
@@ -12,8 +13,8 @@ use crate::{
     workload::Workload,
 };
 
-/// The maximum size of a log of which every byte is tried. The whole log is read each time, so a log of twice the size
-/// takes four times as long.
+/// The maximum size of a log of which every byte is tried. The whole log is read each time, so a log of twice
+/// the size takes four times as long.
 const EVERY_BYTE_MAX: usize = 60 << 10;
 
 /// A log that was closed, or whose process was killed, with its expected contents.
@@ -23,8 +24,8 @@ struct Specimen {
     states: Vec<State>,
     /// How many of these states came before the last sync.
     synced_before: usize,
-    /// The bytes of each file that the last write may have written. This is the write of the last sync, or of closing
-    /// the log.
+    /// The bytes of each file that the last write may have written. This is the write of the last sync, or of
+    /// closing the log.
     last_write: BTreeMap<PathBuf, Range<usize>>,
 }
 
@@ -69,8 +70,8 @@ fn specimen(seed: u64, parts: u64, is_closed: bool) -> Specimen {
     Specimen { files: node.files.fork(seed), states, synced_before, last_write }
 }
 
-/// Returns where files have changed, with a margin. The margin is necessary because writing zeros over zeros at the
-/// ends of a frame is not visible.
+/// Returns where files have changed, with a margin. The margin is necessary because writing zeros over zeros
+/// at the ends of a frame is not visible.
 fn changes(
     before: &BTreeMap<PathBuf, Vec<u8>>,
     now: &BTreeMap<PathBuf, Vec<u8>>,
@@ -86,8 +87,8 @@ fn changes(
 }
 
 impl Specimen {
-    /// Returns whether the log is small, and still has all parts: a sealed segment, an open one, a snapshot, and a
-    /// spare file.
+    /// Returns whether the log is small, and still has all parts: a sealed segment, an open one, a snapshot,
+    /// and a spare file.
     fn has_all_in_little(&self) -> bool {
         let files = self.files.files();
         let size: usize = files.iter().map(|path| self.files.contents(path).unwrap().len()).sum();
@@ -98,8 +99,8 @@ impl Specimen {
         size <= EVERY_BYTE_MAX && count("segment") > 1 && count("snapshot") > 0 && count("spare") > 0
     }
 
-    /// Opens a damaged copy, and compares its contents with the original ones. `states` are earlier contents that are
-    /// also allowed, because the log cannot detect the difference.
+    /// Opens a damaged copy, and compares its contents with the original ones. `states` are earlier contents
+    /// that are also allowed, because the log cannot detect the difference.
     fn check(&self, damaged: SimulatedFileSystem, states: &[State], outcomes: &mut Outcomes) {
         let storage = match node::open(&damaged) {
             Ok(storage) => storage,
@@ -134,8 +135,8 @@ impl Specimen {
         Node::on(damaged, model).go_on_closed();
     }
 
-    /// Returns whether the last write has written some of these bytes. If it is damaged, this cannot be detected,
-    /// because nothing comes after it.
+    /// Returns whether the last write has written some of these bytes. If it is damaged, this cannot be
+    /// detected, because nothing comes after it.
     fn is_of_last_write(&self, path: &PathBuf, bytes: Range<usize>) -> bool {
         let written = self.last_write.get(path);
         written.is_some_and(|written| written.start < bytes.end && bytes.start < written.end)
@@ -150,8 +151,8 @@ impl Node {
     }
 }
 
-/// Returns the offsets at which a bit is flipped: those of all data, and a part of those of the long runs of zeros in
-/// space that is not used yet.
+/// Returns the offsets at which a bit is flipped: those of all data, and a part of those of the long runs of
+/// zeros in space that is not used yet.
 fn offsets(contents: &[u8]) -> impl Iterator<Item = usize> {
     const NEAR: usize = 32;
     (0..contents.len()).filter(|offset| {

@@ -13,8 +13,8 @@ fn vote_request() -> Message {
     Message::VoteRequest { last: EntryId::new(1, 9), priority: 0, committed: None, transfer: false }
 }
 
-/// J2: A node sent a vote although storing it had failed. After a restart, it voted for another candidate in the same
-/// term.
+/// J2: A node sent a vote although storing it had failed. After a restart, it voted for another candidate in
+/// the same term.
 /// <https://github.com/sofastack/sofa-jraft/issues/1243>
 /// <https://github.com/nats-io/nats-server/issues/8290>
 #[test]
@@ -45,8 +45,8 @@ fn vote_fails(operation: Operation, seed: u64) {
     });
 }
 
-/// J11: Entries that a new leader had replaced were still in a cache or in the write queue. They reappeared when a
-/// failed write was repeated.
+/// J11: Entries that a new leader had replaced were still in a cache or in the write queue. They reappeared
+/// when a failed write was repeated.
 /// <https://github.com/nats-io/nats-server/issues/8149>
 /// <https://github.com/rabbitmq/ra/commit/85cfe271>
 #[test]
@@ -79,8 +79,8 @@ fn j11_replaced_entries_do_not_come_back() {
     }
 }
 
-/// J12: A failed `fsync` was repeated and reported success, because the operating system had dropped the pages that it
-/// could not write. The node acknowledged entries that were not on its disk.
+/// J12: A failed `fsync` was repeated and reported success, because the operating system had dropped the
+/// pages that it could not write. The node acknowledged entries that were not on its disk.
 /// <https://github.com/rostamlabs/rostam/issues/94>
 #[test]
 fn j12_sync_that_succeeds_after_a_failure_proves_nothing() {

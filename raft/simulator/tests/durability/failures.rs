@@ -4,8 +4,8 @@ use quorate_simulator::disk::{Fault, Operation};
 
 use crate::sweep::{actions, at_each, is_replay, node, operations, seeds};
 
-/// Lets one operation after another fail in this way. The log must report the error or recover from it, and must lose
-/// nothing.
+/// Lets one operation after another fail in this way. The log must report the error or recover from it, and
+/// must lose nothing.
 fn fail_at_every_operation(test: &str, fault: Fault, usual_seeds: u64) {
     let mut reported = 0;
     for seed in seeds(usual_seeds) {

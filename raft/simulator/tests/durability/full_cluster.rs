@@ -1,5 +1,5 @@
-//! Tests clusters of running nodes whose disks become full. Reads must continue, writes must be refused with the
-//! reason, and both must work again when there is room.
+//! Tests clusters of running nodes whose disks become full. Reads must continue, writes must be refused with
+//! the reason, and both must work again when there is room.
 
 use std::{
     collections::BTreeMap,

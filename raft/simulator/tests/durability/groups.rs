@@ -1,5 +1,5 @@
-//! Tests a log that several groups share. Some groups are rarely written, so that the log has to copy them to a new
-//! segment, and some are removed.
+//! Tests a log that several groups share. Some groups are rarely written, so that the log has to copy them to
+//! a new segment, and some are removed.
 
 use std::path::Path;
 
@@ -62,7 +62,8 @@ fn crash_at_every_operation_leaves_every_group_what_was_acknowledged() {
             server.close();
             assert!(server.files.is_down(), "operation {operation} is never reached");
             let outcomes = after_power_failed(&server.files, seed << 32 | operation << 8);
-            // Only two of the five outcomes are tried, because the test with a single group tries all of them.
+            // Only two of the five outcomes are tried, because the test with a single group tries all of
+            // them.
             for (_, files) in outcomes.filter(|(outcome, _)| (outcome + operation) % 5 < 2) {
                 let mut server = server.at(files);
                 server.open().expect("a log that crashed opens");

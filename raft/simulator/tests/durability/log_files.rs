@@ -67,8 +67,8 @@ fn contents(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     paths.filter(is_data).map(|path| (path.clone(), fs::read(&path).unwrap())).collect()
 }
 
-/// In another implementation, a file of zeros or a truncated one was treated as an empty log, and the other files were
-/// deleted.
+/// In another implementation, a file of zeros or a truncated one was treated as an empty log, and the other
+/// files were deleted.
 #[test]
 fn c21_damaged_file_is_refused_and_nothing_is_touched() {
     let directory = directory();
@@ -107,8 +107,8 @@ fn c21_missing_file_is_not_treated_as_empty() {
     assert!(open(directory.path()).is_err(), "only the snapshot is left");
 }
 
-/// J14: The latest snapshot was damaged, and the node used an older one instead. It then applied the entries that
-/// follow the latest snapshot, and skipped those between the two.
+/// J14: The latest snapshot was damaged, and the node used an older one instead. It then applied the entries
+/// that follow the latest snapshot, and skipped those between the two.
 /// <https://github.com/nats-io/nats-server/issues/7620>
 /// <https://github.com/camunda/camunda/issues/3573>
 #[test]
@@ -137,8 +137,8 @@ fn j14_older_snapshot_is_no_substitute_for_a_damaged_one() {
     assert!(open(directory.path()).is_err(), "nor if the newest is gone");
 }
 
-/// In another implementation, the log was truncated in one file while its end was in the next one. After a restart, the
-/// old end was back.
+/// In another implementation, the log was truncated in one file while its end was in the next one. After a
+/// restart, the old end was back.
 #[test]
 fn c23_tail_is_replaced_across_files() {
     let directory = directory();
@@ -166,7 +166,8 @@ fn c23_tail_is_replaced_across_files() {
     assert_eq!(storage.reader().last_index().unwrap(), LogIndex(13));
 }
 
-/// In another implementation, a full file was closed while writes to it were not finished, and they were lost.
+/// In another implementation, a full file was closed while writes to it were not finished, and they were
+/// lost.
 #[test]
 fn c23_file_is_closed_while_writes_are_in_progress() {
     let directory = directory();

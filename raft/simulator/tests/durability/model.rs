@@ -122,8 +122,8 @@ impl State {
         self.put_in_effect(snapshot);
     }
 
-    /// Returns the same state with fewer of the entries that the snapshot contains. When the log copies a group to a
-    /// new segment, it may leave them out.
+    /// Returns the same state with fewer of the entries that the snapshot contains. When the log copies a
+    /// group to a new segment, it may leave them out.
     fn cut(mut self, base: EntryId) -> Self {
         let kept = self.snapshot.as_ref().map_or(self.base.index, |snapshot| snapshot.last.index);
         if (self.base.index..=kept).contains(&base.index) {
@@ -191,7 +191,8 @@ impl fmt::Debug for Action {
     }
 }
 
-/// The states that a log may have. The first one is acknowledged, so the log must not go back to an earlier one.
+/// The states that a log may have. The first one is acknowledged, so the log must not go back to an earlier
+/// one.
 #[derive(Clone, Debug)]
 pub(crate) struct Model {
     possible: Vec<State>,
@@ -207,8 +208,8 @@ impl Model {
         self.possible.last().unwrap()
     }
 
-    /// Returns the latest term that the log may have, and the commit index. Returns `None` if the commit index is not
-    /// certain.
+    /// Returns the latest term that the log may have, and the commit index. Returns `None` if the commit
+    /// index is not certain.
     pub(crate) fn hard_state_but_for_votes(&self) -> Option<HardState> {
         let latest = self.latest().hard_state;
         let is_sure = self.possible.iter().all(|state| state.hard_state.commit == latest.commit);
@@ -227,8 +228,8 @@ impl Model {
         self.possible.drain(..self.possible.len() - 1);
     }
 
-    /// Records that a write was acknowledged after an earlier one had failed. The earlier one may or may not have taken
-    /// effect.
+    /// Records that a write was acknowledged after an earlier one had failed. The earlier one may or may not
+    /// have taken effect.
     pub(crate) fn acknowledge_after_failure(&mut self, write: &Write) {
         self.possible.iter_mut().for_each(|state| state.write(write));
     }

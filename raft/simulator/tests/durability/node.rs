@@ -31,8 +31,8 @@ pub(crate) struct Node {
 pub(crate) enum Failure {
     Open(OpenError),
     Storage(StorageError),
-    /// The power has failed, and the log did not notice it, because the interrupted operation was a preparation for
-    /// later.
+    /// The power has failed, and the log did not notice it, because the interrupted operation was a
+    /// preparation for later.
     Down,
 }
 
@@ -142,8 +142,9 @@ impl Node {
         Ok(())
     }
 
-    /// Does the same as [`run`](Self::run) on a disk that is full from time to time, as `make_full` decides. If an
-    /// action is refused, it is repeated without opening the log again. Returns how many actions were refused.
+    /// Does the same as [`run`](Self::run) on a disk that is full from time to time, as `make_full` decides.
+    /// If an action is refused, it is repeated without opening the log again. Returns how many actions were
+    /// refused.
     pub(crate) fn run_on_full_disk(&mut self, actions: &[Action], make_full: impl Fn(&Self)) -> u32 {
         let mut refusals = 0;
         for action in actions {

@@ -1,5 +1,5 @@
-//! Tests files of the log that are used again. They still contain complete frames of their earlier use, after the end
-//! of the new data.
+//! Tests files of the log that are used again. They still contain complete frames of their earlier use, after
+//! the end of the new data.
 
 use std::path::Path;
 
@@ -17,13 +17,13 @@ use crate::{
     sweep::{after_power_failed, at_each, is_replay, node, seeds},
 };
 
-/// This fills several segments, and a quarter of the next one. So there is no spare file when all full segments are
-/// removed at once, and they are used again one after another.
+/// This fills several segments, and a quarter of the next one. So there is no spare file when all full
+/// segments are removed at once, and they are used again one after another.
 const FIRST_LIFE: u64 = 128;
 const SECOND_LIFE: u64 = 60;
 
-/// Returns a write with a single entry. All have the same size, so that frames of different uses begin at the same
-/// offsets.
+/// Returns a write with a single entry. All have the same size, so that frames of different uses begin at the
+/// same offsets.
 fn write(index: u64) -> [Action; 2] {
     let hard_state = HardState {
         term: Term(1),
@@ -58,9 +58,9 @@ fn ends_before_old_frames(files: &SimulatedFileSystem, cut_off: bool) -> bool {
     !cut_off && behind.iter().skip(4096 + 16).any(|byte| *byte != 0)
 }
 
-/// Simulates a power failure at every operation, while files are written that were segments before. Unsynced data is
-/// lost, so that old frames follow the last new one, or it is there, or some of its pages and sectors are old and some
-/// are new.
+/// Simulates a power failure at every operation, while files are written that were segments before. Unsynced
+/// data is lost, so that old frames follow the last new one, or it is there, or some of its pages and sectors
+/// are old and some are new.
 #[test]
 fn old_frames_of_a_reused_file_never_come_back() {
     let mut old_frames_behind = 0_u64;

@@ -14,13 +14,13 @@ use crate::whole_node::{Texts, WholeNode};
 
 const ELECTION: u32 = 10;
 
-/// J9: A node was removed and then added again with an empty log. The leader still counted an acknowledgement from
-/// before the removal, and never sent the entries that the node was missing.
+/// J9: A node was removed and then added again with an empty log. The leader still counted an acknowledgement
+/// from before the removal, and never sent the entries that the node was missing.
 /// <https://github.com/tikv/raft-rs/issues/571>
 ///
-/// The acknowledgement covers only entries that were committed before the node was added again, so it cannot commit
-/// anything. When the node confirms that it does not have such an entry, the leader discards the acknowledgement and
-/// sends the missing entries.
+/// The acknowledgement covers only entries that were committed before the node was added again, so it cannot
+/// commit anything. When the node confirms that it does not have such an entry, the leader discards the
+/// acknowledgement and sends the missing entries.
 #[test]
 fn j9_acknowledgement_from_before_the_removal() {
     // The acknowledgement arrives before or after the node has reported its empty log.
@@ -65,8 +65,8 @@ fn j9_acknowledgement_from_before_the_removal() {
     }
 }
 
-/// J21: A leader in a minority partition added one node after another, and counted their acknowledgements before it had
-/// increased the required majority. Two majorities did not overlap.
+/// J21: A leader in a minority partition added one node after another, and counted their acknowledgements
+/// before it had increased the required majority. Two majorities did not overlap.
 /// <https://github.com/nats-io/nats-server/issues/7632>
 #[test]
 fn j21_new_nodes_commit_nothing_by_themselves() {
@@ -126,8 +126,8 @@ fn assert_n3_is_back(cluster: &mut Cluster) {
     assert_eq!(cluster.applied(1).last().unwrap(), "with the copy of n3");
 }
 
-/// J23: A node was removed and later added again. While it was applying the log from the beginning, it found the
-/// earlier membership without itself, assumed that it had been removed, and stopped.
+/// J23: A node was removed and later added again. While it was applying the log from the beginning, it found
+/// the earlier membership without itself, assumed that it had been removed, and stopped.
 /// <https://github.com/hashicorp/vault/issues/32099>
 /// <https://github.com/ClickHouse/ClickHouse/issues/118740>
 #[test]
@@ -151,8 +151,8 @@ fn j23_empty_node_replays_its_own_removal() {
     assert_n3_is_back(&mut cluster);
 }
 
-/// In another implementation, a node that was removed and added again also assumed that it was removed, although its
-/// process had never stopped.
+/// In another implementation, a node that was removed and added again also assumed that it was removed,
+/// although its process had never stopped.
 #[test]
 fn j23_node_that_never_stopped_is_added_again() {
     let mut cluster = cluster_that_adds_n3_again(|cluster| cluster.pass(10 * ELECTION));
@@ -160,8 +160,8 @@ fn j23_node_that_never_stopped_is_added_again() {
     assert_n3_is_back(&mut cluster);
 }
 
-/// J22: After a restart, a node used the members from its initial configuration or from an outdated file. It asked
-/// removed nodes for their votes, or did not ask anybody.
+/// J22: After a restart, a node used the members from its initial configuration or from an outdated file. It
+/// asked removed nodes for their votes, or did not ask anybody.
 /// <https://github.com/nats-io/nats-server/issues/7602>
 /// <https://github.com/nats-io/nats-server/issues/7850>
 /// <https://github.com/deventlab/d-engine/issues/431>

@@ -53,8 +53,8 @@ const fn replica(lives: u64) -> NodeId {
     NodeId(lives << 32 | 1)
 }
 
-/// Returns a sequence of actions that leaves nothing unsynced. Half of them concern the first group, so the others need
-/// old parts of the log.
+/// Returns a sequence of actions that leaves nothing unsynced. Half of them concern the first group, so the
+/// others need old parts of the log.
 pub(crate) fn deeds(seed: u64, states: Vec<State>, count: usize) -> Vec<GroupAction> {
     let mut random = Pcg64Mcg::seed_from_u64(seed);
     let mut seeds = (seed << 8..).step_by(1);
@@ -189,8 +189,8 @@ impl Server {
     fn replace(&mut self, number: usize) -> Result<(), Failure> {
         let (log, group) = (self.log.as_ref().unwrap(), &mut self.groups[number]);
         group.is_being_removed = true;
-        // The log has one storage for each group, so this one has to be dropped first. Another storage takes its place
-        // for a moment.
+        // The log has one storage for each group, so this one has to be dropped first. Another storage takes
+        // its place for a moment.
         let other = log.group(GroupId(u32::MAX), NodeId(1), initial_members())?;
         drop(std::mem::replace(&mut self.storages[number], other));
         log.remove_group(id(number), replica(group.lives))?;

@@ -1,4 +1,5 @@
-//! Snapshots from the leader, which replace the log and the state machine: the effects of crashes and failures.
+//! Snapshots from the leader, which replace the log and the state machine: the effects of crashes and
+//! failures.
 
 use bytes::Bytes;
 use harness::{log_of, run_after};
@@ -14,8 +15,9 @@ use quorate_simulator::disk::{Fault, Operation, Unsynced};
 
 use crate::whole_node::{Texts, WholeNode, append, snapshot};
 
-/// J15: The power failed after a snapshot from the leader had been stored but before the state machine had been
-/// restored from it. After the restart, the node assumed that the state machine already contained the snapshot.
+/// J15: The power failed after a snapshot from the leader had been stored but before the state machine had
+/// been restored from it. After the restart, the node assumed that the state machine already contained the
+/// snapshot.
 /// <https://github.com/rqlite/rqlite/issues/2747>
 #[test]
 fn j15_power_fails_between_storing_and_restoring() {
@@ -41,13 +43,13 @@ fn j15_power_fails_between_storing_and_restoring() {
     });
 }
 
-/// J16: Installing a snapshot failed, but it was treated as installed. The leader continued with the entries after it,
-/// or the node continued with an incomplete state.
+/// J16: Installing a snapshot failed, but it was treated as installed. The leader continued with the entries
+/// after it, or the node continued with an incomplete state.
 /// <https://github.com/deventlab/d-engine/issues/360>
 /// <https://github.com/RedisLabs/raft/issues/162>
 ///
-/// A node acknowledges a snapshot once it is stored on disk. If the state machine then fails to restore it, the node
-/// stops. At the next start, it restores the snapshot from its own disk.
+/// A node acknowledges a snapshot once it is stored on disk. If the state machine then fails to restore it,
+/// the node stops. At the next start, it restores the snapshot from its own disk.
 #[test]
 fn j16_state_machine_fails_to_restore() {
     WholeNode::run(1, |node| {
@@ -94,8 +96,8 @@ fn j16_disk_fails_to_store_the_snapshot() {
     }
 }
 
-/// J18: A follower installed a snapshot but kept its own conflicting entry at the snapshot's last index. It rejected
-/// every later append, and the leader sent the same snapshot again and again.
+/// J18: A follower installed a snapshot but kept its own conflicting entry at the snapshot's last index. It
+/// rejected every later append, and the leader sent the same snapshot again and again.
 /// <https://github.com/hashicorp/raft/issues/697>
 #[test]
 fn j18_conflicting_entry_at_the_end_of_the_snapshot() {

@@ -32,8 +32,8 @@ pub(crate) fn node(seed: u64) -> Node {
     Node::on(SimulatedFileSystem::new(seed), Model::new())
 }
 
-/// Calls `check` for the operations in `QUORATE_OPERATION`: a single one, or `all`. By default, it tries a fifth of them,
-/// so that the tests do not take a minute. After a failure, it prints how to repeat it.
+/// Calls `check` for the operations in `QUORATE_OPERATION`: a single one, or `all`. By default, it tries a
+/// fifth of them, so that the tests do not take a minute. After a failure, it prints how to repeat it.
 pub(crate) fn at_each(test: &str, seed: u64, operations: u64, mut check: impl FnMut(u64)) {
     let all = env::var("QUORATE_OPERATION").is_ok_and(|chosen| chosen == "all");
     let single = if all { None } else { number_from_environment("QUORATE_OPERATION") };
@@ -53,8 +53,8 @@ pub(crate) fn at_each(test: &str, seed: u64, operations: u64, mut check: impl Fn
     }
 }
 
-/// Returns true for about a fifth of the operations, without a regular pattern: some tests do different things after
-/// even and odd operations.
+/// Returns true for about a fifth of the operations, without a regular pattern: some tests do different
+/// things after even and odd operations.
 fn is_in_sample(seed: u64, operation: u64) -> bool {
     Pcg64Mcg::seed_from_u64(seed << 32 | operation).random_ratio(1, 5)
 }
@@ -67,7 +67,8 @@ pub(crate) fn operations(seed: u64, actions: &[Action]) -> u64 {
     node.files.statistics().operations()
 }
 
-/// Returns five possible outcomes of a power failure: all unsynced data is lost, all of it is there, or some of it.
+/// Returns five possible outcomes of a power failure: all unsynced data is lost, all of it is there, or some
+/// of it.
 pub(crate) fn after_power_failed(
     files: &SimulatedFileSystem,
     seed: u64,

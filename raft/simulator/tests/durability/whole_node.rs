@@ -1,24 +1,26 @@
 //! A real node with its log on a simulated disk, in simulated time. The test plays the other nodes.
 //!
-//! These known bugs of storage have tests elsewhere, without an id. `raft/consensus/tests/known_bugs/main.rs` explains
-//! the ids.
+//! These known bugs of storage have tests elsewhere, without an id. `raft/consensus/tests/known_bugs/main.rs`
+//! explains the ids.
 //!
 //! - M7: Every user of the machine could read the log, the snapshots and the backups. See
 //!   `fresh_volumes_count_as_empty_and_all_data_and_backups_are_private`.
 //! - M8: A restore refused a new volume as not empty, because it contained `lost+found`. See the test of M7.
-//! - M9: A server kept a record of each removed group in memory and in a file, so both grew while groups came and went.
-//!   See `the_file_does_not_grow_while_groups_come_and_go`.
-//! - M10: A recovery ignored every log with a damaged byte. It continued with an outdated survivor, or gave up,
-//!   although each entry was intact somewhere. See `nothing_is_lost_while_each_entry_is_intact_somewhere`.
+//! - M9: A server kept a record of each removed group in memory and in a file, so both grew while groups came
+//!   and went. See `the_file_does_not_grow_while_groups_come_and_go`.
+//! - M10: A recovery ignored every log with a damaged byte. It continued with an outdated survivor, or gave
+//!   up, although each entry was intact somewhere. See
+//!   `nothing_is_lost_while_each_entry_is_intact_somewhere`.
 //! - M11: A recovery dropped committed entries or a whole group, and reported success. See
 //!   `a_recovery_that_loses_entries_needs_consent`.
-//! - M12: A recovery was refused as needless when exactly half of the voters had survived, although these cannot elect
-//!   a leader. See `the_voters_include_a_change_that_only_another_survivor_can_read`.
-//! - M13: The last write of a server was damaged, and was taken for one that a crash had cut off. The server then
-//!   elected a leader without it, and an acknowledged command was lost. See
-//!   `a_server_whose_last_write_is_damaged_waits_for_the_one_that_has_it` and `an_idle_log_confirms_its_last_write`.
-//! - M14: Each server had one damaged entry, and refused to start, although every entry was intact on two others. See
-//!   `three_servers_with_different_damaged_entries_repair_each_other` and
+//! - M12: A recovery was refused as needless when exactly half of the voters had survived, although these
+//!   cannot elect a leader. See `the_voters_include_a_change_that_only_another_survivor_can_read`.
+//! - M13: The last write of a server was damaged, and was taken for one that a crash had cut off. The server
+//!   then elected a leader without it, and an acknowledged command was lost. See
+//!   `a_server_whose_last_write_is_damaged_waits_for_the_one_that_has_it` and
+//!   `an_idle_log_confirms_its_last_write`.
+//! - M14: Each server had one damaged entry, and refused to start, although every entry was intact on two
+//!   others. See `three_servers_with_different_damaged_entries_repair_each_other` and
 //!   `entries_with_an_intact_copy_heal_and_the_others_stay_as_they_are`.
 
 use std::{
@@ -45,8 +47,8 @@ use quorate_simulator::{
 };
 use slog::{Discard, Logger, o};
 
-/// Texts in the order in which they were applied. Clones share them, like two processes that use the same disk one
-/// after another.
+/// Texts in the order in which they were applied. Clones share them, like two processes that use the same
+/// disk one after another.
 #[derive(Clone, Default)]
 pub(crate) struct Texts(Arc<Mutex<State>>);
 
@@ -203,7 +205,8 @@ impl WholeNode {
         self.process.as_ref().unwrap().handle().status()
     }
 
-    /// Puts a message from another node into the queue. The node processes it when the test lets it [work](Self::work).
+    /// Puts a message from another node into the queue. The node processes it when the test lets it
+    /// [work](Self::work).
     pub(crate) fn hear(&self, from: u64, term: u64, message: Message) {
         self.process.as_ref().unwrap().handle().deliver(envelope(from, 1, term, message));
     }

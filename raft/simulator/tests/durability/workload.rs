@@ -120,8 +120,8 @@ impl Workload {
         Write { hard_state: Some(HardState { commit, ..hard_state }), ..Write::default() }
     }
 
-    /// Takes a snapshot of the committed entries. If the last snapshot already has all of them, increases the commit
-    /// index instead.
+    /// Takes a snapshot of the committed entries. If the last snapshot already has all of them, increases the
+    /// commit index instead.
     fn compact(&mut self) -> Action {
         let commit = self.state.hard_state.commit;
         let newest = self.state.snapshot.as_ref().map_or(LogIndex::ZERO, |snapshot| snapshot.last.index);
@@ -133,7 +133,8 @@ impl Workload {
         Action::Compact(snapshot, self.random.random_range(0..6))
     }
 
-    /// Installs a snapshot from a leader. It is after the end of the log, or conflicts with the uncommitted entries.
+    /// Installs a snapshot from a leader. It is after the end of the log, or conflicts with the uncommitted
+    /// entries.
     fn install(&mut self) -> Write {
         let HardState { term, commit, .. } = self.state.hard_state;
         let term = term.next();

@@ -53,8 +53,8 @@ fn a_healthy_cluster_can_lose_a_minority_of_its_voters() {
     assert!(without_two.fault_tolerance.is_none() && !without_two.problems.is_empty());
 }
 
-/// L5: Two followers could not reach each other. The leader saw nothing wrong, and when it failed, no other could be
-/// elected.
+/// L5: Two followers could not reach each other. The leader saw nothing wrong, and when it failed, no other
+/// could be elected.
 #[test]
 fn l5_missing_link_between_followers_counts_even_in_one_direction() {
     let mut servers = cluster(3, 3);

@@ -1,9 +1,10 @@
 //! The cluster to which a client belongs.
 //!
-//! An address does not identify a cluster: its server may be emptied and started again, or the address may be given to
-//! another machine. So a client names its cluster in each handshake. A server accepts it only if it belongs to that
-//! cluster, or to one that was restored from it. In the second case, the client belongs to the restored cluster from
-//! then on. It can never go back, because the old cluster was not restored from the new one.
+//! An address does not identify a cluster: its server may be emptied and started again, or the address may be
+//! given to another machine. So a client names its cluster in each handshake. A server accepts it only if it
+//! belongs to that cluster, or to one that was restored from it. In the second case, the client belongs to
+//! the restored cluster from then on. It can never go back, because the old cluster was not restored from the
+//! new one.
 
 use std::{
     sync::{
@@ -37,9 +38,9 @@ impl ClusterPin {
         Arc::new(Self { id: Mutex::new(id), learns_id: true, follows_successors, ..Self::default() })
     }
 
-    /// Returns the pin of a server that sends requests to other servers. It does not follow a restored cluster, because
-    /// its own replicas stay in the old cluster, and its program would see a mixture of both. A server that has no
-    /// cluster yet talks to all servers.
+    /// Returns the pin of a server that sends requests to other servers. It does not follow a restored
+    /// cluster, because its own replicas stay in the old cluster, and its program would see a mixture of
+    /// both. A server that has no cluster yet talks to all servers.
     pub(crate) fn of_server(id: Option<u64>) -> Arc<Self> {
         Arc::new(Self { id: Mutex::new(id), learns_id: false, follows_successors: false, ..Self::default() })
     }
@@ -48,14 +49,14 @@ impl ClusterPin {
         *self.id.lock()
     }
 
-    /// Returns how often the client has followed a restored cluster. Connections and log indexes of an earlier
-    /// generation belong to a predecessor, and must not be used any more.
+    /// Returns how often the client has followed a restored cluster. Connections and log indexes of an
+    /// earlier generation belong to a predecessor, and must not be used any more.
     pub(crate) fn generation(&self) -> u64 {
         self.generation.load(Ordering::Acquire)
     }
 
-    /// Connects to the server at `address`, unless it belongs to another cluster. Returns the connection and its
-    /// generation. Later reads and writes fail after `timeout`.
+    /// Connects to the server at `address`, unless it belongs to another cluster. Returns the connection and
+    /// its generation. Later reads and writes fail after `timeout`.
     pub(crate) fn connect(
         &self,
         address: &str,
@@ -73,7 +74,8 @@ impl ClusterPin {
             // A server without a cluster has neither a log nor a state, so any client may talk to it.
             if let Some(found) = connection.cluster.filter(|found| *id != Some(*found)) {
                 if *id != expected {
-                    // Another connection has changed the id meanwhile, and the server has only checked the old one.
+                    // Another connection has changed the id meanwhile, and the server has only checked the
+                    // old one.
                     continue;
                 }
                 if let Some(expected) = expected {

@@ -1,4 +1,5 @@
-//! Reads a [download](crate::rpc) from a server. It has a connection of its own, so a slow reader delays no other request.
+//! Reads a [download](crate::rpc) from a server. It has a connection of its own, so a slow reader delays no
+//! other request.
 
 use std::{
     io::{self, Read},

@@ -1,7 +1,7 @@
 //! Forwards the commands and reads that a server receives for a group of which it has no replica.
 //!
-//! A client switches to a server with a replica as soon as one has responded to it. So only its first requests are
-//! forwarded, unless it cannot reach such a server, for example because it is behind a proxy.
+//! A client switches to a server with a replica as soon as one has responded to it. So only its first
+//! requests are forwarded, unless it cannot reach such a server, for example because it is behind a proxy.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -18,10 +18,12 @@ use crate::{
     typed::CallError,
 };
 
-/// The maximum number of groups for which a server remembers where they run. It forgets the oldest groups first.
+/// The maximum number of groups for which a server remembers where they run. It forgets the oldest groups
+/// first.
 const ROUTERS_MAX: usize = 4_096;
 
-/// The maximum number of forwarded requests without a response. Those of connections that were closed count too.
+/// The maximum number of forwarded requests without a response. Those of connections that were closed count
+/// too.
 const FORWARDED_MAX: usize = 16_384;
 
 /// The routers with which a server forwards requests.

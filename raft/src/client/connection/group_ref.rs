@@ -1,8 +1,9 @@
 //! The group to which the requests of a handle go.
 //!
-//! The first request looks up the id of the group by its name. If the group is removed and another one is created with the
-//! same name, requests must not go to the new one, because that does not know their sessions. But a server that is cut off
-//! may name a group that was removed long ago. So the id is final only when the group has served a request.
+//! The first request looks up the id of the group by its name. If the group is removed and another one is
+//! created with the same name, requests must not go to the new one, because that does not know their
+//! sessions. But a server that is cut off may name a group that was removed long ago. So the id is final only
+//! when the group has served a request.
 //!
 //! A restored cluster keeps the ids of its groups, and never uses those of lost groups again.
 
@@ -60,7 +61,8 @@ impl GroupRef {
         }
     }
 
-    /// Learns from the outcome of a request that was sent to a provisional `id`. Returns the outcome for its caller.
+    /// Learns from the outcome of a request that was sent to a provisional `id`. Returns the outcome for its
+    /// caller.
     pub(super) fn check(&self, id: GroupId, outcome: RpcResult) -> RpcResult {
         let mut state = self.state.lock();
         let is_in_use = *state == Resolution::Provisional(id);

@@ -1,7 +1,8 @@
-//! The connections of a program to the servers of its cluster. All groups and all kinds of requests share them.
+//! The connections of a program to the servers of its cluster. All groups and all kinds of requests share
+//! them.
 //!
-//! A separate thread connects when there is a request, and then reads the responses. No other thread blocks: requests are
-//! queued until there is a [stream](super::stream).
+//! A separate thread connects when there is a request, and then reads the responses. No other thread blocks:
+//! requests are queued until there is a [stream](super::stream).
 
 use serde::de::DeserializeOwned;
 use std::{
@@ -47,8 +48,8 @@ type Endpoint = (String, Option<ServerId>);
 /// One connection to each server, and the addresses of the servers.
 pub(crate) struct ConnectionPool {
     dialer: Arc<Dialer>,
-    /// Returns the addresses that the program has given. They are never forgotten, because the cluster may list its
-    /// servers with addresses that this program cannot reach.
+    /// Returns the addresses that the program has given. They are never forgotten, because the cluster may
+    /// list its servers with addresses that this program cannot reach.
     seeds: Arc<dyn Fn() -> Vec<String> + Send + Sync>,
     connections: Mutex<BTreeMap<Endpoint, Arc<Connection>>>,
     /// See [`for_groups`](Self::for_groups).
@@ -157,15 +158,17 @@ impl ConnectionPool {
         })
     }
 
-    /// Returns a pool with further connections to the same servers, for the commands and reads that a server sends to others.
-    /// An overloaded server stops reading these, which must not delay the requests with which the servers run the cluster.
+    /// Returns a pool with further connections to the same servers, for the commands and reads that a server
+    /// sends to others. An overloaded server stops reading these, which must not delay the requests with
+    /// which the servers run the cluster.
     pub(crate) fn for_groups(&self) -> Arc<Self> {
         let new = || Self::with(Arc::clone(&self.dialer), Arc::clone(&self.seeds));
         Arc::clone(self.for_groups.get_or_init(new))
     }
 
-    /// Returns a pool for the requests that a server forwards. A request [for a group](Self::for_groups) stays charged to its
-    /// connection while it is forwarded. If such requests filled the connections that forward them, servers would deadlock.
+    /// Returns a pool for the requests that a server forwards. A request [for a group](Self::for_groups)
+    /// stays charged to its connection while it is forwarded. If such requests filled the connections that
+    /// forward them, servers would deadlock.
     pub(crate) fn for_forwarding(&self) -> Arc<Self> {
         let new = || Self::with(Arc::clone(&self.dialer), Arc::clone(&self.seeds));
         Arc::clone(self.for_forwarding.get_or_init(new))
@@ -180,8 +183,8 @@ impl ConnectionPool {
         self.connection(address, None)
     }
 
-    /// Returns a connection that fails unless the server at `address` is `node`. Another server may have got the address,
-    /// and its promise or its state must not be taken for that of `node`.
+    /// Returns a connection that fails unless the server at `address` is `node`. Another server may have got
+    /// the address, and its promise or its state must not be taken for that of `node`.
     pub(crate) fn to_node(&self, node: ServerId, address: &str) -> Arc<Connection> {
         self.connection(address, Some(node))
     }
@@ -203,7 +206,8 @@ impl ConnectionPool {
         self.dialer.members.lock().clone()
     }
 
-    /// Records the addresses of the cluster's servers. If they may be outdated, keeps those that are known already.
+    /// Records the addresses of the cluster's servers. If they may be outdated, keeps those that are known
+    /// already.
     pub(crate) fn learn(&self, mut addresses: Vec<String>, has_synced: bool) {
         if !has_synced {
             return self.dialer.add_members(addresses);

@@ -1,22 +1,26 @@
 //! Chooses the server to which a client sends the requests for a group.
 //!
-//! Every replica can forward commands, but the leader responds fastest, so the client switches to the leader as soon as
-//! that has responded itself. The routers of all groups share one [pool](super::pool) of connections, and the addresses
-//! that any of them has learned. A server without a replica [forwards](super::forwarder) requests, and is left as soon as one
-//! with a replica has responded.
+//! Every replica can forward commands, but the leader responds fastest, so the client switches to the leader
+//! as soon as that has responded itself. The routers of all groups share one [pool](super::pool) of
+//! connections, and the addresses that any of them has learned. A server without a replica
+//! [forwards](super::forwarder) requests, and is left as soon as one with a replica has responded.
 //!
 //! # Failover
-//! No timeout is both short enough for a quick failover, and long enough for a busy server. So the client relies on the
-//! cluster's own decision. While its server does not respond, it **probes** the others: it asks them for the leader.
+//! No timeout is both short enough for a quick failover, and long enough for a busy server. So the client
+//! relies on the cluster's own decision. While its server does not respond, it **probes** the others: it asks
+//! them for the leader.
 //!
-//! - If another server says that it leads, new requests go there. Unanswered commands are sent there too, which is
-//!   safe, because they take effect only once. Unanswered reads stay where they are, because they may only be slow.
-//! - The client may be unable to reach the leader, or to recognize it behind a proxy. So after a longer time, any other server
-//!   that knows a leader takes the commands, and forwards them.
-//! - If the old server has also stopped sending pongs, and is not the leader any more, the reads leave it too.
+//! - If another server says that it leads, new requests go there. Unanswered commands are sent there too,
+//!   which is safe, because they take effect only once. Unanswered reads stay where they are, because they
+//!   may only be slow.
+//! - The client may be unable to reach the leader, or to recognize it behind a proxy. So after a longer time,
+//!   any other server that knows a leader takes the commands, and forwards them.
+//! - If the old server has also stopped sending pongs, and is not the leader any more, the reads leave it
+//!   too.
 //!
-//! While a server does not respond or knows no leader, the client also sends a probe that the others answer only when there
-//! is a leader. So it learns of a new one when that is elected, and not with its next probe or attempt.
+//! While a server does not respond or knows no leader, the client also sends a probe that the others answer
+//! only when there is a leader. So it learns of a new one when that is elected, and not with its next probe
+//! or attempt.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -42,7 +46,8 @@ use crate::{
 /// The interval at which a router that is in use asks for the leader and the members of the cluster.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// If a client cannot reach the leader, it sends commands to another follower after this time without a response.
+/// If a client cannot reach the leader, it sends commands to another follower after this time without a
+/// response.
 const REROUTE_AFTER: Duration = Duration::from_secs(1);
 
 /// The time until the next probe after a sign that the leader changes. It doubles with each probe.
@@ -106,7 +111,8 @@ impl Router {
         self.attempt(&find, Box::new(on_found), Vec::new());
     }
 
-    /// Returns a ticket that is applied when a server has responded as the leader, and the router has switched to it.
+    /// Returns a ticket that is applied when a server has responded as the leader, and the router has
+    /// switched to it.
     pub(crate) fn await_leader(self: &Arc<Self>) -> Ticket<()> {
         let (completion, ticket) = Completion::ticket();
         let mut state = self.state.lock();
@@ -145,7 +151,8 @@ impl Router {
         errors.to_string().into()
     }
 
-    /// Sends a request to a server that has not been `skipped`. Goes on to the next one if that certainly cannot serve it.
+    /// Sends a request to a server that has not been `skipped`. Goes on to the next one if that certainly
+    /// cannot serve it.
     fn attempt(self: &Arc<Self>, request: &Request, on_response: OnResponse, mut skipped: Skipped) {
         let mut state = self.state.lock();
         let Some(connection) = self.choose(&mut state, &skipped) else {
@@ -185,8 +192,8 @@ impl Router {
         let again = request.clone();
         let on_outcome = move |outcome: RpcResult| {
             let mut state = router.state.lock();
-            // The request may have been moved to another server meanwhile. Its response still shows that this one works.
-            // Otherwise later requests, which wait behind it, would be moved too, again and again.
+            // The request may have been moved to another server meanwhile. Its response still shows that this
+            // one works. Otherwise later requests, which wait behind it, would be moved too, again and again.
             state.record(&source, &outcome, now.elapsed());
             let Some(InFlight { on_response, .. }) = state.in_flight.remove(&number) else { return };
             drop(state);
@@ -200,7 +207,8 @@ impl Router {
         connection.send_with(request, Box::new(on_outcome));
     }
 
-    /// Returns the connection to the current server, or to the best other one. `None` if all of them were `skipped`.
+    /// Returns the connection to the current server, or to the best other one. `None` if all of them were
+    /// `skipped`.
     fn choose(&self, state: &mut RouterState, skipped: &Skipped) -> Option<Arc<Connection>> {
         let is_untried = |address: &String| skipped.iter().all(|(tried, _)| tried != address);
         if let Some(current) = state.current.as_ref().filter(|current| is_untried(&current.address)) {
@@ -303,8 +311,8 @@ impl Router {
         connection.send_with(&request.to(group.unwrap_or(GroupId::MAIN)), Box::new(on_outcome));
     }
 
-    /// Handles the response of the server at `source` to a probe. If the group's id was looked up meanwhile, the response is
-    /// not `about_target`, but about the main group.
+    /// Handles the response of the server at `source` to a probe. If the group's id was looked up meanwhile,
+    /// the response is not `about_target`, but about the main group.
     fn on_topology(self: &Arc<Self>, source: &Arc<Connection>, topology: Topology, about_target: bool) {
         let Topology { members, has_synced, replicas, leader, has_replica, leads } = topology;
         self.pool.learn(members, has_synced);
@@ -317,7 +325,8 @@ impl Router {
         }
         state.replicas = replicas;
         let follows = self.preference == Preference::Leader;
-        // A leader that is connected but silent is left when the others have replaced it, or when its stream is closed.
+        // A leader that is connected but silent is left when the others have replaced it, or when its stream
+        // is closed.
         let is_lost = |other: &Arc<Connection>| {
             let is_replaced = !follows || leader.as_ref().is_some_and(|leader| *leader != other.address);
             has_replica && other.is_suspect() && (is_replaced || !other.is_connected())
@@ -327,10 +336,9 @@ impl Router {
         for lost in lost.iter() {
             state.errors.record(&lost.address, lost.last_error().to_string());
         }
-        // Switch only to a server that has responded itself. It may name a leader that is dead, or that this client
-        // cannot reach.
-        // A server without a replica knows no leader, but finds it when it forwards a command. That is of no use while the
-        // current server leads and is alive.
+        // Switch only to a server that has responded itself. It may name a leader that is dead, or that this
+        // client cannot reach. A server without a replica knows no leader, but finds it when it forwards a
+        // command. That is of no use while the current server leads and is alive.
         let has_leader =
             state.is_leader && state.current.as_ref().is_some_and(|current| !current.is_suspect());
         let known_leader = if has_replica { leader.as_deref() } else { (!has_leader).then_some("") };
@@ -372,8 +380,9 @@ impl Router {
     }
 }
 
-/// Returns why no server could be reached. The client gives up only if all of them belong to other clusters, because a
-/// server that is down may come back with its own. It also gives up if the state has failed on all servers that answer.
+/// Returns why no server could be reached. The client gives up only if all of them belong to other clusters,
+/// because a server that is down may come back with its own. It also gives up if the state has failed on all
+/// servers that answer.
 fn error_of(skipped: &Skipped) -> CallError {
     let rank = |error: &&CallError| match error {
         CallError::Refused(_) => 0,
@@ -396,7 +405,8 @@ struct RouterState {
     is_leader: bool,
     /// How often commands were moved to a server that does not lead, since the last quick response.
     reroutes: u32,
-    /// The server from which commands were last moved away. A server that forwards them is better than that one.
+    /// The server from which commands were last moved away. A server that forwards them is better than that
+    /// one.
     avoided: Option<String>,
     /// The addresses of the servers with a replica, from the latest probe.
     replicas: Vec<String>,
@@ -438,8 +448,8 @@ impl RouterState {
         self.current.as_ref().is_some_and(|current| Arc::ptr_eq(current, connection))
     }
 
-    /// Returns whether commands have waited so long on a server that may not be the `leader` that `other` should forward them.
-    /// The time doubles with each attempt, because the commands themselves may be slow.
+    /// Returns whether commands have waited so long on a server that may not be the `leader` that `other`
+    /// should forward them. The time doubles with each attempt, because the commands themselves may be slow.
     fn should_reroute(&self, other: &Arc<Connection>, leader: &str) -> bool {
         let limit = REROUTE_AFTER * (1 << self.reroutes.min(6));
         let is_stuck = |request: &InFlight| {
@@ -488,7 +498,8 @@ impl RouterState {
                 self.errors.clear(&source.address);
                 if is_current {
                     self.responded_at = Some(Instant::now());
-                    // If all servers are slow, the client must stay patient, or it would leave a backlog of copies on each.
+                    // If all servers are slow, the client must stay patient, or it would leave a backlog of
+                    // copies on each.
                     self.reroutes = if took < REROUTE_AFTER { 0 } else { self.reroutes };
                 }
             }
@@ -537,7 +548,8 @@ fn error_in(response: &Response) -> Option<&'static str> {
     })
 }
 
-/// Returns an error if the server has certainly not executed the request, and another one can be tried at once.
+/// Returns an error if the server has certainly not executed the request, and another one can be tried at
+/// once.
 fn reason_to_skip(outcome: &RpcResult) -> Option<CallError> {
     match outcome {
         Err(error @ (CallError::Unreachable(_) | CallError::OtherCluster { .. })) => Some(error.clone()),

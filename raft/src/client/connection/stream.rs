@@ -1,8 +1,8 @@
 //! One TCP connection of a client to a server, from the handshake to its end.
 //!
-//! Only received bytes show that the server is alive. A successful write does not, because the operating system accepts
-//! bytes long after the link has failed. A missing response does not show the opposite, because the state machine may be
-//! slow. So a server that owes a response sends pongs meanwhile.
+//! Only received bytes show that the server is alive. A successful write does not, because the operating
+//! system accepts bytes long after the link has failed. A missing response does not show the opposite,
+//! because the state machine may be slow. So a server that owes a response sends pongs meanwhile.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -32,12 +32,12 @@ use crate::{
     typed::CallError,
 };
 
-/// The interval at which a client checks a server that owes responses. Silence is counted in checks and not in time, so
-/// that a pause of the client's own process does not count.
+/// The interval at which a client checks a server that owes responses. Silence is counted in checks and not
+/// in time, so that a pause of the client's own process does not count.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// After this number of checks without a received byte, the server is suspected to be dead. The client leaves it if
-/// there is a better one.
+/// After this number of checks without a received byte, the server is suspected to be dead. The client leaves
+/// it if there is a better one.
 const SUSPECT_CHECKS: u32 = 3;
 
 /// After this number of checks without a received byte, the client closes the stream.
@@ -49,10 +49,12 @@ pub(super) const QUEUED_MAX: usize = 4_096;
 /// A server that is alive has stopped responding if its last response is older than this.
 const STALL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The socket buffers can hold this number of bytes, so a write does not block while no more than these are unanswered.
+/// The socket buffers can hold this number of bytes, so a write does not block while no more than these are
+/// unanswered.
 const BUFFERED_BYTES: usize = 64 << 10;
 
-/// The response to a request, or why there is none. The request was not sent, unless the error is [`CallError::Unknown`].
+/// The response to a request, or why there is none. The request was not sent, unless the error is
+/// [`CallError::Unknown`].
 pub(crate) type RpcResult = Result<Response, CallError>;
 
 pub(crate) type OnResponse = Box<dyn FnOnce(RpcResult) + Send>;
@@ -61,7 +63,8 @@ pub(crate) type OnResponse = Box<dyn FnOnce(RpcResult) + Send>;
 pub(super) struct Outgoing {
     id: u64,
     frame: Vec<u8>,
-    /// The [generation](ClusterPin::generation) of the cluster in which the request is valid, if it is not valid in all.
+    /// The [generation](ClusterPin::generation) of the cluster in which the request is valid, if it is not
+    /// valid in all.
     generation: Option<u64>,
     caller: Caller,
 }
@@ -75,9 +78,9 @@ struct Caller {
 
 /// A TCP connection to a server.
 ///
-/// If no other request is in progress, the caller's thread writes its request itself, because waking another thread
-/// would take longer. Otherwise the [writer thread](Self::start_writer) sends the request, together with all others
-/// that have arrived meanwhile. A third thread [receives](Self::receive) the responses.
+/// If no other request is in progress, the caller's thread writes its request itself, because waking another
+/// thread would take longer. Otherwise the [writer thread](Self::start_writer) sends the request, together
+/// with all others that have arrived meanwhile. A third thread [receives](Self::receive) the responses.
 pub(super) struct Stream {
     pin: Arc<ClusterPin>,
     /// The generation of the server's cluster.
@@ -107,8 +110,8 @@ struct Requests {
     received_bytes: u64,
     /// The number of checks since a byte was received.
     silent_checks: u32,
-    /// Whether the reading thread is passing a response to its caller, whose code may take long. It does not read
-    /// meanwhile, so the silence says nothing about the server.
+    /// Whether the reading thread is passing a response to its caller, whose code may take long. It does not
+    /// read meanwhile, so the silence says nothing about the server.
     is_delivering: bool,
     /// Whether the timer that checks for silence is running.
     has_timer: bool,
@@ -198,8 +201,8 @@ impl Stream {
         }
     }
 
-    /// Starts the writer thread. If this fails, the returned channel is disconnected, and callers write their requests
-    /// themselves.
+    /// Starts the writer thread. If this fails, the returned channel is disconnected, and callers write their
+    /// requests themselves.
     fn start_writer(self: &Arc<Self>) -> Sender<()> {
         let (writer, wakeups) = bounded(1);
         let stream = Arc::downgrade(self);
@@ -215,8 +218,8 @@ impl Stream {
         writer
     }
 
-    /// Writes some of the waiting requests, unless another thread is writing. Returns whether the caller must see to it
-    /// that more are written.
+    /// Writes some of the waiting requests, unless another thread is writing. Returns whether the caller must
+    /// see to it that more are written.
     fn write_batch(self: &Arc<Self>) -> bool {
         let mut requests = self.requests.lock();
         if requests.is_writing || requests.unsent.is_empty() {
@@ -239,7 +242,8 @@ impl Stream {
         !requests.unsent.is_empty()
     }
 
-    /// Reads responses until the stream ends. Calls `on_members` when the server announces new addresses of the cluster.
+    /// Reads responses until the stream ends. Calls `on_members` when the server announces new addresses of
+    /// the cluster.
     pub(super) fn receive(&self, reading: ReadHalf, on_members: impl Fn(Vec<String>)) {
         let mut frames = FrameReader::new(reading, self.max_request_bytes);
         let mut partial = Replies::new();
@@ -276,7 +280,8 @@ impl Stream {
         self.close();
     }
 
-    /// Tells all remaining callers that they will not get a response. Call this after [`receive`](Self::receive).
+    /// Tells all remaining callers that they will not get a response. Call this after
+    /// [`receive`](Self::receive).
     pub(super) fn fail_all(&self) {
         let (sent, unsent) = {
             let mut requests = self.requests.lock();
@@ -314,8 +319,8 @@ impl Stream {
         }
     }
 
-    /// Checks at intervals whether the server is alive. This is necessary because a server whose machine has failed
-    /// does not close its connections.
+    /// Checks at intervals whether the server is alive. This is necessary because a server whose machine has
+    /// failed does not close its connections.
     fn start_silence_timer(self: &Arc<Self>) {
         let stream = Arc::downgrade(self);
         wake_after(CHECK_INTERVAL, move || {

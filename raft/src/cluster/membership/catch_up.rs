@@ -19,7 +19,8 @@ use crate::{
 /// A round that takes less than this is the last one.
 const SHORT_ROUND: Duration = Duration::from_secs(3);
 
-/// The round with this number is the last one too. If the states are busy all the time, rounds never get shorter.
+/// The round with this number is the last one too. If the states are busy all the time, rounds never get
+/// shorter.
 const ROUNDS_MAX: u32 = 3;
 
 /// A group is still awaited until it has been unavailable for so many election timeouts. It may only be
@@ -102,8 +103,8 @@ impl CatchUp {
     }
 }
 
-/// Returns the groups in which a server must catch up. Nothing depends on a read replica, so it only needs the
-/// metadata.
+/// Returns the groups in which a server must catch up. Nothing depends on a read replica, so it only needs
+/// the metadata.
 fn awaited_groups(metadata: &ClusterMetadata, server: ServerId) -> Vec<GroupId> {
     let mut groups = vec![GroupId::METADATA];
     if metadata.members.get(server).is_some_and(Member::awaits_vote) {
@@ -113,7 +114,8 @@ fn awaited_groups(metadata: &ClusterMetadata, server: ServerId) -> Vec<GroupId> 
     groups
 }
 
-/// Returns the commit index of a group, unless the group has no leader with a majority, or no state that works.
+/// Returns the commit index of a group, unless the group has no leader with a majority, or no state that
+/// works.
 fn commit_index<'a>(mut replicas: impl Iterator<Item = &'a ReplicaProgress> + Clone) -> Option<u64> {
     let committed = replicas.clone().filter_map(|replica| replica.committed).max()?;
     // A new leader is about to commit its first entry.

@@ -18,8 +18,8 @@ use crate::{
     util::backoff::Backoff,
 };
 
-/// The maximum number of named groups whose members are changed at the same time. Each change may have to send the whole
-/// state of a group.
+/// The maximum number of named groups whose members are changed at the same time. Each change may have to
+/// send the whole state of a group.
 const CHANGES_MAX: usize = 16;
 
 /// The shortest and the longest pause before a change of members that has failed is repeated.

@@ -1,7 +1,7 @@
 //! Decides the next step from a group's Raft membership to the desired one (thesis §4). Without I/O.
 //!
-//! A new replica is first a learner, and becomes a voter when it has caught up (§4.2.1). Each step is short, and no step
-//! waits for a server. So a server that is down delays only what really depends on it.
+//! A new replica is first a learner, and becomes a voter when it has caught up (§4.2.1). Each step is short,
+//! and no step waits for a server. So a server that is down delays only what really depends on it.
 
 use std::collections::BTreeSet;
 
@@ -14,8 +14,8 @@ pub(in crate::cluster) struct DesiredMembers {
     pub(super) voters: Vec<NodeId>,
     /// These become voters when they are ready, but nothing waits for them.
     pub(super) joining: Vec<NodeId>,
-    /// These are learners, even if they are not running, and are not promoted. A voter among them is demoted when it
-    /// would otherwise be removed.
+    /// These are learners, even if they are not running, and are not promoted. A voter among them is demoted
+    /// when it would otherwise be removed.
     pub(super) learners: Vec<NodeId>,
     /// These voters are not removed for now.
     pub(super) kept: Vec<NodeId>,
@@ -55,7 +55,8 @@ impl DesiredMembers {
         self.wanted().chain(self.learners.iter().copied())
     }
 
-    /// Returns the same members, but only those voters that are running stay until the new ones have their votes.
+    /// Returns the same members, but only those voters that are running stay until the new ones have their
+    /// votes.
     pub(super) fn without_waiting(&self, membership: &Membership, observed: &Observed) -> Self {
         let (voters, joining) = self.wanted().partition(|node| membership.voters.contains(*node));
         let kept = membership.voters.nodes().filter(|node| observed.running.contains(node)).collect();
@@ -91,7 +92,8 @@ impl DesiredMembers {
         if shrunk == voters && self.wanted().all(|node| voters.contains(&node)) {
             return Step::Done;
         }
-        // The group would stop for good in a membership whose majority is down, because it could not commit the way back.
+        // The group would stop for good in a membership whose majority is down, because it could not commit
+        // the way back.
         let is_safe =
             |next: &Vec<NodeId>| 2 * next.iter().filter(|node| is_running(node)).count() > next.len();
         match [shrunk, grown].into_iter().find(|next| next != voters && is_safe(next)) {

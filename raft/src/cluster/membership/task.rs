@@ -1,5 +1,5 @@
-//! The task with which the leader of a group changes its Raft membership to the desired one, and records that in the
-//! metadata. It is the same for the metadata and for all other groups.
+//! The task with which the leader of a group changes its Raft membership to the desired one, and records that
+//! in the metadata. It is the same for the metadata and for all other groups.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,7 +27,8 @@ use crate::{
 /// The shortest and the longest pause while a learner catches up.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
 
-/// A learner that lacks more committed entries than this is not promoted, because commits might have to wait for it.
+/// A learner that lacks more committed entries than this is not promoted, because commits might have to wait
+/// for it.
 const LAG_MAX: u64 = 4_096;
 
 /// Returns the members that a group should have. `None` if there is no such group.
@@ -114,7 +115,8 @@ impl<'a> MembershipTask<'a> {
         }
     }
 
-    /// Takes steps until there is nothing more to do for this leader. Returns the reason if it cannot go on now.
+    /// Takes steps until there is nothing more to do for this leader. Returns the reason if it cannot go on
+    /// now.
     pub(super) async fn run(mut self) -> Result<(), String> {
         let mut pauses = Backoff::new(PAUSE.0, PAUSE.1, self.replica.id().0);
         loop {
@@ -140,11 +142,11 @@ impl<'a> MembershipTask<'a> {
         }
     }
 
-    /// Returns the status of the leader, the desired members, and what to record in the metadata. `None` if the replica
-    /// does not lead, or the group was removed.
+    /// Returns the status of the leader, the desired members, and what to record in the metadata. `None` if
+    /// the replica does not lead, or the group was removed.
     ///
-    /// The metadata are read after this replica became the leader, and before a majority confirms that it still is. So no
-    /// later leader works with older metadata, and no earlier one can commit another change.
+    /// The metadata are read after this replica became the leader, and before a majority confirms that it
+    /// still is. So no later leader works with older metadata, and no earlier one can commit another change.
     async fn read_current(&self) -> Result<Option<(Status, DesiredMembers, Vec<MetadataCommand>)>, String> {
         let node = &self.replica.node;
         let group = self.replica.group;
@@ -170,7 +172,8 @@ impl<'a> MembershipTask<'a> {
         Ok(found.map(|(desired, done)| (after, desired, if is_unchanged { done } else { Vec::new() })))
     }
 
-    /// Asks the replicas whether they are running, until it is clear what to do. Also returns what is wrong with them.
+    /// Asks the replicas whether they are running, until it is clear what to do. Also returns what is wrong
+    /// with them.
     async fn plan(&mut self, desired: &DesiredMembers, status: &Status) -> (Step, Vec<String>) {
         let membership = &status.membership;
         let mut observed = Observed::default();
@@ -216,8 +219,9 @@ impl<'a> MembershipTask<'a> {
         if self.replica.failed_at().is_none() || !matches!(step, Step::Wait | Step::Blocked) {
             return (step, problems);
         }
-        // A failed state makes no snapshots, so a new replica may have to wait until the command is skipped. That needs the promise of
-        // every member, so those that are leaving and down go without their successors.
+        // A failed state makes no snapshots, so a new replica may have to wait until the command is skipped.
+        // That needs the promise of every member, so those that are leaving and down go without their
+        // successors.
         let lacking = desired
             .wanted()
             .filter(|node| observed.running.contains(node) && !membership.voters.contains(*node));
@@ -232,7 +236,8 @@ impl<'a> MembershipTask<'a> {
         }
     }
 
-    /// Returns `node` if it is running, and may be a voter. Also returns whether it has caught up, if it `has_log`.
+    /// Returns `node` if it is running, and may be a voter. Also returns whether it has caught up, if it
+    /// `has_log`.
     async fn probe(
         &self,
         node: NodeId,
@@ -272,7 +277,8 @@ impl<'a> MembershipTask<'a> {
         result_of(Some(self.replica.node.replace_membership(from, voters, learners).await)).map(drop)
     }
 
-    /// Records in the metadata what the group has achieved, as soon as any majority of its voters knows the membership.
+    /// Records in the metadata what the group has achieved, as soon as any majority of its voters knows the
+    /// membership.
     async fn record(&self, membership: &Membership, commands: &[MetadataCommand]) -> Result<(), String> {
         let voters = membership.voters.incoming.nodes();
         let settled = self.replica.node.replace_membership(membership, voters, &membership.learners);

@@ -13,8 +13,9 @@ pub(super) struct LedGroup {
 
 /// Returns the groups that should get another leader, and the server that should lead them.
 ///
-/// A group moves to the server that leads the fewest groups, if that leads at least two less than the current leader. This is
-/// repeated until no group moves. So two servers that share a group end up with about the same number.
+/// A group moves to the server that leads the fewest groups, if that leads at least two less than the current
+/// leader. This is repeated until no group moves. So two servers that share a group end up with about the
+/// same number.
 pub(super) fn balance(groups: &[LedGroup]) -> BTreeMap<GroupId, ServerId> {
     let mut counts = BTreeMap::<ServerId, usize>::new();
     for led in groups.iter() {
@@ -42,8 +43,8 @@ pub(super) fn balance(groups: &[LedGroup]) -> BTreeMap<GroupId, ServerId> {
 mod tests {
     use super::*;
 
-    /// Returns the number of groups that each server leads in the end, and the number of changes. Each group is given
-    /// as its servers, beginning with the leader.
+    /// Returns the number of groups that each server leads in the end, and the number of changes. Each group
+    /// is given as its servers, beginning with the leader.
     fn after(groups: &[&[u64]]) -> (Vec<usize>, usize) {
         let led = |(number, servers): (u32, &&[u64])| LedGroup {
             group: GroupId(number),

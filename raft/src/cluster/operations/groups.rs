@@ -31,8 +31,8 @@ impl Operations {
             return refused("the main group cannot be removed: to end the cluster, stop its servers");
         }
         self.metadata.commit_one(MetadataCommand::Groups(GroupChange::Remove(group)))?;
-        // The other servers stop their replicas when they apply the change. On this server, the group must not serve any
-        // request after this method has returned. If its state hangs, a condition says so.
+        // The other servers stop their replicas when they apply the change. On this server, the group must
+        // not serve any request after this method has returned. If its state hangs, a condition says so.
         let _hung = self.replicas.reconcile(group);
         Ok(())
     }
@@ -100,7 +100,8 @@ impl Operations {
         self.metadata.snapshot().members.get(ServerId::of(node)).map(|member| member.priority)
     }
 
-    /// Tries for a few seconds to transfer the group's leadership to its replica on `server`, which was healthy a moment ago.
+    /// Tries for a few seconds to transfer the group's leadership to its replica on `server`, which was
+    /// healthy a moment ago.
     fn transfer_leader(&self, group: GroupId, server: ServerId) -> Result<(), AdminError> {
         let mut redirect = None;
         self.metadata.retry(RESPONSE_TIMEOUT, |_| {
@@ -153,7 +154,8 @@ impl Operations {
             Outcome::Applied(()) | Outcome::Refused(_) => return Ok(()),
             Outcome::Unknown(_) => None,
         };
-        // The caller tries again, whatever the reason is. For example, the metadata list a replica before it is a voter.
+        // The caller tries again, whatever the reason is. For example, the metadata list a replica before it
+        // is a voter.
         let redirect = leader.and_then(|leader| self.metadata.address_of(ServerId::of(leader)));
         Err(Rejection::Refused { reason: RefusalReason::RefusedByLeader, redirect })
     }
@@ -176,7 +178,8 @@ impl Operations {
         }
     }
 
-    /// Returns the named groups that have a leader, with their most preferred healthy voters. Also returns false if more may be ready soon.
+    /// Returns the named groups that have a leader, with their most preferred healthy voters. Also returns
+    /// false if more may be ready soon.
     fn groups_to_balance(&self) -> (Vec<LedGroup>, bool) {
         let status = self.peers.collect_status(RESPONSE_TIMEOUT);
         let voters = VoterHealth::new(&status.servers);

@@ -1,9 +1,9 @@
 //! Executes the operations of operators, on any server of the cluster.
 //!
-//! An operation writes the desired state into the [metadata](crate::metadata), and waits until the leaders of the groups
-//! have [reconciled](super::membership) their memberships with it. So it is safe to interrupt an operation, and to repeat
-//! it on another server. Before it changes the role of a server or a leader, it [checks](preflight)
-//! that the servers on which it relies are healthy.
+//! An operation writes the desired state into the [metadata](crate::metadata), and waits until the leaders of
+//! the groups have [reconciled](super::membership) their memberships with it. So it is safe to interrupt an
+//! operation, and to repeat it on another server. Before it changes the role of a server or a leader, it
+//! [checks](preflight) that the servers on which it relies are healthy.
 //!
 //! The functions here block, and run on the operation's own thread.
 
@@ -66,8 +66,9 @@ impl Operations {
 
     /// Begins an operation, unless it has been begun. Returns its current state.
     ///
-    /// An operation may take minutes, and its caller's connection may be lost meanwhile. So the server responds at once. If it
-    /// fails, the caller sends the request to another one, which begins the operation again.
+    /// An operation may take minutes, and its caller's connection may be lost meanwhile. So the server
+    /// responds at once. If it fails, the caller sends the request to another one, which begins the operation
+    /// again.
     pub(crate) fn follow(self: &Arc<Self>, id: u64, command: AdminCommand) -> Result<(), Rejection> {
         let availability = self.metadata.require_leader();
         let mut operations = self.begun.lock();
@@ -91,7 +92,8 @@ impl Operations {
         match operation.wait(Duration::ZERO) {
             Ok(()) => Ok(()),
             Err(AdminError::Refused(reason)) => Err(Rejection::Failed(reason)),
-            // On a server that has stopped, it ends in a moment. It has succeeded if it was the removal of this server.
+            // On a server that has stopped, it ends in a moment. It has succeeded if it was the removal of
+            // this server.
             Err(AdminError::InProgress(text)) if availability != Err(RefusalReason::NoLeader) => {
                 Err(Rejection::InProgress(text))
             }

@@ -10,7 +10,8 @@ use crate::{
     metadata::{ClusterMetadata, MetadataCommand, ServerId},
 };
 
-/// Returns an error that names what would go wrong, and the server that is the cause. It is `InProgress` if waiting may help.
+/// Returns an error that names what would go wrong, and the server that is the cause. It is `InProgress` if
+/// waiting may help.
 fn check_failed(consequence: &str, server: ServerId, problem: Unhealthy<'_>) -> AdminError {
     let remedy = if problem == Unhealthy::NoAnswer { "start" } else { "repair" };
     let reason = format!("{consequence}: first {remedy} {server}, or remove it. {server} {problem}");
@@ -18,8 +19,8 @@ fn check_failed(consequence: &str, server: ServerId, problem: Unhealthy<'_>) -> 
 }
 
 impl Operations {
-    /// Runs `check` on the statuses of all servers. Refuses the operation if it fails for the whole grace period, or because of
-    /// a fault.
+    /// Runs `check` on the statuses of all servers. Refuses the operation if it fails for the whole grace
+    /// period, or because of a fault.
     pub(super) fn preflight<T>(
         &self,
         blocked_on: &BlockedOn,
@@ -43,8 +44,8 @@ pub(super) fn check_healthy(
     problem.map_or(Ok(()), |problem| Err(check_failed(consequence, server, problem)))
 }
 
-/// Refuses a command that removes the vote of `node` if a group would then lack a healthy majority, or get a new voter on a
-/// server that is not healthy.
+/// Refuses a command that removes the vote of `node` if a group would then lack a healthy majority, or get a
+/// new voter on a server that is not healthy.
 pub(super) fn check_removal(
     health: &VoterHealth<'_>,
     node: ServerId,
@@ -83,8 +84,8 @@ pub(super) fn check_removal(
     Ok(())
 }
 
-/// Fails if `old` has a healthy voter of a group in which `new` is not healthy. A group that has failed on both servers
-/// must not keep one from being replaced.
+/// Fails if `old` has a healthy voter of a group in which `new` is not healthy. A group that has failed on
+/// both servers must not keep one from being replaced.
 pub(super) fn check_replacement(
     health: &VoterHealth<'_>,
     old: ServerId,

@@ -58,14 +58,15 @@ impl Operations {
         let is_learner = !self.wait_for_join(new, blocked_on)?.is_voter();
         let voters = self.metadata.snapshot().members.voters();
         if is_learner && voters.contains(&old) {
-            // Check this first, because a promotion deletes the server's copies of the groups that do not need it yet.
+            // Check this first, because a promotion deletes the server's copies of the groups that do not
+            // need it yet.
             self.preflight(blocked_on, |health| {
                 check_replacement(health, old, new, &self.metadata.snapshot())
             })?;
             self.promote(new, blocked_on)?;
         }
-        // The removal has begun already, unless the new server had joined before. Do not wait for the groups yet. They may
-        // need a replica on `old` until it is removed, and it may be down.
+        // The removal has begun already, unless the new server had joined before. Do not wait for the groups
+        // yet. They may need a replica on `old` until it is removed, and it may be down.
         self.remove_server(old, blocked_on)?;
         if self.metadata.server == old {
             // This server learns nothing more. The groups that it has left have converged.
@@ -101,8 +102,8 @@ impl Operations {
         if has_left { Ok(()) } else { end }
     }
 
-    /// Commits that a server must leave or be demoted, if that is safe. Of two such changes at the same time, the second is
-    /// checked again. `change` gets the voters, and those of them that are down.
+    /// Commits that a server must leave or be demoted, if that is safe. Of two such changes at the same time,
+    /// the second is checked again. `change` gets the voters, and those of them that are down.
     fn remove_voter(
         &self,
         node: ServerId,
@@ -140,8 +141,8 @@ impl Operations {
         self.metadata.retry(OPERATION_TIMEOUT, |_| Some(attempt()).filter(|end| *end != is_outdated))
     }
 
-    /// Makes a learner a voter, and waits until the groups that get a voter there have it. For a server that joins as a
-    /// voter, this only waits.
+    /// Makes a learner a voter, and waits until the groups that get a voter there have it. For a server that
+    /// joins as a voter, this only waits.
     pub(super) fn promote(&self, node: ServerId, blocked_on: &BlockedOn) -> Result<(), AdminError> {
         let Member { is_learner, generation, .. } = self.wait_for_join(node, blocked_on)?;
         if is_learner {

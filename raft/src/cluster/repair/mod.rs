@@ -1,7 +1,7 @@
 //! Runs the [repair](crate::repair) of a server's log.
 //!
-//! The metadata and the main group are repaired by the thread that starts the server, which needs them. After that, a thread
-//! of its own scrubs the log, and repairs whatever is damaged.
+//! The metadata and the main group are repaired by the thread that starts the server, which needs them. After
+//! that, a thread of its own scrubs the log, and repairs whatever is damaged.
 
 mod peers;
 mod rebuild;
@@ -40,7 +40,8 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// The number of groups that one request asks about.
 const GROUPS_PER_ROUND: usize = 256;
 
-/// A leader is restarted if it has been held up for this time by a damaged entry that only a restart can repair.
+/// A leader is restarted if it has been held up for this time by a damaged entry that only a restart can
+/// repair.
 const STUCK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Scrubs and repairs the log of a running server.
@@ -90,7 +91,8 @@ impl Repairs {
         })
     }
 
-    /// Runs a round for all damaged groups, if one is due. Returns whether the next one should follow at once.
+    /// Runs a round for all damaged groups, if one is due. Returns whether the next one should follow at
+    /// once.
     fn run(&mut self, log: &DiskLog) -> bool {
         // A log that has failed says so itself.
         let Ok(mut groups) = log.damaged_groups() else { return false };
@@ -134,8 +136,8 @@ impl Repairs {
         self.metadata.mark_changed(group);
     }
 
-    /// Has the running node replace the damaged data with a snapshot of its own state, or stops it if it cannot. Returns
-    /// what it waits for.
+    /// Has the running node replace the damaged data with a snapshot of its own state, or stops it if it
+    /// cannot. Returns what it waits for.
     fn request_snapshot(
         &mut self,
         group: GroupId,
@@ -156,7 +158,8 @@ impl Repairs {
             return format!("it is fetching the state of {from}, which contains them");
         }
         let status = replica.node.status().core;
-        // No follower can get this entry, so nothing is committed any more. A replica that is not running can discard it.
+        // No follower can get this entry, so nothing is committed any more. A replica that is not running can
+        // discard it.
         let blocks_commit = replica.leads() && index > status.hard_state.commit;
         if index > status.last_index {
             self.propose_noop(&replica);
@@ -168,7 +171,8 @@ impl Repairs {
         )
     }
 
-    /// Stops a replica whose damage can only be repaired while it does not run. It does not start again before that.
+    /// Stops a replica whose damage can only be repaired while it does not run. It does not start again
+    /// before that.
     fn stop_for_repair(&self, replica: &Replica, index: LogIndex) {
         if replica.group == GroupId::METADATA {
             let reason =
@@ -179,7 +183,8 @@ impl Repairs {
         }
     }
 
-    /// Asks the leader to add an entry without any effect, because the log of an idle group does not grow by itself.
+    /// Asks the leader to add an entry without any effect, because the log of an idle group does not grow by
+    /// itself.
     fn propose_noop(&self, replica: &Replica) {
         let command = SessionCommand::AdvanceTime.encode();
         match replica.node.status().core.leader {

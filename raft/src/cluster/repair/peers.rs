@@ -23,7 +23,8 @@ use crate::{
     task::{block_on, join_all},
 };
 
-/// The servers at all addresses that this one knows. Only those of the same cluster answer, and each says who it is.
+/// The servers at all addresses that this one knows. Only those of the same cluster answer, and each says who
+/// it is.
 pub(crate) struct RemotePeers<'a> {
     pool: &'a ConnectionPool,
     metadata: &'a MetadataCache,

@@ -1,11 +1,11 @@
 //! Rebuilds a replica whose state is wrong from a replica that the operator has chosen.
 //!
-//! The server with the wrong replica stops it, stores a copy of the right state as its snapshot, as a [repair](crate::repair) does,
-//! and starts it again. The log and the membership stay as they are. If the copy fails, the replica continues with the state that it
-//! had.
+//! The server with the wrong replica stops it, stores a copy of the right state as its snapshot, as a
+//! [repair](crate::repair) does, and starts it again. The log and the membership stay as they are. If the
+//! copy fails, the replica continues with the state that it had.
 //!
-//! The entries that have caused the difference could cause another one if they were applied again. So the source of the copy also
-//! makes a snapshot, and both discard these entries.
+//! The entries that have caused the difference could cause another one if they were applied again. So the
+//! source of the copy also makes a snapshot, and both discard these entries.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -119,8 +119,8 @@ impl Rebuilder {
         Ok(())
     }
 
-    /// Checks that the source runs, and that the group keeps its majority while `replica` does not vote. A group with only two
-    /// voters has to wait in any case.
+    /// Checks that the source runs, and that the group keeps its majority while `replica` does not vote. A
+    /// group with only two voters has to wait in any case.
     fn check_rebuild(&self, replica: &Replica, from: ServerId) -> Result<(), String> {
         let membership = replica.node.status().core.membership;
         if !membership.members().any(|node| ServerId::of(node) == from) {
@@ -158,14 +158,15 @@ impl Rebuilder {
         let Export { last, membership, write, .. } =
             copy.map_err(|error| io::Error::other(format!("{from} gives no copy ({error})")))?;
         log.replace_snapshot(&reader, last, membership, write, Vec::new()).map_err(io::Error::other)?;
-        // A state on disk that has as many entries as the snapshot would be used in its place. If the server crashes before this,
-        // the rebuild has not succeeded, and the next comparison reports the difference again.
+        // A state on disk that has as many entries as the snapshot would be used in its place. If the server
+        // crashes before this, the rebuild has not succeeded, and the next comparison reports the difference
+        // again.
         suspended.discard_state(stopped.id())
     }
 }
 
-/// Has a replica that was chosen as the right one store its state, when that contains the entries up to `at_least`. Otherwise
-/// it would apply its log again after a restart, perhaps with another result.
+/// Has a replica that was chosen as the right one store its state, when that contains the entries up to
+/// `at_least`. Otherwise it would apply its log again after a restart, perhaps with another result.
 pub(super) fn store_state(replica: &Replica, at_least: LogIndex) -> Result<(), String> {
     let node = &replica.node;
     let caught_up = retry(replica, CATCH_UP_TIMEOUT, |_| (node.last_applied() >= at_least).then_some(Ok(())));

@@ -73,7 +73,8 @@ impl RepairSource {
         Ok(entries.iter().map(wire::encode_entry).collect())
     }
 
-    /// Writes a state that contains the entries up to `least`: the stored snapshot, or else that of the running replica.
+    /// Writes a state that contains the entries up to `least`: the stored snapshot, or else that of the
+    /// running replica.
     pub(crate) fn write_state(
         &self,
         group: GroupId,

@@ -28,8 +28,8 @@ pub(super) fn write(
     write(output)
 }
 
-/// Asks another server for a state, and reads the header. The state is read when the returned value writes it. The arguments are
-/// those of [`PeerRequest::State`].
+/// Asks another server for a state, and reads the header. The state is read when the returned value writes
+/// it. The arguments are those of [`PeerRequest::State`].
 pub(super) fn fetch(
     connection: &Connection,
     group: GroupId,

@@ -1,30 +1,34 @@
 //! The protocol by which servers create a cluster together, without a coordinator.
 //!
-//! All servers are given the same list of addresses. Each of them has chosen a random number for its directory, the
-//! **directory id**. The servers repeatedly ask each other for their [`BootstrapState`], and go through three stages, as in
-//! a two-phase commit:
+//! All servers are given the same list of addresses. Each of them has chosen a random number for its
+//! directory, the **directory id**. The servers repeatedly ask each other for their [`BootstrapState`], and
+//! go through three stages, as in a two-phase commit:
 //!
-//! 1. **Proposed.** A server sends its directory id and its list to the others. When all others have proposed the same
-//!    list, it knows all directory ids. Together they are the [`InitialMembers`].
-//! 2. **Prepared.** It first stores these members on disk, and then tells the others that it is prepared for them. It never
-//!    prepares for other members.
-//! 3. **Created.** When all others have answered that they are prepared for the same members, the cluster exists. The
-//!    cluster's id is a hash of its initial members, and the node id of each server is its position among them.
+//! 1. **Proposed.** A server sends its directory id and its list to the others. When all others have proposed
+//!    the same list, it knows all directory ids. Together they are the [`InitialMembers`].
+//! 2. **Prepared.** It first stores these members on disk, and then tells the others that it is prepared for
+//!    them. It never prepares for other members.
+//! 3. **Created.** When all others have answered that they are prepared for the same members, the cluster
+//!    exists. The cluster's id is a hash of its initial members, and the node id of each server is its
+//!    position among them.
 //!
-//! **This cannot create two clusters.** A cluster exists only if all of its directories are prepared for it, and each
-//! directory is prepared only once. So two clusters never have a directory in common. A server whose directory was emptied
-//! has a new directory id. The others no longer propose, because they are prepared, and they tell this server to join.
+//! **This cannot create two clusters.** A cluster exists only if all of its directories are prepared for it,
+//! and each directory is prepared only once. So two clusters never have a directory in common. A server whose
+//! directory was emptied has a new directory id. The others no longer propose, because they are prepared, and
+//! they tell this server to join.
 //!
-//! **Servers can crash at any time.** A server that was prepared continues with the same members after its restart. If
-//! the cluster was created meanwhile, any member tells it so.
+//! **Servers can crash at any time.** A server that was prepared continues with the same members after its
+//! restart. If the cluster was created meanwhile, any member tells it so.
 //!
-//! **If a directory is emptied, the bootstrap may have to be repeated.** Suppose that the others are prepared for members of
-//! which one has lost its directory. There are two cases. If one of them has learned that this member was prepared too, the
-//! cluster exists or will exist soon, and the emptied server must join it. If none of them has learned it, the cluster can
-//! never exist, and all servers must start again. They may only be told to start again when it is certain that no cluster
-//! exists. So a server **gives up** if it finds such a conflict at a server that it does not know to be prepared. From then on
-//! it does not create the cluster, and tells the others so. The bootstrap fails when all servers have given up
-//! ([`Bootstrap::failure`]). This does not depend on time, so it is also noticed if the servers are restarted often.
+//! **If a directory is emptied, the bootstrap may have to be repeated.** Suppose that the others are prepared
+//! for members of which one has lost its directory. There are two cases. If one of them has learned that this
+//! member was prepared too, the cluster exists or will exist soon, and the emptied server must join it. If
+//! none of them has learned it, the cluster can never exist, and all servers must start again. They may only
+//! be told to start again when it is certain that no cluster exists. So a server **gives up** if it finds
+//! such a conflict at a server that it does not know to be prepared. From then on it does not create the
+//! cluster, and tells the others so. The bootstrap fails when all servers have given up
+//! ([`Bootstrap::failure`]). This does not depend on time, so it is also noticed if the servers are restarted
+//! often.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -81,8 +85,8 @@ pub(super) struct Bootstrap {
 }
 
 impl Bootstrap {
-    /// Begins or continues the bootstrap. `addresses` contains the addresses of all servers, including `own`. `prepared`
-    /// contains the members for which this server was prepared before its restart.
+    /// Begins or continues the bootstrap. `addresses` contains the addresses of all servers, including `own`.
+    /// `prepared` contains the members for which this server was prepared before its restart.
     pub(super) fn new(
         own: InitialMember,
         addresses: BTreeSet<String>,
@@ -123,8 +127,9 @@ impl Bootstrap {
         self.prepared.as_ref().map(InitialMembers::cluster)
     }
 
-    /// Returns the servers that must be asked, because this server does not know enough about them. If one server
-    /// cannot create this cluster, all others are asked repeatedly, because they may already have created it.
+    /// Returns the servers that must be asked, because this server does not know enough about them. If one
+    /// server cannot create this cluster, all others are asked repeatedly, because they may already have
+    /// created it.
     pub(super) fn pending(&self) -> impl Iterator<Item = &String> {
         let is_known = |address: &&String| match self.prepared {
             _ if !self.conflicting.is_empty() || self.has_given_up() => false,
@@ -207,8 +212,8 @@ impl Bootstrap {
         }
     }
 
-    /// Processes the answer of a server that is prepared for `members`. Returns `false` if this server is not one of them, or
-    /// is prepared for others.
+    /// Processes the answer of a server that is prepared for `members`. Returns `false` if this server is not
+    /// one of them, or is prepared for others.
     fn on_prepared(&mut self, address: &str, members: InitialMembers) -> bool {
         let is_free = self.prepared.as_ref().or(self.offered.as_ref()).is_none_or(|known| *known == members);
         if members.node_of(self.own.dir_id).is_none() || !is_free {

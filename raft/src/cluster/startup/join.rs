@@ -24,13 +24,13 @@ use crate::{
 /// The maximum number of states of other servers that are queued until this server processes them.
 const RECEIVED_MAX: usize = 64;
 
-/// The maximum difference of the clocks when a server creates or joins a cluster. Clocks that are set by NTP differ
-/// much less.
+/// The maximum difference of the clocks when a server creates or joins a cluster. Clocks that are set by NTP
+/// differ much less.
 const CLOCKS_APART_MAX: Duration = Duration::from_secs(3600);
 
-/// Returns the difference of another clock from this machine's as an error, if it is too large. The epochs of fencing tokens
-/// begin with the date, so a server whose date is far ahead could give out tokens that those of a restored cluster do not
-/// exceed.
+/// Returns the difference of another clock from this machine's as an error, if it is too large. The epochs of
+/// fencing tokens begin with the date, so a server whose date is far ahead could give out tokens that those
+/// of a restored cluster do not exceed.
 pub(crate) fn check_clocks(other_ms: u64) -> Result<(), Duration> {
     let apart = Duration::from_millis(env::unix_millis().abs_diff(other_ms));
     if apart > CLOCKS_APART_MAX { Err(apart) } else { Ok(()) }
@@ -94,8 +94,8 @@ impl Drop for Join<'_> {
 }
 
 impl Join<'_> {
-    /// Creates a cluster with the servers at `addresses`, which include this one. If there are others, it first waits `listen_time` for
-    /// connections from the nodes of an existing cluster.
+    /// Creates a cluster with the servers at `addresses`, which include this one. If there are others, it
+    /// first waits `listen_time` for connections from the nodes of an existing cluster.
     pub(crate) fn bootstrap(
         &mut self,
         addresses: &BTreeSet<String>,
@@ -133,7 +133,8 @@ impl Join<'_> {
                 }
                 Step::Prepare(_) => thread::sleep(PAUSE.0),
                 Step::Ask => {
-                    // This server fails only after it has told the others that it has given up, so that they fail too.
+                    // This server fails only after it has told the others that it has given up, so that they
+                    // fail too.
                     let had_given_up = bootstrap.has_given_up();
                     self.exchange_states(&mut bootstrap, &mut wait)?;
                     if let Some(error) = bootstrap.failure()
@@ -183,9 +184,9 @@ impl Join<'_> {
         Ok(())
     }
 
-    /// Fails if another cluster has tried to connect to this server as one of its members. In that case the server has
-    /// lost its data, and must not create a second cluster beside the old one. The list of initial members does not
-    /// prevent that, because it may contain none of the remaining members.
+    /// Fails if another cluster has tried to connect to this server as one of its members. In that case the
+    /// server has lost its data, and must not create a second cluster beside the old one. The list of initial
+    /// members does not prevent that, because it may contain none of the remaining members.
     fn check_claim(&self, bootstrap: &Bootstrap) -> Result<(), ServerError> {
         if matches!(bootstrap.step(), Step::Join(_)) {
             return Ok(());

@@ -1,4 +1,5 @@
-//! What a server must agree on with the others before it runs. The thread that starts the server blocks meanwhile.
+//! What a server must agree on with the others before it runs. The thread that starts the server blocks
+//! meanwhile.
 
 mod bootstrap;
 mod join;

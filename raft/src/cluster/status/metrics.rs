@@ -1,5 +1,5 @@
-//! The metrics of a server's groups. There is only one number for all groups together, because ten thousand groups
-//! would make the page too large.
+//! The metrics of a server's groups. There is only one number for all groups together, because ten thousand
+//! groups would make the page too large.
 
 use std::sync::{Arc, Weak};
 

@@ -1,4 +1,5 @@
-//! The status of this server, of its replicas and of the groups, and what it has last learned about the whole cluster.
+//! The status of this server, of its replicas and of the groups, and what it has last learned about the whole
+//! cluster.
 
 mod metrics;
 
@@ -32,10 +33,12 @@ use crate::{
 /// A status describes at most this many replicas that have failed.
 const FAILURES_MAX: usize = 20;
 
-/// A server that is unhealthy in more groups than this is reported as unhealthy in all, so that a status stays small.
+/// A server that is unhealthy in more groups than this is reported as unhealthy in all, so that a status
+/// stays small.
 const UNHEALTHY_GROUPS_MAX: usize = 100;
 
-/// The pause after which the status of the cluster is collected again, and how long the other servers may take to answer.
+/// The pause after which the status of the cluster is collected again, and how long the other servers may
+/// take to answer.
 const REFRESH_PAUSE: Duration = Duration::from_millis(1500);
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -249,7 +252,8 @@ impl Reporter {
         let voters = self.metadata.replica.node.status().core.membership.voters;
         add(GroupId::METADATA, METADATA_NAME, voters.incoming.nodes(), voters.outgoing.nodes());
         for (group, placement) in self.metadata.snapshot().groups.named() {
-            // Only a group that is moving has other voters than its placement. A replica without a leader may have missed the change.
+            // Only a group that is moving has other voters than its placement. A replica without a leader may
+            // have missed the change.
             let moving = (!placement.is_converged)
                 .then(|| self.replicas.get(group))
                 .flatten()

@@ -30,8 +30,9 @@ pub(super) struct DiskStatus {
     pub(super) usage: DiskUsage,
 }
 
-/// Uses the disk regularly. An idle server writes nothing, so without this, a disk that hangs or a directory that was deleted
-/// would show only at the next command, and a directory that is no longer writable only when the log needs its next file.
+/// Uses the disk regularly. An idle server writes nothing, so without this, a disk that hangs or a directory
+/// that was deleted would show only at the next command, and a directory that is no longer writable only when
+/// the log needs its next file.
 pub(super) struct DiskProbe {
     replicas: Arc<Replicas>,
     status: Arc<Mutex<DiskStatus>>,
@@ -40,7 +41,8 @@ pub(super) struct DiskProbe {
     identity: Arc<MetaFile>,
     /// The directories in which the server creates files.
     directories: [PathBuf; 4],
-    /// A file without a name, so that the probe never changes the directory. `None` if the disk had no room for it.
+    /// A file without a name, so that the probe never changes the directory. `None` if the disk had no room
+    /// for it.
     scratch: Option<Box<dyn File>>,
     count: u64,
 }
@@ -72,7 +74,8 @@ impl DiskProbe {
                 .or_else(|| self.repair_files()),
             Err(error) => {
                 let text = error.to_string();
-                // Replicas without commands would not notice it, and would go on voting for a leader that needs them.
+                // Replicas without commands would not notice it, and would go on voting for a leader that
+                // needs them.
                 let reason = error.into();
                 for replica in self.replicas.all().iter() {
                     replica.node.fail(Clone::clone(&reason));
@@ -89,7 +92,8 @@ impl DiskProbe {
         PROBE_INTERVAL
     }
 
-    /// Checks that a restart would find the log and the identity. This waits for the write that is in progress.
+    /// Checks that a restart would find the log and the identity. This waits for the write that is in
+    /// progress.
     fn check_log(&self) -> Result<(), StorageError> {
         let Some(log) = self.replicas.log() else { return Ok(()) };
         log.check()?;
@@ -108,7 +112,8 @@ impl DiskProbe {
         self.identity.repair(&self.logger).or(self.replicas.failures.skips.file.repair(&self.logger))
     }
 
-    /// Describes a directory in which no file can be created. Files that are open can still be written after a `chmod`.
+    /// Describes a directory in which no file can be created. Files that are open can still be written after
+    /// a `chmod`.
     fn find_unwritable(&self) -> Option<String> {
         self.directories.iter().find_map(|directory| {
             let error = self.files.check_writable(directory).err()?;

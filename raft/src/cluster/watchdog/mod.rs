@@ -1,8 +1,8 @@
 //! The watchdog, which notices what has stopped making progress.
 //!
-//! A thread that hangs cannot say so. Therefore the watchdog only looks at counters that the other threads publish, and never
-//! waits for a main loop, a state machine or the disk. Once a second, and before each status, it computes a list of
-//! [conditions](crate::health), which replaces the last one.
+//! A thread that hangs cannot say so. Therefore the watchdog only looks at counters that the other threads
+//! publish, and never waits for a main loop, a state machine or the disk. Once a second, and before each
+//! status, it computes a list of [conditions](crate::health), which replaces the last one.
 //!
 //! A second thread [uses the disk](DiskProbe) regularly, so that a fault shows on an idle server too.
 
@@ -39,7 +39,8 @@ use crate::{
 /// The time between two checks.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Work counts as stalled after this many election timeouts without progress, but not before [`STALL_TIME_MIN`].
+/// Work counts as stalled after this many election timeouts without progress, but not before
+/// [`STALL_TIME_MIN`].
 const STALL_TIMEOUTS: u32 = 5;
 const STALL_TIME_MIN: Duration = Duration::from_secs(5);
 
@@ -98,8 +99,8 @@ impl Timers {
         }
     }
 
-    /// Advances the time. If the whole process was paused, the other threads could not make progress either, so most of
-    /// that time does not count.
+    /// Advances the time. If the whole process was paused, the other threads could not make progress either,
+    /// so most of that time does not count.
     fn advance(&mut self) -> CheckTime {
         let before = std::mem::replace(&mut self.last_check, Instant::now());
         self.time.now += (self.last_check - before).min(2 * INTERVAL);
@@ -241,8 +242,8 @@ impl Check<'_> {
         }
     }
 
-    /// Checks that this server can send to the leader of the main group. Each direction has its own connection, so a follower may
-    /// still hear the heartbeats of a leader that gets none of its answers.
+    /// Checks that this server can send to the leader of the main group. Each direction has its own
+    /// connection, so a follower may still hear the heartbeats of a leader that gets none of its answers.
     fn leader_link(&mut self, timer: &mut StallTimer) {
         let Watchdog { metadata, replicas, peers, .. } = self.watchdog;
         let is_connected = |leader: &NodeId| {
@@ -319,8 +320,8 @@ struct ReplicaMonitor {
 }
 
 impl Check<'_> {
-    /// Checks whether a replica of the group with this name makes progress, and on a leader also whether its followers do.
-    /// Returns whether it does its part.
+    /// Checks whether a replica of the group with this name makes progress, and on a leader also whether its
+    /// followers do. Returns whether it does its part.
     fn replica(&mut self, name: &str, replica: &Replica, monitor: &mut ReplicaMonitor) -> bool {
         let call = replica.node.current_call();
         let in_call = monitor.calls.observe(call.map(|(_, progress)| progress), self.time);
@@ -398,7 +399,8 @@ impl Check<'_> {
         let last = status.core.last_index.max(status.leader_commit).0;
         // The leader may replace the end of the log by fewer entries.
         monitor.backlog = status.core.leader.map(|_| monitor.backlog.unwrap_or(last).min(last));
-        // A new replica needs the log up to the entry that has added it. Without current metadata, the server does not know which groups it must run.
+        // A new replica needs the log up to the entry that has added it. Without current metadata, the server
+        // does not know which groups it must run.
         let has_started = monitor.backlog.is_some_and(|backlog| applied >= backlog && applied > 0)
             && status.core.membership.contains(status.core.id)
             && self.watchdog.metadata.has_synced();

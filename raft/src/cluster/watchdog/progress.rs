@@ -16,7 +16,8 @@ pub(super) struct CheckTime {
 pub(super) struct StallTimer(Option<(u64, Duration)>);
 
 impl StallTimer {
-    /// Takes the counter, or `None` if there is nothing to do. Returns for how long it has not changed, if that is too long.
+    /// Takes the counter, or `None` if there is nothing to do. Returns for how long it has not changed, if
+    /// that is too long.
     pub(super) fn observe(&mut self, counter: Option<u64>, time: CheckTime) -> Option<Duration> {
         if self.0.map(|(known, _)| known) != counter {
             self.0 = counter.map(|counter| (counter, time.now));
@@ -25,10 +26,11 @@ impl StallTimer {
     }
 }
 
-/// Watches an index that must follow another one, such as the end of a follower's log and the leader's commit index.
+/// Watches an index that must follow another one, such as the end of a follower's log and the leader's commit
+/// index.
 ///
-/// The lag is measured in time, because a number of entries says nothing: a thousand may be the work of a millisecond, and
-/// one may never arrive.
+/// The lag is measured in time, because a number of entries says nothing: a thousand may be the work of a
+/// millisecond, and one may never arrive.
 #[derive(Clone, Copy, Default)]
 pub(super) struct LagTimer {
     /// An index to reach, and when it was the latest one.
@@ -62,7 +64,8 @@ mod tests {
         CheckTime { now: Duration::from_secs(second), stall_time: Duration::from_secs(5) }
     }
 
-    /// Returns the seconds of a minute in which the index is late, while the latest one grows by 1,000 in each.
+    /// Returns the seconds of a minute in which the index is late, while the latest one grows by 1,000 in
+    /// each.
     fn late(index: impl Fn(u64) -> u64) -> Vec<u64> {
         let mut lag = LagTimer::default();
         (1..60).filter(|second| lag.observe(index(*second), second * 1_000, at(*second))).collect()

@@ -12,7 +12,8 @@ use crate::{
     log::OpenError,
 };
 
-/// Why a backup cannot be taken, read or restored, or why a cluster cannot be recovered. Each message says what to do.
+/// Why a backup cannot be taken, read or restored, or why a cluster cannot be recovered. Each message says
+/// what to do.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum RecoveryError {
@@ -38,8 +39,9 @@ pub enum RecoveryError {
     /// The servers did not provide their whole state for a backup.
     #[error("the backup failed: {0}")]
     BackupFailed(String),
-    /// The backup was written, but some groups are missing in it. It has not replaced an earlier backup: if the name that
-    /// was asked for was in use, `.incomplete` was appended to it. The text has a line for each group, with the reason.
+    /// The backup was written, but some groups are missing in it. It has not replaced an earlier backup: if
+    /// the name that was asked for was in use, `.incomplete` was appended to it. The text has a line for each
+    /// group, with the reason.
     #[error("the backup {} is incomplete. Repair these groups, and take another one:{}", .0.display(), .1)]
     BackupIncomplete(PathBuf, String),
     /// The file is not a complete backup, for the reason in the text.
@@ -63,8 +65,8 @@ pub enum RecoveryError {
         .0.display(), .1.display(), .2
     )]
     SameServer(PathBuf, PathBuf, NodeId),
-    /// Two servers have committed different entries. That is only possible if a server has voted after it had lost entries
-    /// without noticing, for example because its directory was replaced by an older copy.
+    /// Two servers have committed different entries. That is only possible if a server has voted after it had
+    /// lost entries without noticing, for example because its directory was replaced by an older copy.
     #[error(
         "{} and {} have committed different entries at index {index} of {group}, so no cluster can keep both: leave out the \
          directories with the history that you give up", one.display(), other.display()

@@ -20,26 +20,27 @@ pub(crate) struct Placement {
     pub(crate) epoch: u64,
     /// The [version](crate::Replicated::VERSION) of the state with which the group began.
     pub(crate) version: u32,
-    /// The desired number of replicas, if the application has chosen the servers. Otherwise the number depends on that
-    /// of the servers.
+    /// The desired number of replicas, if the application has chosen the servers. Otherwise the number
+    /// depends on that of the servers.
     replica_count: Option<u32>,
-    /// The initial voters and learners of the group. Each replica starts with these, and gets later changes from the log.
+    /// The initial voters and learners of the group. Each replica starts with these, and gets later changes
+    /// from the log.
     initial_members: Vec<NodeId>,
     initial_learners: Vec<NodeId>,
     /// The desired voters. They are sorted, so that they can be compared.
     pub(crate) members: Vec<NodeId>,
-    /// The desired learners, also sorted. They are on the read replicas, and on the servers that the group will need
-    /// when the current joins have ended.
+    /// The desired learners, also sorted. They are on the read replicas, and on the servers that the group
+    /// will need when the current joins have ended.
     pub(crate) learners: Vec<NodeId>,
     /// The desired learners that may still have a vote, until the group's membership has changed.
     demoted: Vec<NodeId>,
     /// Replicas that are being removed. The group may still need them until its membership has changed.
     pub(crate) leaving: Vec<NodeId>,
-    /// The number of replicas that have left each server, by the server's node id. It is part of the id of the next
-    /// replica there, so that each replica gets a new id.
+    /// The number of replicas that have left each server, by the server's node id. It is part of the id of
+    /// the next replica there, so that each replica gets a new id.
     departed: BTreeMap<ServerId, u32>,
-    /// Counts the changes of the desired members. A leader that reports an earlier generation completes nothing, even if
-    /// that had the same members: another leader may have changed the membership in between.
+    /// Counts the changes of the desired members. A leader that reports an earlier generation completes
+    /// nothing, even if that had the same members: another leader may have changed the membership in between.
     pub(crate) generation: u64,
     /// Whether the group has its desired members.
     pub(crate) is_converged: bool,
@@ -50,8 +51,8 @@ pub(crate) struct Placement {
 }
 
 impl Placement {
-    /// Returns the placement of a new group with replicas on these servers. If `on` is empty, the placement table chooses the
-    /// servers later.
+    /// Returns the placement of a new group with replicas on these servers. If `on` is empty, the placement
+    /// table chooses the servers later.
     pub(super) fn new(name: String, on: &[ServerId], epoch: u64) -> Self {
         let mut placement = Self { name, epoch, version: 1, is_converged: true, ..Self::default() };
         for server in on.iter() {
@@ -77,8 +78,8 @@ impl Placement {
         self.is_converged = true;
     }
 
-    /// Continues the group in a restored cluster, with a single replica on this server. The server has a new id, so it
-    /// never had a replica of the group.
+    /// Continues the group in a restored cluster, with a single replica on this server. The server has a new
+    /// id, so it never had a replica of the group.
     pub(super) fn reset_to(&mut self, server: ServerId) {
         self.members = vec![replica_on(server.node_id(), 0)];
         self.learners.clear();
@@ -185,8 +186,8 @@ impl Placement {
         }
     }
 
-    /// Returns the id for a replica on this server that gets a new role. A replica that was not deleted yet still knows its
-    /// votes and its log, so it keeps its id.
+    /// Returns the id for a replica on this server that gets a new role. A replica that was not deleted yet
+    /// still knows its votes and its log, so it keeps its id.
     fn take_replica(&mut self, server: ServerId) -> NodeId {
         let departed = self.departed.get(&server).copied().unwrap_or_default();
         let node = self.replica_on(server).unwrap_or(replica_on(server.node_id(), departed));
@@ -206,8 +207,8 @@ impl Placement {
         }
     }
 
-    /// Removes the learners on the servers for which `leaves` returns true. Those that certainly have no vote can be
-    /// deleted at once, even if the group has no leader.
+    /// Removes the learners on the servers for which `leaves` returns true. Those that certainly have no vote
+    /// can be deleted at once, even if the group has no leader.
     pub(super) fn remove_learners(&mut self, leaves: impl Fn(ServerId) -> bool) {
         for node in self.learners.extract_if(.., |node| leaves(ServerId::of(*node))).collect::<Vec<_>>() {
             if self.demoted.contains(&node) {
@@ -242,8 +243,8 @@ impl Placement {
         }
     }
 
-    /// Records that the group has the desired members of this generation. If that is the latest one, the replicas in
-    /// `leaving` are no longer needed.
+    /// Records that the group has the desired members of this generation. If that is the latest one, the
+    /// replicas in `leaving` are no longer needed.
     pub(super) fn mark_converged(&mut self, generation: u64) {
         if generation != self.generation {
             return;

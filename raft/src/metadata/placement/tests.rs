@@ -116,7 +116,8 @@ fn replaced_replica_stays_until_convergence_and_returns_with_a_new_id() {
     assert_eq!(change(1, 2).0, GroupReply::HasReplica(ServerId(2)));
     assert_eq!(change(1, 9).0, GroupReply::NoServer(ServerId(9)));
 
-    // The desired members were the same two changes ago, but a report from that time does not complete the change.
+    // The desired members were the same two changes ago, but a report from that time does not complete the
+    // change.
     let generation = table.group(GroupId(2)).unwrap().generation - 4;
     let outdated = GroupChange::MarkConverged { group: GroupId(2), generation };
     table.run(outdated, &all);

@@ -3,7 +3,8 @@
 use super::*;
 use crate::consensus::Term;
 
-/// Damages four committed entries on three servers, in every `step`th of the 4,096 ways. Returns how many have healed.
+/// Damages four committed entries on three servers, in every `step`th of the 4,096 ways. Returns how many
+/// have healed.
 fn try_combinations(step: usize) -> usize {
     let images = [1, 2, 3].map(|node| {
         // The first server knows of all commits. The last one was killed, so its last write is unconfirmed.
@@ -141,7 +142,8 @@ fn an_unconfirmed_entry_stays_if_any_server_knows_that_it_is_committed() {
     assert!(own.repair(&others([&knows, &short])).unwrap().contains("It is committed"));
 }
 
-/// n1 and n2 have both written entry 2, so it may be committed. Only n2 cannot tell that its write was finished.
+/// n1 and n2 have both written entry 2, so it may be committed. Only n2 cannot tell that its write was
+/// finished.
 #[test]
 fn an_unconfirmed_entry_stays_if_another_holder_has_confirmed_it() {
     let damaged =

@@ -145,7 +145,8 @@ impl Server {
         self.reader().summary()
     }
 
-    /// Returns the entries as `index@term`, with a `!` before those that are damaged. Checks the commands of the others.
+    /// Returns the entries as `index@term`, with a `!` before those that are damaged. Checks the commands of
+    /// the others.
     fn held(&self) -> String {
         let (reader, summary) = (self.reader(), self.summary());
         let describe = |index| {

@@ -13,7 +13,8 @@ use crate::{
 
 pub(super) const OTHER: GroupId = GroupId(1);
 
-/// Writes two groups over several segments: small and large frames, votes, replaced entries, and a compaction.
+/// Writes two groups over several segments: small and large frames, votes, replaced entries, and a
+/// compaction.
 pub(super) fn busy_log(log: &DiskLog, storage: &mut DiskStorage) {
     let mut other =
         log.group(OTHER, storage.reader().summary().replica.map(NodeId).unwrap(), members()).unwrap();
@@ -206,8 +207,8 @@ fn suspect_segment_is_checked_after_a_lack_of_memory() {
     }
 }
 
-/// Writes to another group until the main group has been moved to the end of the log. Returns the files at that time, with
-/// the new copy of entry 2 damaged.
+/// Writes to another group until the main group has been moved to the end of the log. Returns the files at
+/// that time, with the new copy of entry 2 damaged.
 fn with_torn_copy(log: &DiskLog) -> Image {
     let newest_copy = |image: &Image| {
         segments(image).filter(|(_, bytes)| last_position(bytes, "<2@1>").is_some()).last().unwrap().0.clone()
@@ -260,7 +261,8 @@ fn a_damaged_copy_of_a_group_keeps_the_segments_that_a_crash_has_left() {
         let last = busy.reader().summary().last;
         (last + 1..last + 4).for_each(|index| append(&mut busy, [(index, 5)], last));
     });
-    // The log has recorded that it no longer needs its first segments, and has crashed before it deleted them.
+    // The log has recorded that it no longer needs its first segments, and has crashed before it deleted
+    // them.
     image.0.retain(|name, _| !name.to_string_lossy().starts_with("spare"));
     for (name, bytes) in segments(&before.unwrap()) {
         image.0.entry(name.clone()).or_insert_with(|| bytes.clone());

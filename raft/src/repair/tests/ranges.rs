@@ -58,7 +58,8 @@ fn torn(before: &Image, after: &Image) -> Vec<Image> {
     (0..1 << changed.len()).map(image).collect()
 }
 
-/// Returns the files after each write of a log with one entry or one vote in each, except for some that fill more than a page.
+/// Returns the files after each write of a log with one entry or one vote in each, except for some that fill
+/// more than a page.
 fn history(options: DiskOptions, writes: u64) -> Vec<(Image, [u64; 2])> {
     let directory = tempfile::tempdir().unwrap();
     let log = DiskLog::open(directory.path(), options, logging::discard()).unwrap();

@@ -33,7 +33,8 @@ impl Host {
         self.directory.path().join("states")
     }
 
-    /// Starts the replica `node` of group 7 as a node does. Also returns the last entry that its state contains.
+    /// Starts the replica `node` of group 7 as a node does. Also returns the last entry that its state
+    /// contains.
     pub(crate) fn start<S: State>(&self, node: u64, state: S) -> (ReplicaMachine, EntryId) {
         let group = GroupId(7);
         let mut machine = ReplicaMachine::new(GroupState {
@@ -98,8 +99,8 @@ fn damaged_commands_are_answered_so_and_given_to_nobody() {
     assert!(!machine.state.is_changed);
 }
 
-/// A newer version may know the command. If this node ignored it and continued, its state would differ from the state
-/// of the others.
+/// A newer version may know the command. If this node ignored it and continued, its state would differ from
+/// the state of the others.
 #[test]
 fn unknown_command_kind_is_refused_and_stops_the_node_if_committed() {
     let mut machine = Host::new().start(1, ()).0;

@@ -63,7 +63,8 @@ pub(crate) struct Replicas {
     conditions: Conditions,
 }
 
-/// A replica that is stopped while its data are replaced. It does not vote meanwhile. Dropping this starts it.
+/// A replica that is stopped while its data are replaced. It does not vote meanwhile. Dropping this starts
+/// it.
 pub(crate) struct Suspended<'a> {
     replicas: &'a Replicas,
     slot: Arc<ReplicaSlot>,
@@ -155,7 +156,8 @@ impl Replicas {
         self.main.latest().expect("the main group has started")
     }
 
-    /// Returns the status of the replica of the main group. It has stopped only if the server has, and not while it is restarted.
+    /// Returns the status of the replica of the main group. It has stopped only if the server has, and not
+    /// while it is restarted.
     pub(crate) fn main_status(&self) -> NodeStatus {
         let mut status = self.main().node.status();
         status.stopped = self.stop_reason();
@@ -201,7 +203,8 @@ impl Replicas {
         }
     }
 
-    /// Stores what the metadata say about the skipped commands of a group, if they list a replica on this server.
+    /// Stores what the metadata say about the skipped commands of a group, if they list a replica on this
+    /// server.
     pub(crate) fn learn_skips(&self, group: GroupId) {
         let placement = self.metadata.snapshot().groups.group(group).filter(|it| it.skip_round > 0).cloned();
         if let Some(placement) = placement.filter(|it| it.replica_on(self.metadata.server).is_some()) {

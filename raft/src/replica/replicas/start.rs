@@ -102,9 +102,11 @@ impl Replicas {
             machine.sessions.set_limits(limits);
         }
         raft.id = spec.node;
-        // A server proposes through its own replica. Without this, calls and operations on a follower would never succeed.
+        // A server proposes through its own replica. Without this, calls and operations on a follower would
+        // never succeed.
         raft.forward_proposals = true;
-        // The status of the main group is that of the server, so it must notice at once when a member is silent.
+        // The status of the main group is that of the server, so it must notice at once when a member is
+        // silent.
         let host = if group == GroupId::MAIN { &host.without_quiescence() } else { host };
         let session_usage = Arc::clone(&machine.session_usage);
         let node = match &self.transport {

@@ -107,7 +107,8 @@ fn the_sessions_of_clients_that_have_crashed_make_room_for_one_that_is_used() {
     assert_eq!(replica.applied().len(), 1);
 }
 
-/// A rolling update may add a field to the replies. One replica here has larger responses, and one restarts often.
+/// A rolling update may add a field to the replies. One replica here has larger responses, and one restarts
+/// often.
 #[test]
 fn the_sizes_of_responses_never_decide_which_commands_are_applied() {
     let mut random = Pcg64::seed_from_u64(1);

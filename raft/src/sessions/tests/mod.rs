@@ -92,8 +92,8 @@ fn options() -> SessionOptions {
     SessionOptions { timeout: Duration::from_millis(1_000), window: 4 }
 }
 
-/// Returns the command with the number `sequence`, from a client that waits for the responses from `first_outstanding`
-/// on.
+/// Returns the command with the number `sequence`, from a client that waits for the responses from
+/// `first_outstanding` on.
 fn apply(session: SessionId, sequence: u64, first_outstanding: u64, command: &'static str) -> SessionCommand {
     SessionCommand::Apply { session, sequence, first_outstanding, command: command.into() }
 }

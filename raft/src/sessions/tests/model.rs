@@ -12,7 +12,8 @@ use crate::consensus::LogIndex;
 /// These are so small that a few clients reach them.
 pub(super) const LIMITS: Limits = Limits { sessions: 3, response_bytes: 5 * RECORD_BYTES };
 
-/// Returns the response to the command that is applied as number `count`. Some responses are small, and most are large.
+/// Returns the response to the command that is applied as number `count`. Some responses are small, and most
+/// are large.
 pub(super) fn response_to(count: u64) -> Reply {
     Reply::User(format!("{count:width$}", width = usize::try_from(count * 37 % 300).unwrap()).into())
 }

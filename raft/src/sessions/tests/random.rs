@@ -150,7 +150,8 @@ impl World {
         Ok(())
     }
 
-    /// Checks that no command of a session took effect twice, and that all commands with a response took effect.
+    /// Checks that no command of a session took effect twice, and that all commands with a response took
+    /// effect.
     fn check_effects(&self) -> Result<(), TestCaseError> {
         let mut times = BTreeMap::<_, u64>::new();
         self.steady.applied.iter().for_each(|(_, command)| *times.entry(command.clone()).or_default() += 1);
@@ -173,7 +174,8 @@ impl World {
 }
 
 impl Client {
-    /// Returns a new command, or sometimes an old one that acknowledges all responses that have arrived by now.
+    /// Returns a new command, or sometimes an old one that acknowledges all responses that have arrived by
+    /// now.
     fn command(&mut self) -> SessionCommand {
         let retry = self.outstanding.first().copied().filter(|first| (*first + self.next).is_multiple_of(3));
         let sequence = retry.unwrap_or(self.next);

@@ -1,12 +1,12 @@
 //! Stores the library's metadata in the user's database, which only has to put and get values by number.
 //!
-//! Key 0 has the complete metadata. Each later commit stores only what has changed, under the next key. When these
-//! changes have become larger than the complete metadata, the journal begins again at key 0, with a new **generation**.
-//! So on average, the metadata of a commit are at most about three times as large as its changes, however many sessions
-//! there are.
+//! Key 0 has the complete metadata. Each later commit stores only what has changed, under the next key. When
+//! these changes have become larger than the complete metadata, the journal begins again at key 0, with a new
+//! **generation**. So on average, the metadata of a commit are at most about three times as large as its
+//! changes, however many sessions there are.
 //!
-//! Each value begins with its generation (8 bytes, little-endian). The journal ends before the first key that is
-//! missing or has another generation, so old values need not be deleted.
+//! Each value begins with its generation (8 bytes, little-endian). The journal ends before the first key that
+//! is missing or has another generation, so old values need not be deleted.
 
 use super::{DatabaseError, OnDiskStateMachine};
 use crate::typed::Commit;
@@ -40,7 +40,8 @@ impl Journal {
         Ok((journal, records))
     }
 
-    /// Returns a journal whose first commit replaces the metadata in `state`. They may be those of another server.
+    /// Returns a journal whose first commit replaces the metadata in `state`. They may be those of another
+    /// server.
     pub(super) fn replacing(state: &impl OnDiskStateMachine) -> Result<Self, DatabaseError> {
         let first = state.metadata(0)?;
         let generation = first.as_deref().map(split).transpose()?.map_or(0, |(generation, _)| generation);

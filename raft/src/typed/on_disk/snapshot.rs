@@ -25,8 +25,8 @@ const FILES: u8 = 0x02;
 /// The size of the pieces in which files are read and written.
 const PIECE_BYTES: usize = 256 << 10;
 
-/// A file that is restored is synced each time after this many bytes. The log is usually on the same disk, and its syncs
-/// would have to wait for that of a whole database.
+/// A file that is restored is synced each time after this many bytes. The log is usually on the same disk,
+/// and its syncs would have to wait for that of a whole database.
 const SYNC_BYTES: u64 = 32 << 20;
 
 /// No common file system allows longer names.
@@ -34,8 +34,9 @@ const NAME_BYTES: u64 = 255;
 
 /// A consistent copy of a state on disk: see [`OnDiskStateMachine::snapshot`].
 pub enum DatabaseSnapshot {
-    /// The files of the database. The receiver writes them to an empty directory, and opens the state there. This is
-    /// much faster than inserting each row again, but all servers must be able to open the files of the others.
+    /// The files of the database. The receiver writes them to an empty directory, and opens the state there.
+    /// This is much faster than inserting each row again, but all servers must be able to open the files of
+    /// the others.
     Files(Vec<SnapshotFile>),
     /// A function that writes the state in any format, which [`OnDiskStateMachine::restore`] reads.
     Stream(WriteSnapshotFn),
@@ -54,8 +55,9 @@ impl SnapshotFile {
     /// Describes a file of `size` bytes. `name` is its name in the directory of the state, without any `/`.
     ///
     /// `read_at` fills a buffer with the bytes at an offset, like
-    /// [`read_exact_at`](std::os::unix::fs::FileExt::read_exact_at). It should own whatever keeps the database from
-    /// changing these bytes, such as a read transaction. It is dropped when the snapshot is no longer needed.
+    /// [`read_exact_at`](std::os::unix::fs::FileExt::read_exact_at). It should own whatever keeps the
+    /// database from changing these bytes, such as a read transaction. It is dropped when the snapshot is no
+    /// longer needed.
     pub fn new(
         name: impl Into<String>,
         size: u64,
@@ -108,7 +110,8 @@ pub(super) fn read_format(input: &mut dyn Read) -> Result<u8, DatabaseError> {
 }
 
 impl<D: OnDiskStateMachine> OnDisk<D> {
-    /// Reads the rest of a snapshot with this [format](read_format), and creates its state in the empty `directory`.
+    /// Reads the rest of a snapshot with this [format](read_format), and creates its state in the empty
+    /// `directory`.
     pub(super) fn restore(
         &self,
         format: u8,

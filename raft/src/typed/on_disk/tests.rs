@@ -19,8 +19,8 @@ use crate::{
     sessions::{SessionCommand, SnapshotHeader, StoredSessions, SystemState},
 };
 
-/// A state that consists of the lines of a file. Restored lines are durable at once, and all others with the next
-/// sync.
+/// A state that consists of the lines of a file. Restored lines are durable at once, and all others with the
+/// next sync.
 struct Lines {
     directory: PathBuf,
     open: Vec<String>,
@@ -135,8 +135,8 @@ fn state_reopens_at_its_last_sync() {
     assert_eq!((lines(&machine), applied), (vec!["synced".to_owned()], 1));
 }
 
-/// A process may end while it restores a snapshot. Then the old state is deleted, and the new one is incomplete. The
-/// node still has the snapshot in its log, and restores it again.
+/// A process may end while it restores a snapshot. Then the old state is deleted, and the new one is
+/// incomplete. The node still has the snapshot in its log, and restores it again.
 #[test]
 fn partly_restored_state_is_discarded() {
     let host = Host::new();

@@ -1,8 +1,9 @@
-//! Decides whether a small history satisfies a model by trying every execution. It knows nothing about graphs or anomalies.
+//! Decides whether a small history satisfies a model by trying every execution. It knows nothing about graphs
+//! or anomalies.
 //!
-//! In an execution, the transactions commit one after another. Each reads from a snapshot, which is the state after an
-//! earlier commit. No transaction that commits between its snapshot and its own commit may write the same object. With
-//! serializability, the snapshot is always the latest state.
+//! In an execution, the transactions commit one after another. Each reads from a snapshot, which is the state
+//! after an earlier commit. No transaction that commits between its snapshot and its own commit may write the
+//! same object. With serializability, the snapshot is always the latest state.
 
 use isolation::{
     Model, Outcome,

@@ -17,8 +17,8 @@ pub(crate) enum Isolation {
     Strict,
     /// The same, but a read-only transaction may see an old state.
     Serial,
-    /// A transaction sees the state of its beginning. It commits if no other transaction has written to the same
-    /// objects since.
+    /// A transaction sees the state of its beginning. It commits if no other transaction has written to the
+    /// same objects since.
     Snapshot,
     /// Each read sees what is committed at that moment. All writes take effect at the end.
     Committed,
@@ -134,7 +134,8 @@ pub(crate) struct Size {
     pub(crate) steps: u64,
 }
 
-/// Returns the history of clients that use the database at the same time. At the end, one of them reads all lists.
+/// Returns the history of clients that use the database at the same time. At the end, one of them reads all
+/// lists.
 pub(crate) fn history(isolation: Isolation, size: Size, random: &mut Random) -> Vec<OnLists> {
     let mut database = Database { isolation, states: vec![State::new()] };
     let mut clients: Vec<Option<Running>> = (0..size.clients).map(|_| None).collect();

@@ -1,5 +1,5 @@
-//! Finds Adya's dependencies by their definitions, with all pairs of transactions and all cycles. Only for small
-//! histories.
+//! Finds Adya's dependencies by their definitions, with all pairs of transactions and all cycles. Only for
+//! small histories.
 
 use std::collections::BTreeMap;
 
@@ -19,8 +19,8 @@ enum Dependency {
     Realtime,
 }
 
-/// Returns the kinds of all cycles among the transactions, with the length of the shortest one. All reads of a list
-/// must agree on its order.
+/// Returns the kinds of all cycles among the transactions, with the length of the shortest one. All reads of
+/// a list must agree on its order.
 pub(crate) fn cycles(history: &[OnLists]) -> BTreeMap<Anomaly, usize> {
     let dependencies = dependencies(history);
     let mut found = BTreeMap::new();
@@ -30,7 +30,8 @@ pub(crate) fn cycles(history: &[OnLists]) -> BTreeMap<Anomaly, usize> {
     found
 }
 
-/// Extends a path with each edge from its last transaction, and notes the paths that lead back to the first one.
+/// Extends a path with each edge from its last transaction, and notes the paths that lead back to the first
+/// one.
 fn extend(
     all: &[(usize, Dependency, usize)],
     path: &mut Vec<usize>,

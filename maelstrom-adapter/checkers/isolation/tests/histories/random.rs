@@ -82,7 +82,8 @@ fn mutate(history: &mut [OnLists], random: &mut Random) {
     }
 }
 
-/// Returns small histories of all databases. Half of them lack the final read of all lists, and half have a wrong read.
+/// Returns small histories of all databases. Half of them lack the final read of all lists, and half have a
+/// wrong read.
 fn small_histories(size: Size, count: usize) -> impl Iterator<Item = Vec<OnLists>> {
     let mut random = Random(2);
     let isolations =
@@ -99,8 +100,8 @@ fn small_histories(size: Size, count: usize) -> impl Iterator<Item = Vec<OnLists
     })
 }
 
-/// Checks that the checker raises no false alarm, that it misses no violation if `is_exact` says so, and that it misses less
-/// than `per_mille` of the violations of each model.
+/// Checks that the checker raises no false alarm, that it misses no violation if `is_exact` says so, and that
+/// it misses less than `per_mille` of the violations of each model.
 #[expect(clippy::print_stdout, reason = "the documentation quotes these figures")]
 fn compare_with_brute_force(
     histories: impl Iterator<Item = Vec<OnLists>>,

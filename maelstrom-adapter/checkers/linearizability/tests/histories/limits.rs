@@ -96,6 +96,7 @@ fn keys_share_the_limit_and_are_only_linearizable_if_all_are() {
     assert_eq!(check_sets(&[], 0), "Linearizable");
     assert_eq!(check_sets(&[('a', valid()), ('b', valid())], 300), "Linearizable");
     assert_eq!(check_sets(&[('a', hard_history(60)), ('b', valid())], 300), "Unknown");
-    // Together they have too many configurations. One of them is given up, and the other one still finds its violation.
+    // Together they have too many configurations. One of them is given up, and the other one still finds its
+    // violation.
     assert!(["a", "b"].contains(&&*check_sets(&[('a', hard_history(8)), ('b', hard_history(8))], 300)));
 }

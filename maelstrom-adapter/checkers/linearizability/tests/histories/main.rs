@@ -1,5 +1,5 @@
-//! Histories of a register: small ones with known verdicts, random ones that are compared with the definition, and long
-//! ones.
+//! Histories of a register: small ones with known verdicts, random ones that are compared with the
+//! definition, and long ones.
 
 #![expect(
     clippy::unwrap_used,

@@ -4,8 +4,8 @@ use linearizability::{Model as _, Operation, check};
 
 use crate::{Action, Random, Register, answered, pending};
 
-/// Returns whether there is a valid order of all answered and some pending operations. An operation must come after all
-/// others that were answered before its call.
+/// Returns whether there is a valid order of all answered and some pending operations. An operation must come
+/// after all others that were answered before its call.
 fn has_order(history: &[Operation<Action>], state: u32, placed: &mut Vec<bool>) -> bool {
     let left = || history.iter().zip(placed.iter()).filter(|(_, is_placed)| !**is_placed);
     let Some(first_answer) = left().filter_map(|(operation, _)| operation.answer).min() else { return true };

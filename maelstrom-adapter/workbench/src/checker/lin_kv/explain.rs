@@ -1,12 +1,13 @@
 //! Explains a conflict with the smallest window of operations that cannot be ordered.
 //!
-//! Each reduction only removes requirements, so the remaining operations are also a conflict in the whole history:
+//! Each reduction only removes requirements, so the remaining operations are also a conflict in the whole
+//! history:
 //!
-//! 1. The end: the first answer that makes the history impossible, which the search has found. Operations that were not
-//!    answered by then count as pending.
+//! 1. The end: the first answer that makes the history impossible, which the search has found. Operations
+//!    that were not answered by then count as pending.
 //! 2. The start: as late as possible. The register may have any value there.
-//! 3. The middle: reads are removed, and writes are allowed to have no effect, as long as the rest still cannot be
-//!    ordered.
+//! 3. The middle: reads are removed, and writes are allowed to have no effect, as long as the rest still
+//!    cannot be ordered.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -49,13 +50,14 @@ impl Conflict {
     }
 }
 
-/// Returns the smallest window of `operations` that cannot be ordered. `prefix` is their shortest prefix that cannot be
-/// ordered.
+/// Returns the smallest window of `operations` that cannot be ordered. `prefix` is their shortest prefix that
+/// cannot be ordered.
 pub(super) fn conflict(operations: &[Operation], prefix: &[Operation]) -> Conflict {
     let (window, starts, from_start) = latest_start(prefix);
     let (core, mut others) = essential(window, &starts);
     for operation in &mut others {
-        // The reduction has made these pending. The description shows the answers that the client has received.
+        // The reduction has made these pending. The description shows the answers that the client has
+        // received.
         if let Some(original) = operations.iter().find(|o| is_same_call(o, operation)) {
             operation.answer = original.answer;
         }
@@ -67,7 +69,8 @@ fn is_same_call(left: &Operation, right: &Operation) -> bool {
     (left.client, left.call) == (right.client, right.call)
 }
 
-/// Returns the operations after `start`. An operation that was running at that time may have taken effect before.
+/// Returns the operations after `start`. An operation that was running at that time may have taken effect
+/// before.
 fn since(operations: &[Operation], start: Duration) -> Vec<Operation> {
     let relevant = operations.iter().filter(|operation| operation.answer.is_none_or(|at| at > start));
     relevant
@@ -79,14 +82,14 @@ fn since(operations: &[Operation], start: Duration) -> Vec<Operation> {
         .collect()
 }
 
-/// Returns the window with the latest start, the possible states at its beginning, and whether it begins with the
-/// history.
+/// Returns the window with the latest start, the possible states at its beginning, and whether it begins with
+/// the history.
 fn latest_start(prefix: &[Operation]) -> (Vec<Operation>, Vec<Register>, bool) {
     let anything = possible_states(prefix);
     let cuts: Vec<Duration> =
         prefix.iter().filter_map(|o| o.answer).collect::<BTreeSet<_>>().into_iter().collect();
-    // A later start has fewer requirements. So if there is a valid order for one start, there is one for every later
-    // start.
+    // A later start has fewer requirements. So if there is a valid order for one start, there is one for
+    // every later start.
     let good = cuts.partition_point(|cut| !is_linearizable::<Register>(&since(prefix, *cut), &anything));
     match good.checked_sub(1).and_then(|last_bad| cuts.get(last_bad)) {
         Some(cut) => (since(prefix, *cut), anything, false),
@@ -126,8 +129,8 @@ fn essential(mut window: Vec<Operation>, starts: &[Register]) -> (Vec<Operation>
     window.into_iter().partition(|operation| operation.answer.is_some())
 }
 
-/// Returns the window with fewer requirements for one operation: a read is removed, and any other operation may have
-/// had no effect.
+/// Returns the window with fewer requirements for one operation: a read is removed, and any other operation
+/// may have had no effect.
 fn relaxed(window: &[Operation], index: usize) -> Vec<Operation> {
     let mut without = window.to_vec();
     if matches!(without[index].action, Action::Read(_)) {

@@ -1,8 +1,8 @@
 //! Checks `lin-kv`: every key must be a linearizable register.
 //!
-//! The crate [`linearizability`] finds out whether the operations of a key can be ordered. It checks each key alone,
-//! which is correct because linearizability is local. If there is no order, `explain` finds the smallest window that
-//! shows it.
+//! The crate [`linearizability`] finds out whether the operations of a key can be ordered. It checks each key
+//! alone, which is correct because linearizability is local. If there is no order, `explain` finds the
+//! smallest window that shows it.
 
 mod explain;
 mod model;

@@ -220,10 +220,10 @@ pub(crate) enum Acceptance {
 }
 
 impl AcceptedForwards {
-    /// For each node, a leader remembers so many runs in one term. A node that starts once a minute, and forwards
-    /// something each time, reaches this after a week under the same leader. Its proposals are then refused until there
-    /// is another leader. The leader cannot forget an old run instead: a proposal of that run could arrive at any time,
-    /// and would be taken for a new one.
+    /// For each node, a leader remembers so many runs in one term. A node that starts once a minute, and
+    /// forwards something each time, reaches this after a week under the same leader. Its proposals are then
+    /// refused until there is another leader. The leader cannot forget an old run instead: a proposal of that
+    /// run could arrive at any time, and would be taken for a new one.
     const BOOTS_MAX: usize = 10_000;
 
     /// Returns whether the batch that begins with `id` is new, and remembers it.

@@ -1,9 +1,10 @@
 //! Proposals: the leader appends them as long as there is room, and followers forward them to the leader.
 //!
 //! A forwarded proposal has a [`ForwardId`](crate::ForwardId) in its context. It is valid for one leader in
-//! one term, and that leader accepts only ids that are later than all earlier ones. So the network can neither
-//! duplicate nor reorder proposals. A **batch**, the commands that were proposed together, travels in one
-//! message, and is accepted as a whole. The follower recognizes its proposals when they come back in the log.
+//! one term, and that leader accepts only ids that are later than all earlier ones. So the network can
+//! neither duplicate nor reorder proposals. A **batch**, the commands that were proposed together, travels in
+//! one message, and is accepted as a whole. The follower recognizes its proposals when they come back in the
+//! log.
 
 pub(crate) mod forwards;
 
@@ -34,8 +35,8 @@ impl Raft {
         }
     }
 
-    /// Does the same for several commands: either all of them are accepted, or none. Returns the result for the first
-    /// one.
+    /// Does the same for several commands: either all of them are accepted, or none. Returns the result for
+    /// the first one.
     pub(crate) fn propose_all(&mut self, commands: Vec<Bytes>) -> Result<Option<Proposed>, ProposeError> {
         let sizes = commands.iter().map(Entry::size_of_command);
         self.require_size(sizes.clone().max().unwrap_or_default())?;
@@ -86,16 +87,16 @@ impl Raft {
         if size > max { Err(ProposeError::TooLarge { size, max }) } else { Ok(()) }
     }
 
-    // Always inlined, as `reserve_uncommitted_bytes` and `InMemoryLog::push` are. This saves 2 % of the instructions
-    // for an entry in large batches.
+    // Always inlined, as `reserve_uncommitted_bytes` and `InMemoryLog::push` are. This saves 2 % of the
+    // instructions for an entry in large batches.
     #[inline(always)]
     fn append_proposal(&mut self, proposal: Proposal) -> Result<EntryId, ProposeError> {
         self.reserve_uncommitted_bytes(proposal.size())?;
         Ok(self.log.propose(self.term, proposal))
     }
 
-    /// Reserves `size` bytes of the limit for uncommitted entries. Fails if this leader accepts no commands now, or if
-    /// the limit is reached.
+    /// Reserves `size` bytes of the limit for uncommitted entries. Fails if this leader accepts no commands
+    /// now, or if the limit is reached.
     #[inline(always)]
     fn reserve_uncommitted_bytes(&mut self, size: usize) -> Result<(), ProposeError> {
         let Role::Leader(leader) = &mut self.role else { return Err(ProposeError::NoLeader) };
@@ -118,9 +119,9 @@ impl Raft {
         Ok(())
     }
 
-    /// Appends an entry that the leader needs itself. It is accepted even if the limit for uncommitted entries is
-    /// reached: such entries are small and rare, and one of them may be the change of membership that restores the
-    /// quorum.
+    /// Appends an entry that the leader needs itself. It is accepted even if the limit for uncommitted
+    /// entries is reached: such entries are small and rare, and one of them may be the change of membership
+    /// that restores the quorum.
     pub(crate) fn append_own(&mut self, proposal: Proposal) -> EntryId {
         debug_assert!(self.is_leader(), "a {} appends an entry to its own log", self.role.kind());
         if let Role::Leader(leader) = &mut self.role {
@@ -129,8 +130,9 @@ impl Raft {
         self.log.propose(self.term, proposal)
     }
 
-    /// Releases the reserved bytes of all entries that are committed and durable on the leader's own disk. The leader's
-    /// disk matters too: if it is slower than those of the followers, entries would otherwise pile up in memory.
+    /// Releases the reserved bytes of all entries that are committed and durable on the leader's own disk.
+    /// The leader's disk matters too: if it is slower than those of the followers, entries would otherwise
+    /// pile up in memory.
     pub(crate) fn release_uncommitted_bytes(&mut self) {
         let Role::Leader(leader) = &mut self.role else { return };
         let released = self.log.committed().min(self.log.durable());
@@ -172,8 +174,8 @@ impl Raft {
         // Nodes of other libraries send proposals without a term and without ids.
         let is_ours = term == self.term || term == Term::ZERO;
         if !self.is_leader() || !is_ours {
-            // Send no refusal. The network may have duplicated the message, and another copy may have come while this
-            // node still led, and was appended.
+            // Send no refusal. The network may have duplicated the message, and another copy may have come
+            // while this node still led, and was appended.
             self.ignore(from, "propose", "this node does not lead that term");
             return;
         }

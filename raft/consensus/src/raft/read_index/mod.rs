@@ -1,13 +1,15 @@
 //! Linearizable reads without writing to the log (thesis §6.4).
 //!
-//! The leader notes its commit index. Then it confirms with a round of heartbeats that no other leader has replaced it
-//! since. After that, the read may see the state up to the noted index. All reads that begin between two `Ready`s share
-//! one round.
+//! The leader notes its commit index. Then it confirms with a round of heartbeats that no other leader has
+//! replaced it since. After that, the read may see the state up to the noted index. All reads that begin
+//! between two `Ready`s share one round.
 //!
-//! A follower asks its leader for the index. When it asks, it still follows that leader, so it counts towards the
-//! quorum that confirms the leadership. In a cluster of three voters, the leader therefore answers at once.
+//! A follower asks its leader for the index. When it asks, it still follows that leader, so it counts towards
+//! the quorum that confirms the leadership. In a cluster of three voters, the leader therefore answers at
+//! once.
 //!
-//! The driver learns of a read only after a `Ready` has handed out the entry at its index. So it cannot answer too early.
+//! The driver learns of a read only after a `Ready` has handed out the entry at its index. So it cannot
+//! answer too early.
 
 pub(crate) mod pending;
 
@@ -22,8 +24,8 @@ use crate::{
 };
 use pending::{Reader, SentRead, WaitingRead};
 
-/// A read is lost after so many election timeouts, like a forwarded proposal. A leader is only elected if a round trip takes
-/// less than an election timeout, and a read on a follower may need two round trips.
+/// A read is lost after so many election timeouts, like a forwarded proposal. A leader is only elected if a
+/// round trip takes less than an election timeout, and a read on a follower may need two round trips.
 const READ_TIMEOUT: u32 = 2;
 
 impl Raft {
@@ -80,9 +82,9 @@ impl Raft {
         Ok(id)
     }
 
-    /// Thesis §6.4.1: a leader has a lease if a quorum has answered a heartbeat that was **sent** less than a lease's
-    /// duration ago. Each of these nodes refuses to vote for an election timeout after it has **received** the
-    /// heartbeat.
+    /// Thesis §6.4.1: a leader has a lease if a quorum has answered a heartbeat that was **sent** less than a
+    /// lease's duration ago. Each of these nodes refuses to vote for an election timeout after it has
+    /// **received** the heartbeat.
     ///
     /// A leader that has sent a `TimeoutNow` has no lease, because the target may be elected at any moment.
     fn has_lease(&self) -> bool {
@@ -108,7 +110,8 @@ impl Raft {
         } else if self.check_read_limit().is_err() {
             self.ignore(from, "read_index", "too many reads wait already");
         } else {
-            // Nodes of other libraries ask without a term. So it is not known whether they follow this leader.
+            // Nodes of other libraries ask without a term. So it is not known whether they follow this
+            // leader.
             let follows = term == self.term;
             self.begin_read(SentRead { reader: Reader::At(from, token), follows, since: self.now });
         }
@@ -122,8 +125,8 @@ impl Raft {
             leader.reads.wait_for_first_commit(asked);
             return;
         }
-        // The reader followed this leader when the read began. If these two are a quorum, no other leader can have
-        // committed anything before that, and no round of heartbeats is needed.
+        // The reader followed this leader when the read began. If these two are a quorum, no other leader can
+        // have committed anything before that, and no round of heartbeats is needed.
         if let Reader::At(reader, token) = &asked.reader
             && asked.follows
             && self.membership.voters.is_quorum(|node| node == self.id || node == *reader)
@@ -150,8 +153,8 @@ impl Raft {
 
     /// Called once for each tick. A read that has waited for too long is lost, on followers and on leaders.
     ///
-    /// A leader needs this limit too. Without CheckQuorum, it does not step down when it is cut off, and its reads
-    /// would wait for ever.
+    /// A leader needs this limit too. Without CheckQuorum, it does not step down when it is cut off, and its
+    /// reads would wait for ever.
     pub(crate) fn tick_reads(&mut self) {
         let now = self.now;
         let timeout = self.config.election_ticks.saturating_mul(READ_TIMEOUT);
@@ -176,8 +179,8 @@ impl Raft {
         self.finish_reads();
     }
 
-    /// Answers all reads whose round of heartbeats a quorum has answered. The nodes of this quorum still followed this
-    /// leader when the round began, so no other leader can have committed anything before that.
+    /// Answers all reads whose round of heartbeats a quorum has answered. The nodes of this quorum still
+    /// followed this leader when the round began, so no other leader can have committed anything before that.
     pub(crate) fn finish_reads(&mut self) {
         let Role::Leader(leader) = &mut self.role else { return };
         let id = self.id;
@@ -210,8 +213,8 @@ impl Raft {
 
     /// The leader has answered a read: the state machine must have applied `index`.
     pub(crate) fn on_read_index_response(&mut self, token: &Bytes, index: LogIndex) {
-        // Everything that the leader has committed is committed here too, as far as this log is known to be equal to
-        // the leader's.
+        // Everything that the leader has committed is committed here too, as far as this log is known to be
+        // equal to the leader's.
         self.log.commit_to(index.min(self.matched_prefix.verified));
         if let Some(id) = ReadId::from_token(token).filter(|id| self.reads.take_asked(*id)) {
             self.reads.confirm(id, index, self.log.applying());

@@ -12,8 +12,8 @@ use crate::{
 /// The reads that a leader handles, its own and those of followers.
 #[derive(Default)]
 pub(crate) struct LeaderReads {
-    /// The number of the latest round of heartbeats in this term. An answer to a round confirms all reads that began
-    /// before the round was sent, and none that began later.
+    /// The number of the latest round of heartbeats in this term. An answer to a round confirms all reads
+    /// that began before the round was sent, and none that began later.
     round: u64,
     /// Whether the latest round has not been sent yet, so that more reads can join it.
     is_open: bool,
@@ -151,8 +151,8 @@ impl LeaderReads {
         }
     }
 
-    /// Checks that the reads are in the order of their rounds, and that no read waits for a later round than the
-    /// latest.
+    /// Checks that the reads are in the order of their rounds, and that no read waits for a later round than
+    /// the latest.
     pub(crate) fn check(&self, now: Tick) {
         let Self { waiting, early, round, .. } = self;
         // Early reads join a round before later reads come.
@@ -200,7 +200,8 @@ pub(crate) struct PendingReads {
     next: u64,
     /// Oldest first.
     asked: VecDeque<AskedRead>,
-    /// Reads whose index is known, in the order of that index. They wait until a `Ready` has handed out this entry.
+    /// Reads whose index is known, in the order of that index. They wait until a `Ready` has handed out this
+    /// entry.
     confirmed: VecDeque<(LogIndex, ReadId)>,
     ended: Vec<Read>,
 }
@@ -273,7 +274,8 @@ impl PendingReads {
         self.ended.extend(ids.into_iter().map(|id| Read { id, outcome: ReadOutcome::Lost }));
     }
 
-    /// The leader or the term has changed, so there will be no answer, and the entries that reads wait for may never come.
+    /// The leader or the term has changed, so there will be no answer, and the entries that reads wait for
+    /// may never come.
     pub(crate) fn lose_all(&mut self) {
         self.lose_asked_if(|_| true);
         let confirmed = core::mem::take(&mut self.confirmed);
@@ -284,7 +286,8 @@ impl PendingReads {
         self.lose_asked_if(|since| now > since + timeout);
     }
 
-    /// Reports reads as lost, oldest first, as long as `is_lost` is true for the tick in which the leader was asked.
+    /// Reports reads as lost, oldest first, as long as `is_lost` is true for the tick in which the leader was
+    /// asked.
     fn lose_asked_if(&mut self, is_lost: impl Fn(Tick) -> bool) {
         while let Some(AskedRead { id, .. }) = self.asked.front().copied().filter(|read| is_lost(read.since))
         {

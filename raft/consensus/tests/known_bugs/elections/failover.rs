@@ -48,8 +48,8 @@ fn fail_over(order: &[u64], ahead: &[u64], delivers_between: bool) -> Cluster {
     cluster
 }
 
-/// A23: The leader's process had ended and its connections were closed, but the followers waited for an election
-/// timeout. Followers that react at once do so at the same moment, and split their votes.
+/// A23: The leader's process had ended and its connections were closed, but the followers waited for an
+/// election timeout. Followers that react at once do so at the same moment, and split their votes.
 #[test]
 fn a23_three_nodes_fail_over_without_a_tick_in_any_order() {
     for order in orders(&[2, 3]) {
@@ -90,8 +90,8 @@ fn a23_overlapping_campaigns_do_not_split_the_vote() {
     assert_eq!((cluster.leader(), cluster.term(3)), (Some(3), 2));
 }
 
-/// A24: A broken connection was taken for the end of the leader. One follower could then depose a working leader, or
-/// the followers elected another one while its lease was valid.
+/// A24: A broken connection was taken for the end of the leader. One follower could then depose a working
+/// leader, or the followers elected another one while its lease was valid.
 #[test]
 fn a24_false_hint_of_a_minority_deposes_nobody() {
     for (pre_vote, check_quorum) in [(true, true), (true, false), (false, true), (false, false)] {

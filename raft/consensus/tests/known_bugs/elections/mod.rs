@@ -17,8 +17,8 @@ fn vote_request(from: u64, term: u64, last: EntryId) -> quorate_consensus::Envel
     envelope(from, 1, term, Message::VoteRequest { last, priority: 0, committed: None, transfer: false })
 }
 
-/// A7: A leader that stepped down without a change of term forgot that it had voted for itself. It could then vote for
-/// another candidate in the same term.
+/// A7: A leader that stepped down without a change of term forgot that it had voted for itself. It could then
+/// vote for another candidate in the same term.
 /// <https://github.com/hazelcast/hazelcast/issues/16643>
 #[test]
 fn a7_vote_is_kept_after_stepping_down() {
@@ -31,8 +31,8 @@ fn a7_vote_is_kept_after_stepping_down() {
     assert_eq!(cluster.take_sent(), ["n1@1 → n2 VoteResponse granted=false committed=1@1"]);
 }
 
-/// A8: The term and the vote were stored with two separate writes. After a crash between the two, a node could vote
-/// twice in the same term.
+/// A8: The term and the vote were stored with two separate writes. After a crash between the two, a node
+/// could vote twice in the same term.
 /// <https://github.com/hashicorp/raft/issues/661>
 #[test]
 fn a8_term_and_vote_are_one_write() {
@@ -49,8 +49,8 @@ fn a8_term_and_vote_are_one_write() {
     assert_eq!(cluster.take_sent(), ["n1@5 → n3 VoteResponse granted=false"]);
 }
 
-/// A9: A candidate increased its term only in memory. After a restart it was back in the old term, and could vote or
-/// campaign again in a term that it had already used.
+/// A9: A candidate increased its term only in memory. After a restart it was back in the old term, and could
+/// vote or campaign again in a term that it had already used.
 /// <https://github.com/wenweihu86/raft-java/issues/57>
 #[test]
 fn a9_term_of_a_candidate_is_kept_after_a_restart() {
@@ -63,8 +63,9 @@ fn a9_term_of_a_candidate_is_kept_after_a_restart() {
     assert_eq!(cluster.term(1), term);
 }
 
-/// The simulation found this bug in an earlier version of this library: the only voter became the leader before its
-/// term was durable. After a crash, it led the same term again, and created different entries with the same ids.
+/// The simulation found this bug in an earlier version of this library: the only voter became the leader
+/// before its term was durable. After a crash, it led the same term again, and created different entries with
+/// the same ids.
 #[test]
 fn a9_sole_voter_leads_when_its_term_is_durable() {
     let mut cluster = Cluster::with_learners(1, 1);
@@ -92,8 +93,8 @@ fn a10_vote_that_comes_twice() {
     assert_eq!(cluster.role(1), StateRole::Leader);
 }
 
-/// A12: A voter's rejection contained the candidate that it had voted for instead. The rejected candidate stored this
-/// vote as its own, in place of the vote for itself.
+/// A12: A voter's rejection contained the candidate that it had voted for instead. The rejected candidate
+/// stored this vote as its own, in place of the vote for itself.
 /// <https://github.com/databendlabs/openraft/commit/b06cbb37>
 #[test]
 fn a12_refusals_change_no_vote() {
@@ -115,8 +116,8 @@ fn a12_refusals_change_no_vote() {
     );
 }
 
-/// A14: After a restart, a cluster with a single node never elected a leader. In another case, the followers of a dead
-/// leader never started an election.
+/// A14: After a restart, a cluster with a single node never elected a leader. In another case, the followers
+/// of a dead leader never started an election.
 /// <https://github.com/databendlabs/openraft/issues/607>
 /// <https://github.com/databendlabs/openraft/commit/228077a6>
 /// <https://github.com/databendlabs/openraft/commit/ff9a9335>
@@ -141,8 +142,8 @@ fn a14_restarted_nodes_elect_a_leader() {
     assert!(cluster.leader().is_some());
 }
 
-/// A15: A partitioned node increased its term with every election timeout. When it reconnected, its high term forced
-/// the healthy leader to step down.
+/// A15: A partitioned node increased its term with every election timeout. When it reconnected, its high term
+/// forced the healthy leader to step down.
 /// <https://github.com/logcabin/logcabin/issues/56>
 /// <https://github.com/hashicorp/raft/issues/524>
 /// <https://github.com/hashicorp/raft/issues/526>
@@ -161,8 +162,8 @@ fn a15_node_that_was_cut_off_does_not_depose_the_leader() {
     assert_eq!(cluster.status(3).leader, Some(NodeId(1)));
 }
 
-/// A16: Two nodes could not reach each other, but both could reach a third one. Each kept starting elections in which
-/// it deposed the other as the leader (Cloudflare outage, November 2020).
+/// A16: Two nodes could not reach each other, but both could reach a third one. Each kept starting elections
+/// in which it deposed the other as the leader (Cloudflare outage, November 2020).
 /// <https://decentralizedthoughts.github.io/2020-12-12-raft-liveness-full-omission/>
 #[test]
 fn a16_partial_connectivity_ends_with_a_stable_leader() {
@@ -183,7 +184,8 @@ fn a16_partial_connectivity_ends_with_a_stable_leader() {
     }
 }
 
-/// Only n1 can reach a quorum, but it still hears from a leader that cannot. It must not wait for that leader for ever.
+/// Only n1 can reach a quorum, but it still hears from a leader that cannot. It must not wait for that leader
+/// for ever.
 #[test]
 fn a16_leader_without_a_quorum_is_replaced() {
     let mut cluster = Cluster::of(5);
@@ -199,8 +201,8 @@ fn a16_leader_without_a_quorum_is_replaced() {
     assert_eq!(cluster.applied(2), ["a"]);
 }
 
-/// A18: A leader lost its connection to the others for a while. Afterwards it could not be elected again, because its
-/// pre-vote requests were rejected.
+/// A18: A leader lost its connection to the others for a while. Afterwards it could not be elected again,
+/// because its pre-vote requests were rejected.
 /// <https://github.com/hashicorp/raft/issues/605>
 #[test]
 fn a18_leader_that_was_cut_off_can_lead_again() {
@@ -215,8 +217,8 @@ fn a18_leader_that_was_cut_off_can_lead_again() {
     cluster.elect(1);
 }
 
-/// A19: A voter's response was lost, and the candidate asked again. The voter rejected the second request because it
-/// had already voted, although the vote was for the same candidate.
+/// A19: A voter's response was lost, and the candidate asked again. The voter rejected the second request
+/// because it had already voted, although the vote was for the same candidate.
 /// <https://github.com/vesoft-inc/nebula/issues/2419>
 /// <https://github.com/hashicorp/raft/commit/32051c1>
 /// <https://github.com/hashicorp/raft/issues/74>
@@ -229,8 +231,8 @@ fn a19_vote_is_granted_again_to_the_same_candidate() {
     }
 }
 
-/// A21: Many nodes drew their election timeouts from the same random seed, or reset their timers at the same moment.
-/// They kept starting elections at the same time and splitting the vote.
+/// A21: Many nodes drew their election timeouts from the same random seed, or reset their timers at the same
+/// moment. They kept starting elections at the same time and splitting the vote.
 /// <https://github.com/databendlabs/openraft/commit/5e15946d>
 /// <https://github.com/hashicorp/raft/commit/cda1ee8>
 #[test]
@@ -261,8 +263,8 @@ fn a21_election_timeouts_stay_randomized() {
     }
 }
 
-/// A22: A candidate had increased its term, but its log was too old for it to be elected. It then rejected every append
-/// from the current leader because of the leader's lower term.
+/// A22: A candidate had increased its term, but its log was too old for it to be elected. It then rejected
+/// every append from the current leader because of the leader's lower term.
 /// <https://github.com/etcd-io/etcd/issues/5468>
 #[test]
 fn a22_candidate_with_a_higher_term_and_an_old_log_rejoins() {
@@ -276,8 +278,8 @@ fn a22_candidate_with_a_higher_term_and_an_old_log_rejoins() {
     assert_eq!(cluster.applied(3), ["a"]);
 }
 
-/// An earlier version of this library had this bug: a learner whose election timer had expired still considered its
-/// dead leader to be alive, and so refused most requests for its vote.
+/// An earlier version of this library had this bug: a learner whose election timer had expired still
+/// considered its dead leader to be alive, and so refused most requests for its vote.
 #[test]
 fn a22_learner_forgets_a_dead_leader() {
     let mut cluster = Cluster::with_learners(3, 1);

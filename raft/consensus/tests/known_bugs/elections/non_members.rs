@@ -14,8 +14,8 @@ fn vote_request(committed: Option<EntryId>) -> Message {
     Message::VoteRequest { transfer: true, last: EntryId::new(HUGE - 1, 99), priority: 0, committed }
 }
 
-/// J31: All members accepted and stored the term in a message from a node outside the cluster. The term was close to
-/// the highest possible number, so no further elections were possible.
+/// J31: All members accepted and stored the term in a message from a node outside the cluster. The term was
+/// close to the highest possible number, so no further elections were possible.
 ///
 /// An earlier version of this library had this bug.
 #[test]
@@ -32,8 +32,8 @@ fn j31_term_near_the_maximum_does_not_stop_elections() {
         }
         assert_eq!(cluster.term(id), 1, "the leader is alive, so a stranger is not believed");
     }
-    // If there is no leader, the sender could be a new one. So the message triggers an election, but does not use up
-    // the terms.
+    // If there is no leader, the sender could be a new one. So the message triggers an election, but does not
+    // use up the terms.
     cluster.crash(1);
     cluster.expire_leader_timeout(&[2, 3]);
     for _ in 0..3 {
@@ -58,8 +58,8 @@ fn j31_cluster_that_stored_a_term_near_the_maximum_recovers() {
     assert!(cluster.leader().is_some_and(|leader| cluster.term(leader) > HUGE));
 }
 
-/// A removed node that does not know about its removal asks for votes again and again. It gets none, even if there is
-/// no leader. With pre-votes, it does not even increase the term.
+/// A removed node that does not know about its removal asks for votes again and again. It gets none, even if
+/// there is no leader. With pre-votes, it does not even increase the term.
 #[test]
 fn removed_node_gets_no_votes() {
     for pre_vote in [true, false] {

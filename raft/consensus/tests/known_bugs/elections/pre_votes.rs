@@ -12,8 +12,8 @@ fn vote_request(from: u64, term: u64, last: EntryId) -> quorate_consensus::Envel
     envelope(from, 1, term, Message::VoteRequest { last, priority: 0, committed: None, transfer: false })
 }
 
-/// A1: A node ignored pre-vote requests from nodes with an older term. If the cluster needed the vote or the log of
-/// such a node, it could not elect a leader.
+/// A1: A node ignored pre-vote requests from nodes with an older term. If the cluster needed the vote or the
+/// log of such a node, it could not elect a leader.
 /// <https://github.com/etcd-io/etcd/issues/8243>
 /// <https://github.com/etcd-io/raft/commit/d4471b2>
 #[test]
@@ -27,8 +27,9 @@ fn a1_pre_vote_of_a_node_with_an_older_term() {
     assert_eq!(cluster.leader(), Some(1), "with the vote of n3, which was four terms behind");
 }
 
-/// A2: During a rolling upgrade, only some nodes used pre-votes. A node with a high term but a short log asked for
-/// pre-votes, and a node with a long log but a low term did not. Each prevented the other from being elected.
+/// A2: During a rolling upgrade, only some nodes used pre-votes. A node with a high term but a short log
+/// asked for pre-votes, and a node with a long log but a low term did not. Each prevented the other from
+/// being elected.
 /// <https://github.com/etcd-io/etcd/issues/8501>
 #[test]
 fn a2_only_some_nodes_use_pre_votes() {
@@ -43,8 +44,8 @@ fn a2_only_some_nodes_use_pre_votes() {
     }
 }
 
-/// A3: A pre-candidate still considered its old leader to be alive. It therefore rejected the pre-votes of all other
-/// nodes.
+/// A3: A pre-candidate still considered its old leader to be alive. It therefore rejected the pre-votes of
+/// all other nodes.
 /// <https://github.com/etcd-io/etcd/issues/8334>
 /// <https://github.com/tikv/raft-rs/issues/84>
 #[test]
@@ -59,8 +60,8 @@ fn a3_pre_candidate_grants_pre_votes() {
     cluster.elect(2);
 }
 
-/// A4: A node did not clear the votes or pre-votes of the previous round. It counted them again in the next round, and
-/// became a candidate or a leader without a majority.
+/// A4: A node did not clear the votes or pre-votes of the previous round. It counted them again in the next
+/// round, and became a candidate or a leader without a majority.
 /// <https://github.com/tikv/raft-rs/issues/83>
 #[test]
 fn a4_each_round_counts_its_own_answers() {
@@ -84,7 +85,8 @@ fn a4_each_round_counts_its_own_answers() {
     assert_eq!((cluster.role(1), cluster.term(1)), (StateRole::Candidate, 2), "nor the other way round");
 }
 
-/// The same, but the late responses are for the node's current term, while it is asking for pre-votes for the next one.
+/// The same, but the late responses are for the node's current term, while it is asking for pre-votes for the
+/// next one.
 #[test]
 fn a4_pre_votes_for_the_present_term_come_late() {
     let mut cluster = Cluster::of(5);
@@ -102,8 +104,8 @@ fn a4_pre_votes_for_the_present_term_come_late() {
     assert_eq!((cluster.role(1), cluster.term(1)), (StateRole::Candidate, 2));
 }
 
-/// A5: Some nodes had the most recent log but an old term, and the others had a newer term but a shorter log. Pre-vote
-/// responses did not tell the first group about the newer term, so nobody could be elected.
+/// A5: Some nodes had the most recent log but an old term, and the others had a newer term but a shorter log.
+/// Pre-vote responses did not tell the first group about the newer term, so nobody could be elected.
 /// <https://github.com/databendlabs/openraft/issues/1796>
 /// <https://github.com/databendlabs/openraft/commit/d6a6d562>
 #[test]
@@ -116,8 +118,8 @@ fn a5_pre_vote_between_a_long_log_and_a_high_term() {
     assert!(cluster.term(1) > 7);
 }
 
-/// The same with six voters, one of which is being removed. Half of them have the latest log, and the other half the
-/// latest term. Neither half is a quorum.
+/// The same with six voters, one of which is being removed. Half of them have the latest log, and the other
+/// half the latest term. Neither half is a quorum.
 #[test]
 fn a5_halves_of_a_joint_configuration() {
     let six = Membership::of_voters((1..=6).map(NodeId));
@@ -138,8 +140,8 @@ fn a5_halves_of_a_joint_configuration() {
     }
 }
 
-/// A6: A node cleared its stored vote when it became a pre-candidate. It could then vote for a second candidate in the
-/// same term.
+/// A6: A node cleared its stored vote when it became a pre-candidate. It could then vote for a second
+/// candidate in the same term.
 /// <https://github.com/canonical/raft/commit/98d8f51>
 #[test]
 fn a6_pre_candidate_keeps_its_vote() {

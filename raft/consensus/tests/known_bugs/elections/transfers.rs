@@ -16,8 +16,8 @@ fn outcomes(cluster: &mut Cluster) -> Vec<TransferOutcome> {
     cluster.node(1).transfers.drain(..).map(|transfer| transfer.outcome).collect()
 }
 
-/// G1: The target of a leadership transfer was removed or became a learner. The transfer was not cancelled, and the
-/// leader rejected proposals until the transfer timed out.
+/// G1: The target of a leadership transfer was removed or became a learner. The transfer was not cancelled,
+/// and the leader rejected proposals until the transfer timed out.
 /// <https://github.com/etcd-io/etcd/issues/11326>
 #[test]
 fn g1_target_loses_its_vote() {
@@ -53,8 +53,8 @@ fn transfer_is_cancelled_or_redirected() {
     assert!(cluster.leads(3));
 }
 
-/// G2: The leader accepted new proposals during a leadership transfer. The target's log was therefore behind again when
-/// it started its election, and it lost.
+/// G2: The leader accepted new proposals during a leadership transfer. The target's log was therefore behind
+/// again when it started its election, and it lost.
 /// <https://github.com/redpanda-data/redpanda/issues/2606>
 /// <https://github.com/hashicorp/raft/issues/581>
 #[test]
@@ -91,8 +91,8 @@ fn g2_transfer_succeeds_while_clients_keep_writing() {
     cluster.assert_agreement();
 }
 
-/// G3: The `TimeoutNow` message was lost, or the target crashed after receiving it. The cluster had no leader for a
-/// long time.
+/// G3: The `TimeoutNow` message was lost, or the target crashed after receiving it. The cluster had no leader
+/// for a long time.
 /// <https://github.com/databendlabs/openraft/issues/2088>
 /// <https://github.com/tikv/raft-rs/issues/144>
 #[test]
@@ -133,8 +133,8 @@ fn g3_target_crashes_after_timeout_now() {
     assert!(cluster.leader().is_some());
 }
 
-/// G4: Leadership was transferred to a node immediately after it had been promoted to a voter. The target, or the nodes
-/// that it asked for votes, did not know about the promotion yet, and a node panicked.
+/// G4: Leadership was transferred to a node immediately after it had been promoted to a voter. The target, or
+/// the nodes that it asked for votes, did not know about the promotion yet, and a node panicked.
 /// <https://github.com/databendlabs/openraft/issues/1805>
 /// <https://github.com/databendlabs/openraft/issues/1806>
 /// <https://github.com/tikv/raft-rs/issues/165>
@@ -151,8 +151,8 @@ fn g4_target_was_promoted_just_now() {
     assert_eq!([1, 2, 3, 4].map(|id| knows(&cluster, id)), [true, false, false, false]);
     hand_over(&mut cluster, 4);
 
-    // n4 knows that it is a voter when it receives the `TimeoutNow` message. n2 and n3 do not know it yet, but vote for
-    // n4.
+    // n4 knows that it is a voter when it receives the `TimeoutNow` message. n2 and n3 do not know it yet,
+    // but vote for n4.
     cluster.tick(1, 1);
     for _ in 0..8 {
         cluster.deliver(|m| m.to == NodeId(4) || m.from == NodeId(4) && m.to == NodeId(1));
@@ -168,8 +168,8 @@ fn g4_target_was_promoted_just_now() {
     cluster.assert_agreement();
 }
 
-/// G5: A `TimeoutNow` message arrived long after the leader had cancelled the transfer. The target started an election
-/// with an old log, or was elected while the old leader still used its lease.
+/// G5: A `TimeoutNow` message arrived long after the leader had cancelled the transfer. The target started an
+/// election with an old log, or was elected while the old leader still used its lease.
 /// <https://github.com/tikv/raft-rs/issues/234>
 /// <https://github.com/cockroachdb/cockroach/issues/130123>
 ///
@@ -201,7 +201,8 @@ fn g5_timeout_now_arrives_late() {
     assert_eq!((cluster.leader(), cluster.term(3)), (leader, term));
 }
 
-/// G6: Proposals that arrived during a leadership transfer were dropped, and their clients were never answered.
+/// G6: Proposals that arrived during a leadership transfer were dropped, and their clients were never
+/// answered.
 /// <https://github.com/rabbitmq/ra/issues/228>
 #[test]
 fn g6_proposals_during_a_transfer_are_refused() {
@@ -222,8 +223,8 @@ fn g6_proposals_during_a_transfer_are_refused() {
     assert_eq!(cluster.applied(1), ["here, later", "passed on, later"]);
 }
 
-/// G7: A flag marked an election as requested by the leader, so that voters accept it although they still hear from
-/// that leader. Two threads shared the flag, and an ordinary election used it by mistake.
+/// G7: A flag marked an election as requested by the leader, so that voters accept it although they still
+/// hear from that leader. Two threads shared the flag, and an ordinary election used it by mistake.
 /// <https://github.com/hashicorp/raft/issues/570>
 #[test]
 fn g7_timeout_now_is_for_one_campaign() {

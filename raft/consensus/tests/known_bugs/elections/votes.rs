@@ -13,8 +13,9 @@ fn append(from: u64, to: u64, term: u64, previous: EntryId, entries: Entries) ->
     envelope(from, to, term, Message::AppendRequest { previous, entries, commit: LogIndex::ZERO })
 }
 
-/// J1: A candidate lost an election, became a follower of the winner in the same term, and forgot that it had voted for
-/// itself. When a delayed vote request arrived, it voted a second time, and the term had two leaders.
+/// J1: A candidate lost an election, became a follower of the winner in the same term, and forgot that it had
+/// voted for itself. When a delayed vote request arrived, it voted a second time, and the term had two
+/// leaders.
 /// <https://github.com/microsoft/CCF/issues/8094>
 /// <https://github.com/nats-io/nats-server/issues/7698>
 #[test]
@@ -39,8 +40,9 @@ fn j1_candidate_that_lost_remembers_its_vote() {
     refuses(&mut cluster, "when it has started again");
 }
 
-/// J3: A voter compared the candidate's log only with the entries on its own disk, while another entry was still being
-/// written. It then acknowledged this entry to the old leader, and also voted for a candidate that did not have it.
+/// J3: A voter compared the candidate's log only with the entries on its own disk, while another entry was
+/// still being written. It then acknowledged this entry to the old leader, and also voted for a candidate
+/// that did not have it.
 /// <https://github.com/nats-io/nats-server/issues/6072>
 #[test]
 fn j3_vote_and_append_come_together() {
@@ -64,8 +66,8 @@ fn j3_vote_and_append_come_together() {
     }
 }
 
-/// J4: A follower ignored appends that it had to reject when it checked whether its leader was alive. It kept sending
-/// pre-vote requests although the leader was healthy.
+/// J4: A follower ignored appends that it had to reject when it checked whether its leader was alive. It kept
+/// sending pre-vote requests although the leader was healthy.
 /// <https://github.com/redpanda-data/redpanda/issues/30817>
 #[test]
 fn j4_rejected_appends_count_as_contact_with_the_leader() {

@@ -5,8 +5,8 @@ use quorate_consensus::{Config, HardState, MemStorage, NodeId, ReadyError, StepE
 
 const ELECTION: u32 = 10;
 
-/// An earlier version of this library had this bug: the new nodes applied all commands, but never learned who the voters
-/// were. When n1 stopped, they elected nobody.
+/// An earlier version of this library had this bug: the new nodes applied all commands, but never learned who
+/// the voters were. When n1 stopped, they elected nobody.
 #[test]
 fn nodes_that_join_with_empty_storage_survive_the_loss_of_the_first() {
     let mut cluster = Cluster::with_spares(1, 4);

@@ -3,8 +3,8 @@
 use harness::{Cluster, add_learner, add_voter, kind, remove};
 use quorate_consensus::{Envelope, LogIndex, Message, NodeId, RawNode, ReadOutcome, Term};
 
-/// E5: The leader that had entered a joint configuration crashed. Its successors never left the joint configuration,
-/// left it several times, or did not tell the other nodes.
+/// E5: The leader that had entered a joint configuration crashed. Its successors never left the joint
+/// configuration, left it several times, or did not tell the other nodes.
 /// <https://github.com/etcd-io/etcd/issues/12136>
 /// <https://github.com/etcd-io/etcd/issues/14538>
 /// <https://github.com/etcd-io/etcd/issues/14545>
@@ -52,8 +52,8 @@ fn e5_leader_that_steps_down_before_it_could_leave() {
     }
 }
 
-/// In another implementation, a leader that was being removed still counted its own copy towards the majority of the
-/// new voters.
+/// In another implementation, a leader that was being removed still counted its own copy towards the majority
+/// of the new voters.
 #[test]
 fn e6_demoted_leader_counts_only_among_the_outgoing_voters() {
     let mut cluster = Cluster::of(3);
@@ -69,8 +69,8 @@ fn e6_demoted_leader_counts_only_among_the_outgoing_voters() {
     assert_eq!(cluster.committed(1), 4);
 }
 
-/// E7: A joint configuration was about to demote the leader, which therefore no longer voted for itself. If it lost its
-/// leadership before the change was finished, no leader could be elected any more.
+/// E7: A joint configuration was about to demote the leader, which therefore no longer voted for itself. If
+/// it lost its leadership before the change was finished, no leader could be elected any more.
 /// <https://github.com/scylladb/scylladb/issues/10618>
 /// <https://github.com/cowsql/raft/issues/150>
 #[test]
@@ -110,8 +110,8 @@ fn e8_read_needs_both_majorities() {
     }
 }
 
-/// E9: A single-node cluster was moved to another node. The old node crashed or stopped before the new node knew that
-/// the last step of the change was committed, and the cluster had no leader.
+/// E9: A single-node cluster was moved to another node. The old node crashed or stopped before the new node
+/// knew that the last step of the change was committed, and the cluster had no leader.
 /// <https://github.com/redpanda-data/redpanda/issues/3055>
 /// <https://github.com/microsoft/CCF/issues/5919>
 /// <https://github.com/microsoft/CCF/issues/5973>
@@ -128,8 +128,8 @@ fn e9_leader_crashes_with_the_last_step_in_its_log() {
     assert_eq!((cluster.leader(), cluster.membership(2)), (Some(2), "voters=[n2]".to_owned()));
 }
 
-/// The same, but the old leader stops after it has finished. Its successor knows that it is the only voter, whichever
-/// commit notices are lost.
+/// The same, but the old leader stops after it has finished. Its successor knows that it is the only voter,
+/// whichever commit notices are lost.
 #[test]
 fn e9_successor_of_a_removed_leader_knows_it_is_the_only_voter() {
     let mut cluster = Cluster::with_spares(1, 1);
@@ -145,8 +145,8 @@ fn e9_successor_of_a_removed_leader_knows_it_is_the_only_voter() {
     assert_eq!((cluster.leader(), cluster.membership(2)), (Some(2), "voters=[n2]".to_owned()));
 }
 
-/// E19: A node restarted during a joint configuration. It used only the new voters for elections, or for committing
-/// entries.
+/// E19: A node restarted during a joint configuration. It used only the new voters for elections, or for
+/// committing entries.
 /// <https://github.com/databendlabs/openraft/commit/6c0ccaf3>
 #[test]
 fn e19_nodes_start_again_in_a_joint_configuration() {
@@ -173,9 +173,9 @@ fn e19_nodes_start_again_in_a_joint_configuration() {
     assert_eq!(cluster.committed(1), 5);
 }
 
-/// Random schedules found this bug in an earlier version of this library: a leader had removed itself, and had more
-/// entries in its log after that. The only remaining voter did not know that the removal was committed. So it still
-/// needed the old leader's vote, and did not get it because its log was shorter.
+/// Random schedules found this bug in an earlier version of this library: a leader had removed itself, and
+/// had more entries in its log after that. The only remaining voter did not know that the removal was
+/// committed. So it still needed the old leader's vote, and did not get it because its log was shorter.
 #[test]
 fn e9_removed_leader_has_a_longer_log_than_its_successor() {
     let mut cluster = Cluster::of(2);
@@ -191,8 +191,8 @@ fn e9_removed_leader_has_a_longer_log_than_its_successor() {
     assert_eq!(cluster.leader(), Some(2));
 }
 
-/// The same, but the successor is in a later term. Pre-votes do not raise the old leader's term, so all of its refusals
-/// are of an older term.
+/// The same, but the successor is in a later term. Pre-votes do not raise the old leader's term, so all of
+/// its refusals are of an older term.
 #[test]
 fn e9_removed_leader_has_a_longer_log_and_an_older_term_than_its_successor() {
     let mut cluster = Cluster::of(2);
@@ -215,8 +215,8 @@ fn e9_removed_leader_has_a_longer_log_and_an_older_term_than_its_successor() {
     assert_eq!(cluster.leader(), Some(2));
 }
 
-/// The opposite case: the new voter has the longer log, but does not know that it is a voter. The other voter knows it,
-/// but cannot be elected without the new voter's vote.
+/// The opposite case: the new voter has the longer log, but does not know that it is a voter. The other voter
+/// knows it, but cannot be elected without the new voter's vote.
 #[test]
 fn e9_new_voter_learns_of_its_promotion_from_a_candidate() {
     let mut cluster = Cluster::with_spares(1, 1);

@@ -17,9 +17,9 @@ fn single(step: quorate_consensus::ChangeStep) -> ConfChange {
     ConfChange::single(step)
 }
 
-/// E1: A new leader proposed a membership change before it had committed an entry in its own term. An uncommitted
-/// change of the previous leader was still in some logs. The two changes were committed by majorities that did not
-/// overlap.
+/// E1: A new leader proposed a membership change before it had committed an entry in its own term. An
+/// uncommitted change of the previous leader was still in some logs. The two changes were committed by
+/// majorities that did not overlap.
 /// <https://groups.google.com/g/raft-dev/c/t4xj6dJTP6E>
 /// <https://github.com/atomix/copycat/issues/23>
 /// <https://github.com/akiradeveloper/sorock/issues/60>
@@ -50,9 +50,9 @@ fn e1_two_leaders_change_the_same_membership() {
     }
 }
 
-/// E2: A node started an election because the leader had asked it to, before it had applied a committed membership
-/// change. A majority of the old members elected it, while a majority of the new members elected another node in the
-/// same term.
+/// E2: A node started an election because the leader had asked it to, before it had applied a committed
+/// membership change. A majority of the old members elected it, while a majority of the new members elected
+/// another node in the same term.
 /// <https://github.com/tikv/raft-rs/issues/221>
 /// <https://github.com/tikv/raft-rs/issues/226>
 /// <https://github.com/etcd-io/raft/issues/456>
@@ -72,7 +72,8 @@ fn e2_unapplied_committed_changes_prevent_a_campaign() {
     assert_eq!(cluster.committed(3), 4);
     assert_eq!(cluster.membership(3), "voters=[n1 n2 n3]");
 
-    // In the membership of n3, n1 and n3 are two of three voters. In that of n2, n4 and n5, they are two of five.
+    // In the membership of n3, n1 and n3 are two of three voters. In that of n2, n4 and n5, they are two of
+    // five.
     cluster.crash(1);
     cluster.restart(1);
     cluster.partition(&[&[1, 3], &[2, 4, 5]]);
@@ -92,8 +93,9 @@ fn e2_unapplied_committed_changes_prevent_a_campaign() {
     assert!(!cluster.leads(3));
 }
 
-/// E3: A leader started a second membership change before it had applied the first one. Changes take effect only when
-/// they are applied, so the majorities before the first change and after the second did not overlap.
+/// E3: A leader started a second membership change before it had applied the first one. Changes take effect
+/// only when they are applied, so the majorities before the first change and after the second did not
+/// overlap.
 /// <https://github.com/etcd-io/etcd/issues/7625>
 /// <https://github.com/etcd-io/etcd/issues/5004>
 #[test]
@@ -111,8 +113,8 @@ fn e3_second_change_waits_until_the_first_is_applied() {
     cluster.change(1, [add_voter(5)]);
 }
 
-/// E4: A learner had been promoted to a voter but did not know it yet. It refused to vote, and without its vote no
-/// leader could be elected.
+/// E4: A learner had been promoted to a voter but did not know it yet. It refused to vote, and without its
+/// vote no leader could be elected.
 /// <https://github.com/etcd-io/etcd/issues/10998>
 /// <https://github.com/tikv/raft-rs/issues/58>
 #[test]
@@ -131,8 +133,8 @@ fn e4_learner_that_does_not_know_of_its_promotion_votes() {
     assert_eq!(cluster.membership(3), "voters=[n1 n2 n3]");
 }
 
-/// E6: A leader that was removing itself still counted its own copy towards the majority, stopped sending entries
-/// before the change was known to the others, or continued to lead afterwards.
+/// E6: A leader that was removing itself still counted its own copy towards the majority, stopped sending
+/// entries before the change was known to the others, or continued to lead afterwards.
 /// <https://github.com/etcd-io/raft/issues/77>
 /// <https://github.com/etcd-io/raft/issues/79>
 /// <https://github.com/canonical/raft/commit/7b500ab>
@@ -163,8 +165,8 @@ fn e6_leader_that_removed_itself_tells_the_others_and_steps_down() {
     }
 }
 
-/// E10: An uncommitted membership change was removed from the log by a new leader. The node continued to use that
-/// membership, or still considered a change to be in progress.
+/// E10: An uncommitted membership change was removed from the log by a new leader. The node continued to use
+/// that membership, or still considered a change to be in progress.
 /// <https://github.com/scylladb/scylladb/issues/30984>
 /// <https://github.com/canonical/raft/issues/250>
 /// <https://github.com/canonical/raft/issues/323>
@@ -196,8 +198,8 @@ fn before_and_after() -> (String, String) {
     ("voters=[n1 n2 n3] learners=[n4]".to_owned(), "voters=[n1 n2 n3 n4]".to_owned())
 }
 
-/// E11: Commands were proposed in the same batch as a membership change. They were committed by a majority of the old
-/// members even though the change was already in effect.
+/// E11: Commands were proposed in the same batch as a membership change. They were committed by a majority of
+/// the old members even though the change was already in effect.
 /// <https://github.com/databendlabs/openraft/commit/a5064712>
 #[test]
 fn e11_command_behind_a_change_needs_the_new_quorum() {
@@ -216,8 +218,8 @@ fn e11_command_behind_a_change_needs_the_new_quorum() {
     assert_eq!(cluster.committed(1), 4);
 }
 
-/// E12: A leader in a minority partition changed the membership on its side while the other side continued with its own
-/// leader. Acknowledged writes were lost, or two independent clusters existed.
+/// E12: A leader in a minority partition changed the membership on its side while the other side continued
+/// with its own leader. Acknowledged writes were lost, or two independent clusters existed.
 /// <https://github.com/RedisLabs/redisraft/issues/17>
 /// <https://github.com/RedisLabs/redisraft/issues/28>
 /// <https://github.com/RedisLabs/redisraft/issues/44>
@@ -247,8 +249,8 @@ fn e12_both_sides_of_a_partition_change_the_membership() {
     }
 }
 
-/// E13: The leader could not accept a membership change. It appended an empty entry in its place without reporting an
-/// error, and the caller waited forever.
+/// E13: The leader could not accept a membership change. It appended an empty entry in its place without
+/// reporting an error, and the caller waited forever.
 /// <https://github.com/etcd-io/raft/issues/354>
 /// <https://github.com/cockroachdb/cockroach/issues/105797>
 /// <https://github.com/etcd-io/etcd/issues/8373>
@@ -276,8 +278,8 @@ fn e13_refused_change_returns_an_error_and_appends_nothing() {
     assert_eq!(refusal(&mut cluster, 1, single(add_voter(5))), transferring);
 }
 
-/// E14: Nodes crashed when the last voter was removed, or when a member was removed while the leader was still sending
-/// entries to it.
+/// E14: Nodes crashed when the last voter was removed, or when a member was removed while the leader was
+/// still sending entries to it.
 /// <https://github.com/tikv/raft-rs/issues/290>
 /// <https://github.com/etcd-io/etcd/issues/13213>
 ///
@@ -303,7 +305,8 @@ fn e14_last_voter_is_not_removed() {
     );
 }
 
-/// In another implementation, the leader crashed when it received a response from a member that it had just removed.
+/// In another implementation, the leader crashed when it received a response from a member that it had just
+/// removed.
 #[test]
 fn e14_removed_member_still_answers() {
     let mut cluster = Cluster::of(3);
@@ -321,13 +324,14 @@ fn e14_removed_member_still_answers() {
     assert!(cluster.leads(1));
 }
 
-/// E15: An entry, a read or an election was waiting for a majority. A membership change made the required majority
-/// smaller, so that enough nodes had already answered. But nobody checked again, and the operation kept waiting.
+/// E15: An entry, a read or an election was waiting for a majority. A membership change made the required
+/// majority smaller, so that enough nodes had already answered. But nobody checked again, and the operation
+/// kept waiting.
 /// <https://github.com/tikv/raft-rs/issues/221>
 /// <https://github.com/tikv/raft-rs/issues/363>
 ///
-/// Elections are never affected, because no node starts one while a committed membership change is not applied yet
-/// (E2).
+/// Elections are never affected, because no node starts one while a committed membership change is not
+/// applied yet (E2).
 #[test]
 fn e15_smaller_quorum_completes_waiting_operations() {
     let mut cluster = Cluster::of(2);
@@ -366,8 +370,8 @@ fn e18_operations_on_a_node_without_a_cluster_are_refused() {
     assert_eq!(transfer, Err(TransferError::NotLeader { leader: None }));
 }
 
-/// E20: A new leader did not notice that its predecessor had left a membership change in the log. It started another
-/// change at the same time.
+/// E20: A new leader did not notice that its predecessor had left a membership change in the log. It started
+/// another change at the same time.
 #[test]
 fn e20_new_leader_finds_a_change_in_its_log() {
     let mut cluster = Cluster::with_spares(3, 2);

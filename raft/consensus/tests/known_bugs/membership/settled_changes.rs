@@ -27,8 +27,8 @@ fn change_until_done(cluster: &mut Cluster, steps: &[ChangeStep], wanted: &str) 
     }
 }
 
-/// The leader fails at this moment, its messages are lost, and the removed servers are shut down. The others must
-/// continue.
+/// The leader fails at this moment, its messages are lost, and the removed servers are shut down. The others
+/// must continue.
 fn go_on_without(cluster: &mut Cluster, gone: &[u64]) {
     cluster.lose_in_flight();
     gone.iter().for_each(|id| cluster.crash(*id));
@@ -46,10 +46,12 @@ fn go_on_without(cluster: &mut Cluster, gone: &[u64]) {
     assert_eq!(cluster.applied(leader).last().map(String::as_str), Some("afterwards"));
 }
 
-/// J30: A membership change was reported as complete when only the leader knew that it was committed. The leader
-/// crashed, and the remaining nodes could not elect a new one, although they were a majority of the new membership.
+/// J30: A membership change was reported as complete when only the leader knew that it was committed. The
+/// leader crashed, and the remaining nodes could not elect a new one, although they were a majority of the
+/// new membership.
 ///
-/// An earlier version of this library had this bug: n2 and n3 were two of three voters, but waited for n1 for ever.
+/// An earlier version of this library had this bug: n2 and n3 were two of three voters, but waited for n1 for
+/// ever.
 #[test]
 fn j30_third_voter_is_added_and_the_leader_dies() {
     let mut cluster = Cluster::with_spares(2, 1);
@@ -93,8 +95,8 @@ fn j30_leader_removes_itself_and_is_switched_off() {
     go_on_without(&mut cluster, &[1]);
 }
 
-/// As long as only the leader knows that the change is committed, it does not report the change as settled, although it
-/// has applied it.
+/// As long as only the leader knows that the change is committed, it does not report the change as settled,
+/// although it has applied it.
 #[test]
 fn j30_change_that_nobody_else_knows_of_is_not_settled() {
     let mut cluster = Cluster::with_spares(2, 1);
@@ -109,8 +111,8 @@ fn j30_change_that_nobody_else_knows_of_is_not_settled() {
     assert_eq!(cluster.node(2).raw().settled(), LogIndex::ZERO, "only the leader finds out");
 }
 
-/// An earlier version of this library had this bug: a change counted as settled from the moment when it was handed out
-/// until it was applied. A leader that stepped down in between kept that answer for ever.
+/// An earlier version of this library had this bug: a change counted as settled from the moment when it was
+/// handed out until it was applied. A leader that stepped down in between kept that answer for ever.
 #[test]
 fn j30_change_that_is_applied_after_stepping_down_is_not_settled() {
     let mut cluster = Cluster::of(4);

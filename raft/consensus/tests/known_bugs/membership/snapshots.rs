@@ -5,8 +5,8 @@ use quorate_consensus::{
     CampaignError, Config, EntryId, Membership, Message, NodeId, RawNode, Snapshot, StateRole, Storage,
 };
 
-/// Creates a cluster of three voters and some nodes that are not members yet. All of them read old entries from disk,
-/// so that compacted entries are really gone.
+/// Creates a cluster of three voters and some nodes that are not members yet. All of them read old entries
+/// from disk, so that compacted entries are really gone.
 fn forgetful(spares: u64) -> Cluster {
     let forget = |config: &mut Config| {
         (config.overrides.snapshot_ticks, config.max_log_bytes_in_memory) = (Some(20), 0);
@@ -19,9 +19,10 @@ fn propose(cluster: &mut Cluster, leader: u64, text: &str) {
     cluster.settle();
 }
 
-/// D7: Snapshots and the membership did not match. A second snapshot without a membership change since the first
-/// contained an old membership or none. An uncommitted change stayed in effect after a snapshot had replaced it. An old
-/// snapshot reverted a newer membership, or a newer membership was stored together with an older state.
+/// D7: Snapshots and the membership did not match. A second snapshot without a membership change since the
+/// first contained an old membership or none. An uncommitted change stayed in effect after a snapshot had
+/// replaced it. An old snapshot reverted a newer membership, or a newer membership was stored together with
+/// an older state.
 /// <https://github.com/databendlabs/openraft/issues/1808>
 /// <https://github.com/databendlabs/openraft/commit/447dc11c>
 /// <https://github.com/databendlabs/openraft/commit/dba24036>
@@ -46,8 +47,8 @@ fn d7_membership_is_kept_across_two_snapshots() {
     assert_eq!(cluster.membership(4), "voters=[n1 n2 n3 n4]");
 }
 
-/// In another implementation, an uncommitted membership change stayed in effect although a snapshot had replaced the
-/// log.
+/// In another implementation, an uncommitted membership change stayed in effect although a snapshot had
+/// replaced the log.
 #[test]
 fn d7_snapshot_discards_an_uncommitted_change() {
     let mut cluster = forgetful(1);
@@ -91,8 +92,8 @@ fn d7_older_snapshot_reverts_no_change() {
     assert_eq!(cluster.membership(3), "voters=[n1 n2 n3 n4]");
 }
 
-/// In another implementation, a node received a snapshot while it was still applying an earlier membership change.
-/// After a crash, it had the snapshot's membership together with its older state.
+/// In another implementation, a node received a snapshot while it was still applying an earlier membership
+/// change. After a crash, it had the snapshot's membership together with its older state.
 #[test]
 fn d7_change_that_is_applied_after_a_snapshot_has_come() {
     let mut cluster = Cluster::with_spares(3, 2);
@@ -114,8 +115,8 @@ fn d7_change_that_is_applied_after_a_snapshot_has_come() {
     assert_eq!((cluster.status(3).applied.0, cluster.membership(3)), (2, "voters=[n1 n2 n3 n4]".to_owned()));
 }
 
-/// D11: A snapshot was taken during a joint configuration but stored only the new voters. After it was restored, these
-/// voters made decisions without the old ones.
+/// D11: A snapshot was taken during a joint configuration but stored only the new voters. After it was
+/// restored, these voters made decisions without the old ones.
 /// <https://github.com/etcd-io/raft/commit/e515a67>
 /// <https://github.com/tikv/raft-rs/issues/416>
 #[test]
@@ -140,8 +141,8 @@ fn d11_snapshot_that_was_taken_in_a_joint_configuration() {
     assert!(!cluster.leads(4));
 }
 
-/// D12: A snapshot contained the promotion of one learner to a voter. Another learner that received this snapshot
-/// became a voter too.
+/// D12: A snapshot contained the promotion of one learner to a voter. Another learner that received this
+/// snapshot became a voter too.
 /// <https://github.com/lni/dragonboat/issues/94>
 /// <https://github.com/tikv/raft-rs/issues/269>
 /// <https://github.com/databendlabs/openraft/commit/39690593>

@@ -7,7 +7,8 @@ fn append(from: u64, to: u64, term: u64, previous: EntryId, entries: Entries, co
     envelope(from, to, term, Message::AppendRequest { previous, entries, commit: LogIndex(commit) })
 }
 
-/// J6: A follower acknowledged its complete log, including entries that the leader had not yet compared with its own.
+/// J6: A follower acknowledged its complete log, including entries that the leader had not yet compared with
+/// its own.
 /// <https://github.com/microsoft/CCF/issues/6001>
 #[test]
 fn j6_follower_acknowledges_only_up_to_the_end_of_the_append() {
@@ -23,8 +24,8 @@ fn j6_follower_acknowledges_only_up_to_the_end_of_the_append() {
     assert_eq!(cluster.terms(3), [2], "what it held was never the leader's");
 }
 
-/// J7: The leader's commit index was higher than the last entry in its append. The follower committed up to the end of
-/// its own log, and applied entries from a deposed leader.
+/// J7: The leader's commit index was higher than the last entry in its append. The follower committed up to
+/// the end of its own log, and applied entries from a deposed leader.
 /// <https://github.com/rabbitmq/ra/issues/508>
 /// <https://github.com/apache/kafka/issues/13230>
 #[test]
@@ -34,8 +35,8 @@ fn j7_follower_commits_only_up_to_the_end_of_the_append() {
     assert_eq!((cluster.committed(1), cluster.applied(1).len()), (4, 4));
 }
 
-/// J8: The leader sent entries that the follower already had. It did not count the follower's response as progress, and
-/// sent the same entries again. It never sent the next entry, at which the logs differed.
+/// J8: The leader sent entries that the follower already had. It did not count the follower's response as
+/// progress, and sent the same entries again. It never sent the next entry, at which the logs differed.
 /// <https://github.com/yugabyte/yugabyte-db/issues/32876>
 #[test]
 fn j8_append_of_known_entries_is_followed_by_the_next() {
@@ -53,8 +54,8 @@ fn j8_append_of_known_entries_is_followed_by_the_next() {
     assert_eq!(cluster.terms(3), [1, 1, 1, 1, 1, 1, 3]);
 }
 
-/// J10: A new leader's append truncated a follower's log, but the follower did not reduce its record of what was
-/// durable. It acknowledged the new entries before they were written.
+/// J10: A new leader's append truncated a follower's log, but the follower did not reduce its record of what
+/// was durable. It acknowledged the new entries before they were written.
 /// <https://github.com/rabbitmq/ra/commit/39490978>
 /// <https://github.com/ClickHouse/ClickHouse/issues/102629>
 #[test]
@@ -80,8 +81,8 @@ fn j10_truncation_lowers_the_durable_index() {
     assert_eq!(cluster.terms(1), [1; 10]);
 }
 
-/// J13: A node applied its complete log when it started. This included uncommitted entries, which another leader
-/// replaced later.
+/// J13: A node applied its complete log when it started. This included uncommitted entries, which another
+/// leader replaced later.
 /// <https://github.com/aeron-io/aeron/issues/1898>
 /// <https://github.com/goraft/raft/issues/69>
 #[test]
@@ -100,8 +101,8 @@ fn j13_restart_applies_only_what_is_committed() {
     cluster.assert_agreement();
 }
 
-/// A faulty leader sends two different logs in one term, and the second one is shorter. A later answer to a read names an
-/// entry that only the first one had.
+/// A faulty leader sends two different logs in one term, and the second one is shorter. A later answer to a
+/// read names an entry that only the first one had.
 #[test]
 fn log_that_a_faulty_leader_shortens_is_not_committed_beyond_its_end() {
     let mut cluster = Cluster::of(3);

@@ -2,9 +2,9 @@
 //!
 //! One bug has no test:
 //!
-//! - H8: The limit for messages in flight was reduced at runtime while more messages than that were in flight, and the
-//!   node panicked. By design: the `Config` of a running node cannot be changed. A smaller limit requires a restart,
-//!   after which no messages are in flight.
+//! - H8: The limit for messages in flight was reduced at runtime while more messages than that were in
+//!   flight, and the node panicked. By design: the `Config` of a running node cannot be changed. A smaller
+//!   limit requires a restart, after which no messages are in flight.
 //!   <https://github.com/tikv/raft-rs/issues/452>
 
 use harness::{Cluster, command, envelope, kind};
@@ -20,8 +20,8 @@ fn window(cluster: &Cluster, leader: u64, follower: u64) -> Progress {
     progress
 }
 
-/// H1: The counter for the size of uncommitted entries was not decreased correctly. It grew until the leader rejected
-/// every proposal.
+/// H1: The counter for the size of uncommitted entries was not decreased correctly. It grew until the leader
+/// rejected every proposal.
 /// <https://github.com/etcd-io/etcd/issues/10199>
 /// <https://github.com/cockroachdb/cockroach/issues/31618>
 #[test]
@@ -62,8 +62,8 @@ fn batch_of_commands_is_accepted_completely_or_not_at_all() {
     assert_eq!(cluster.status(1).uncommitted_bytes, 0);
 }
 
-/// An earlier version of this library had this bug: the size of the no-op entry at the beginning of a term was
-/// subtracted without having been added.
+/// An earlier version of this library had this bug: the size of the no-op entry at the beginning of a term
+/// was subtracted without having been added.
 #[test]
 fn h1_noop_entry_does_not_count_as_uncommitted_bytes() {
     let mut cluster = Cluster::of(3);
@@ -74,8 +74,8 @@ fn h1_noop_entry_does_not_count_as_uncommitted_bytes() {
     cluster.step(envelope(2, 1, 1, Message::AppendAccepted { matched: LogIndex(1) }));
     assert_eq!((cluster.committed(1), cluster.status(1).uncommitted_bytes), (1, 17), "a alone was counted");
     cluster.pass(5);
-    // n2 never had the entry that was acknowledged with its id. It has asked the leader to append one more entry, to be
-    // sure that it has received everything.
+    // n2 never had the entry that was acknowledged with its id. It has asked the leader to append one more
+    // entry, to be sure that it has received everything.
     assert_eq!((cluster.committed(1), cluster.status(1).uncommitted_bytes), (3, 0));
 }
 
@@ -91,8 +91,8 @@ fn uncommitted_bytes_remain_after_a_partial_commit() {
     assert_eq!((cluster.committed(1), cluster.status(1).uncommitted_bytes), (2, 17), "b still counts");
 }
 
-/// In another implementation, a leader with a slower disk than its followers kept all entries in memory that it had not
-/// written yet.
+/// In another implementation, a leader with a slower disk than its followers kept all entries in memory that
+/// it had not written yet.
 #[test]
 fn leader_with_a_slow_disk_limits_its_unwritten_entries() {
     let mut cluster = Cluster::with_config(3, |config| config.max_uncommitted_bytes = 100);
@@ -127,8 +127,9 @@ fn h1_uncommitted_bytes_return_to_zero_after_membership_changes() {
     }
 }
 
-/// H2: When the leader began to probe a follower again, it reset the number of messages in flight but not their size in
-/// bytes. After some lost messages, the byte limit was permanently reached and nothing more was sent.
+/// H2: When the leader began to probe a follower again, it reset the number of messages in flight but not
+/// their size in bytes. After some lost messages, the byte limit was permanently reached and nothing more was
+/// sent.
 /// <https://github.com/etcd-io/raft/issues/54>
 #[test]
 fn h2_window_of_bytes_is_empty_after_a_reset() {
@@ -150,11 +151,12 @@ fn h2_window_of_bytes_is_empty_after_a_reset() {
     cluster.assert_agreement();
 }
 
-/// H3: All messages in a full window were lost. The leader never freed their places in the window, and stopped sending.
+/// H3: All messages in a full window were lost. The leader never freed their places in the window, and
+/// stopped sending.
 /// <https://github.com/etcd-io/etcd/issues/14633>
 ///
-/// H10: After messages were lost, each heartbeat response freed only one place in the full window, or none. Replication
-/// became very slow.
+/// H10: After messages were lost, each heartbeat response freed only one place in the full window, or none.
+/// Replication became very slow.
 /// <https://github.com/etcd-io/raft/commit/dcd623a>
 #[test]
 fn h3_and_h10_full_window_opens_after_losses() {
@@ -189,8 +191,8 @@ fn h4_follower_that_has_everything_leaves_probing() {
     assert!(matches!(cluster.progress(1, 2).state, ProgressState::Replicate));
 }
 
-/// H5: Appends were lost without a connection error. The leader sent them again only together with new proposals, so
-/// without any the follower stayed behind.
+/// H5: Appends were lost without a connection error. The leader sent them again only together with new
+/// proposals, so without any the follower stayed behind.
 /// <https://github.com/etcd-io/etcd/issues/13951>
 #[test]
 fn h5_lost_appends_are_sent_again() {
@@ -204,9 +206,9 @@ fn h5_lost_appends_are_sent_again() {
     assert_eq!(cluster.progress(1, 3).matched, LogIndex(2));
 }
 
-/// The simulation found this bug in an earlier version of this library: every heartbeat response was taken as a sign
-/// that appends were lost. Each read causes a round of heartbeats. So with many reads, all entries were sent again and
-/// again to followers that were only busy writing.
+/// The simulation found this bug in an earlier version of this library: every heartbeat response was taken as
+/// a sign that appends were lost. Each read causes a round of heartbeats. So with many reads, all entries
+/// were sent again and again to followers that were only busy writing.
 #[test]
 fn h5_heartbeats_for_reads_cause_no_retransmission() {
     let mut cluster = Cluster::of(3);
@@ -274,8 +276,8 @@ fn h5_slow_disk_is_sent_each_entry_once() {
     }
 }
 
-/// In another implementation, and in an earlier version of this library, it took three heartbeats until all nodes knew
-/// the commit index if acknowledgements had been lost.
+/// In another implementation, and in an earlier version of this library, it took three heartbeats until all
+/// nodes knew the commit index if acknowledgements had been lost.
 #[test]
 fn lost_acknowledgements_cost_one_heartbeat() {
     let heartbeat_ticks = 3;
@@ -288,7 +290,8 @@ fn lost_acknowledgements_cost_one_heartbeat() {
         let mut asked = 0;
         for _ in 0..heartbeat_ticks {
             (1..=3).for_each(|id| cluster.tick(id, 1));
-            // Reads also cause heartbeats, and the responses to these are no reason to ask about lost appends.
+            // Reads also cause heartbeats, and the responses to these are no reason to ask about lost
+            // appends.
             cluster.read(1);
             while let Some(message) = cluster.network.in_flight.pop_front() {
                 asked += usize::from(message.to == NodeId(2) && kind(&message) == "append_request");

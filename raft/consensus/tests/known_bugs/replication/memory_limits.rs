@@ -47,8 +47,8 @@ impl Storage for WatchedDisk {
     }
 }
 
-/// H7: When a node started an election, it read all unapplied entries into memory at once to look for membership
-/// changes.
+/// H7: When a node started an election, it read all unapplied entries into memory at once to look for
+/// membership changes.
 /// <https://github.com/etcd-io/raft/issues/32>
 /// <https://github.com/tikv/raft-rs/issues/530>
 #[test]
@@ -78,8 +78,8 @@ fn h7_campaign_before_a_long_log_is_applied() {
     assert!((1..=1 << 20).contains(&most), "{most} bytes at once");
 }
 
-/// H11: The limit for unacknowledged messages to a follower counted messages but not bytes. A few large entries per
-/// follower used up all memory.
+/// H11: The limit for unacknowledged messages to a follower counted messages but not bytes. A few large
+/// entries per follower used up all memory.
 /// <https://github.com/cockroachdb/cockroach/issues/90314>
 #[test]
 fn h11_window_of_large_entries() {

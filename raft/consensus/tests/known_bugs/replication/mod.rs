@@ -31,8 +31,8 @@ fn cluster_with(commands: &[&str]) -> Cluster {
     cluster
 }
 
-/// B1: A leader committed an entry from an earlier term as soon as a majority had stored it. Such an entry can still be
-/// overwritten (Figure 8 of the Raft paper).
+/// B1: A leader committed an entry from an earlier term as soon as a majority had stored it. Such an entry
+/// can still be overwritten (Figure 8 of the Raft paper).
 /// <https://github.com/logcabin/logcabin/issues/44>
 /// <https://github.com/canonical/raft/commit/524f735>
 #[test]
@@ -52,8 +52,8 @@ fn b1_entry_of_an_earlier_term_on_a_majority() {
     assert_eq!(cluster.committed(1), 0);
 }
 
-/// B2: A delayed duplicate of an old append arrived. The follower truncated its log after the entries in this append,
-/// and so deleted newer entries that it had already acknowledged.
+/// B2: A delayed duplicate of an old append arrived. The follower truncated its log after the entries in this
+/// append, and so deleted newer entries that it had already acknowledged.
 /// <https://github.com/databendlabs/openraft/commit/9540c904>
 /// <https://github.com/redpanda-data/redpanda/issues/17895>
 /// <https://github.com/redpanda-data/redpanda/issues/29849>
@@ -94,8 +94,8 @@ fn b2_no_old_append_removes_anything() {
     }
 }
 
-/// B3: The entry before an append had been compacted on the leader, which then sent term 0 for it. The follower
-/// accepted this as a match, although its log did not reach that far.
+/// B3: The entry before an append had been compacted on the leader, which then sent term 0 for it. The
+/// follower accepted this as a match, although its log did not reach that far.
 /// <https://github.com/etcd-io/raft/issues/31>
 /// <https://github.com/etcd-io/raft/commit/76f1249>
 #[test]
@@ -117,13 +117,13 @@ fn b3_probe_after_compaction_matches_nothing() {
     cluster.assert_agreement();
 }
 
-/// B4: To find the last entry that its log had in common with a follower's, the leader stepped back by only one entry,
-/// or one page of entries, per message. With long logs this took very long, or never ended.
+/// B4: To find the last entry that its log had in common with a follower's, the leader stepped back by only
+/// one entry, or one page of entries, per message. With long logs this took very long, or never ended.
 /// <https://github.com/databendlabs/openraft/commit/6d53aa12>
 ///
-/// B17: After several changes of leader, the end of a follower's log conflicted with the leader's log in many terms
-/// (Figure 7 of the Raft paper). The leader needed one message for each conflicting entry, or never found the last
-/// common one.
+/// B17: After several changes of leader, the end of a follower's log conflicted with the leader's log in many
+/// terms (Figure 7 of the Raft paper). The leader needed one message for each conflicting entry, or never
+/// found the last common one.
 /// <https://github.com/etcd-io/etcd/issues/11964>
 /// <https://github.com/tikv/raft-rs/issues/367>
 #[test]
@@ -143,8 +143,8 @@ fn b4_and_b17_last_common_entry_is_found_in_few_round_trips() {
     assert!(appends <= 3, "{appends} appends for one difference");
 }
 
-/// B6: A heartbeat response arrived after newer append responses. Its older position made the leader believe that the
-/// follower had lost entries.
+/// B6: A heartbeat response arrived after newer append responses. Its older position made the leader believe
+/// that the follower had lost entries.
 /// <https://github.com/databendlabs/openraft/issues/1500>
 /// <https://github.com/databendlabs/openraft/commit/2bdfae5d>
 #[test]
@@ -160,8 +160,8 @@ fn b6_answer_to_a_heartbeat_comes_late() {
     assert_eq!((cluster.committed(1), cluster.progress(1, 2).matched), (2, LogIndex(2)));
 }
 
-/// B7: After a connection error, the leader began to probe a follower again. Then a delayed acknowledgement from before
-/// the error arrived, and the leader counted entries that the follower had not acknowledged.
+/// B7: After a connection error, the leader began to probe a follower again. Then a delayed acknowledgement
+/// from before the error arrived, and the leader counted entries that the follower had not acknowledged.
 /// <https://github.com/databendlabs/openraft/commit/cecb5de8>
 /// <https://github.com/databendlabs/openraft/commit/fbbf37b1>
 #[test]
@@ -182,11 +182,12 @@ fn b7_acknowledgement_from_before_a_reset() {
     assert_eq!(cluster.committed(1), 4, "and c is sent again");
 }
 
-/// The acknowledgement is even older: it was sent when the same node led an earlier term. The follower has lost the
-/// entry since then.
+/// The acknowledgement is even older: it was sent when the same node led an earlier term. The follower has
+/// lost the entry since then.
 #[test]
 fn b7_acknowledgement_from_an_earlier_term() {
-    // n1 and n2 had the entry 3@1, which n2 has acknowledged. Then n3 became the leader, and replaced it on n2.
+    // n1 and n2 had the entry 3@1, which n2 has acknowledged. Then n3 became the leader, and replaced it on
+    // n2.
     let mut cluster = Cluster::with_logs(&[&[1, 1, 1], &[1, 1, 2], &[1, 1, 2], &[1, 1], &[1, 1]]);
     let late = envelope(2, 1, 1, Message::AppendAccepted { matched: LogIndex(3) });
     cluster.partition(&[&[1, 4, 5], &[2, 3]]);
@@ -207,7 +208,8 @@ fn b9_committed_entries_are_kept_after_stepping_down() {
     assert_eq!((cluster.terms(1), cluster.committed(1)), (vec![1, 1], 2));
 }
 
-/// B11: A fuzzer generated append messages that made a follower read past the end of its log or of the message.
+/// B11: A fuzzer generated append messages that made a follower read past the end of its log or of the
+/// message.
 /// <https://github.com/etcd-io/etcd/issues/13603>
 #[test]
 fn b11_arbitrary_append_causes_no_panic() {
@@ -272,8 +274,8 @@ fn b13_acknowledgements_in_the_wrong_order() {
     assert_eq!((progress.matched, progress.next), (LogIndex(4), LogIndex(5)));
 }
 
-/// B16: A follower missed the message with the latest commit index. The leader sent the index again only with new
-/// entries, so without new proposals the follower never learned it.
+/// B16: A follower missed the message with the latest commit index. The leader sent the index again only with
+/// new entries, so without new proposals the follower never learned it.
 /// <https://github.com/etcd-io/raft/issues/137>
 /// <https://github.com/etcd-io/raft/issues/171>
 #[test]
@@ -289,16 +291,16 @@ fn b16_lost_commit_index_is_sent_again() {
     assert_eq!(cluster.committed(2), 2);
 }
 
-/// B18: The leader repeated an append without any delay to a follower that rejected it each time. In another case, the
-/// append ended before the first conflicting entry. The follower accepted it each time, and the leader never got any
-/// further.
+/// B18: The leader repeated an append without any delay to a follower that rejected it each time. In another
+/// case, the append ended before the first conflicting entry. The follower accepted it each time, and the
+/// leader never got any further.
 /// <https://github.com/apache/ratis/issues/1132>
 #[test]
 fn b18_follower_that_lost_its_log_causes_no_endless_retries() {
     let mut cluster = cluster_with(&["a", "b"]);
     cluster.crash(3);
-    // A node with an old id gets an empty disk. This is not allowed, but must not cause an endless exchange of
-    // messages.
+    // A node with an old id gets an empty disk. This is not allowed, but must not cause an endless exchange
+    // of messages.
     let disk = MemStorage::with_voters((1..=3).map(NodeId));
     *cluster.node(3) = Node::new(Config::new(NodeId(3), 9), disk, IoMode::AtOnce);
     cluster.propose(1, "c");

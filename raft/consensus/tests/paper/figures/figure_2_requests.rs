@@ -5,8 +5,8 @@ use quorate_consensus::{Entries, EntryId, Message, RawNode, StateRole};
 
 use crate::messages::{append, empty_append, no_pre_vote, vote_request};
 
-/// Either RPC, 1: a request with an old term is refused, and the response contains the newer term. Deviation: an append
-/// is refused with a response to a heartbeat.
+/// Either RPC, 1: a request with an old term is refused, and the response contains the newer term. Deviation:
+/// an append is refused with a response to a heartbeat.
 #[test]
 fn request_of_an_older_term_is_refused() {
     for request in [
@@ -116,7 +116,8 @@ fn refused_append_changes_nothing() {
     assert_eq!((cluster.terms(1), cluster.committed(1)), (vec![1, 2], 0));
 }
 
-/// AppendEntries 3 and 4: a conflicting entry is deleted with all entries after it. Entries that are equal stay.
+/// AppendEntries 3 and 4: a conflicting entry is deleted with all entries after it. Entries that are equal
+/// stay.
 #[test]
 fn only_conflicting_entries_are_deleted() {
     let cases: [(EntryId, &[u64], &[u64]); 6] = [
@@ -134,8 +135,8 @@ fn only_conflicting_entries_are_deleted() {
     }
 }
 
-/// AppendEntries 4: the follower acknowledges only entries up to the last one in the request, even if its own log is
-/// longer.
+/// AppendEntries 4: the follower acknowledges only entries up to the last one in the request, even if its own
+/// log is longer.
 #[test]
 fn acknowledgement_names_the_last_new_entry() {
     let mut cluster = Cluster::with_logs(&[&[1, 1, 1, 1], &[], &[]]);

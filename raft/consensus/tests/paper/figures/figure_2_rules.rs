@@ -58,7 +58,8 @@ fn follower_sends_only_responses() {
     assert_eq!(cluster.take_sent(), ["n2@1 → n1 HeartbeatResponse"]);
 }
 
-/// Followers: an append from the current leader restarts the election timer, and one from an old leader does not.
+/// Followers: an append from the current leader restarts the election timer, and one from an old leader does
+/// not.
 #[test]
 fn only_the_current_leader_restarts_the_timer() {
     for (term, stays) in [(3, true), (2, false)] {
@@ -88,8 +89,8 @@ fn granted_vote_restarts_the_timer() {
     }
 }
 
-/// Candidates: at the beginning of an election, a candidate increments its term, votes for itself, and asks all others
-/// for their votes. It does so in parallel, without waiting for responses (§5.2).
+/// Candidates: at the beginning of an election, a candidate increments its term, votes for itself, and asks
+/// all others for their votes. It does so in parallel, without waiting for responses (§5.2).
 #[test]
 fn candidate_votes_for_itself_and_asks_all_others() {
     let mut cluster = no_pre_vote(3);
@@ -111,8 +112,8 @@ fn candidate_waits_a_whole_timeout_before_it_campaigns_again() {
     assert_eq!(cluster.term(1), 2);
 }
 
-/// Leaders: a new leader informs all other servers immediately. Deviation: it sends the append of its no-op entry
-/// instead of an empty one.
+/// Leaders: a new leader informs all other servers immediately. Deviation: it sends the append of its no-op
+/// entry instead of an empty one.
 #[test]
 fn new_leader_sends_appends_to_all_followers_immediately() {
     let mut cluster = Cluster::of(5);
@@ -146,7 +147,8 @@ fn command_is_appended_first_and_applied_later() {
     assert_eq!(cluster.applied(1), ["a"]);
 }
 
-/// Leaders: if the leader's log reaches beyond a follower's nextIndex, the leader sends the entries from there on.
+/// Leaders: if the leader's log reaches beyond a follower's nextIndex, the leader sends the entries from
+/// there on.
 #[test]
 fn leader_sends_entries_from_the_next_index() {
     let mut cluster = Cluster::of(2);

@@ -51,7 +51,8 @@ fn entries_are_durable_before_they_are_acknowledged() {
     assert_eq!(cluster.take_sent(), ["n1@1 → n2 AppendAccepted matched=2"]);
 }
 
-/// Persistent state is also written before a request: a candidate's vote for itself is durable before it asks others.
+/// Persistent state is also written before a request: a candidate's vote for itself is durable before it asks
+/// others.
 #[test]
 fn candidates_own_vote_is_durable_before_it_asks() {
     let mut cluster = no_pre_vote(3);

@@ -70,8 +70,8 @@ fn entries_of_equal_index_and_term_hold_the_same_command() {
     assert_eq!((cluster.applied(2), cluster.applied(3)), (cluster.applied(1), cluster.applied(1)));
 }
 
-/// Log Matching: if two logs have the same entry, they are equal up to there, because each append is checked against
-/// the entry before it.
+/// Log Matching: if two logs have the same entry, they are equal up to there, because each append is checked
+/// against the entry before it.
 #[test]
 fn append_is_accepted_only_after_a_matching_entry() {
     let mut cluster = Cluster::with_logs(&[&[1, 1], &[], &[]]);
@@ -113,8 +113,8 @@ fn every_later_leader_has_all_committed_entries() {
     cluster.assert_agreement();
 }
 
-/// State Machine Safety: if a server has applied an entry at an index, no other server ever applies a different one
-/// there.
+/// State Machine Safety: if a server has applied an entry at an index, no other server ever applies a
+/// different one there.
 #[test]
 fn entry_applied_on_one_server_is_applied_on_all() {
     let mut cluster = Cluster::of(3);

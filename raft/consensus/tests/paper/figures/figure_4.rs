@@ -81,7 +81,8 @@ fn leader_does_not_campaign() {
     assert_eq!((cluster.role(1), cluster.term(1)), (StateRole::Leader, 1));
 }
 
-/// There is no transition from follower to leader: a server that is not a candidate ignores votes and acknowledgements.
+/// There is no transition from follower to leader: a server that is not a candidate ignores votes and
+/// acknowledgements.
 #[test]
 fn follower_does_not_become_leader() {
     let mut cluster = Cluster::of(3);
@@ -92,8 +93,8 @@ fn follower_does_not_become_leader() {
     }
 }
 
-/// A transition of the thesis (9.6): a follower that times out first asks for pre-votes, and becomes a candidate if a
-/// majority grants them.
+/// A transition of the thesis (9.6): a follower that times out first asks for pre-votes, and becomes a
+/// candidate if a majority grants them.
 #[test]
 fn pre_candidate_with_a_majority_becomes_a_candidate() {
     let mut cluster = Cluster::of(3);

@@ -1,5 +1,5 @@
-//! Figure 7: followers whose logs differ from that of a new leader. Figure 8: why entries of earlier terms are not
-//! committed by counting copies.
+//! Figure 7: followers whose logs differ from that of a new leader. Figure 8: why entries of earlier terms
+//! are not committed by counting copies.
 
 use harness::{Cluster, envelope, kind, run_after};
 use quorate_consensus::{EntryId, LogIndex, Message, RawNode};
@@ -61,7 +61,8 @@ fn figure_7_f_former_leader_of_two_terms_is_repaired() {
     becomes_equal(F);
 }
 
-/// All six at once: the followers whose logs are not more recent elect the leader, and (c) and (d) refuse to vote.
+/// All six at once: the followers whose logs are not more recent elect the leader, and (c) and (d) refuse to
+/// vote.
 #[test]
 fn figure_7_leader_is_elected_by_those_not_ahead_of_it() {
     let logs = [LEADER, A, B, C, D, E, F];
@@ -82,7 +83,8 @@ fn figure_7_leader_is_elected_by_those_not_ahead_of_it() {
     cluster.assert_agreement();
 }
 
-/// (a): S1 leads term 2, and has replicated its entry to S2. This is the no-op entry at the beginning of the term.
+/// (a): S1 leads term 2, and has replicated its entry to S2. This is the no-op entry at the beginning of the
+/// term.
 fn frame_a() -> Cluster {
     let mut cluster = Cluster::with_logs_and_config(&[&[1], &[1], &[1], &[1], &[1]], |config| {
         (config.pre_vote, config.check_quorum) = (false, false);
@@ -102,8 +104,8 @@ fn frame_b() -> Cluster {
     cluster
 }
 
-/// (c): S5 has crashed. S1 is back, leads term 4, and replicates its old entry to S3, but its new one to no other
-/// server.
+/// (c): S5 has crashed. S1 is back, leads term 4, and replicates its old entry to S3, but its new one to no
+/// other server.
 fn frame_c() -> Cluster {
     let mut cluster = frame_b();
     cluster.crash(5);
@@ -170,7 +172,8 @@ fn figure_8_d_old_entry_on_a_majority_may_be_replaced() {
     cluster.assert_agreement();
 }
 
-/// (e): as soon as a majority also has an entry of the leader's own term, both are committed, and S5 cannot be elected.
+/// (e): as soon as a majority also has an entry of the leader's own term, both are committed, and S5 cannot
+/// be elected.
 #[test]
 fn figure_8_e_entry_of_the_own_term_protects_the_old_one() {
     let mut cluster = frame_c();

@@ -1,13 +1,13 @@
-//! Chapter 3, as far as it adds something to §5: persistence and restarts (3.8), timing (3.9), leadership transfers
-//! (3.10).
+//! Chapter 3, as far as it adds something to §5: persistence and restarts (3.8), timing (3.9), leadership
+//! transfers (3.10).
 
 use harness::{Cluster, envelope, kind};
 use quorate_consensus::{EntryId, Message, NodeId, ProposeError, StateRole, TransferError};
 
 use crate::messages::{ELECTION, no_pre_vote, vote_request};
 
-/// 3.6: the leader's own copy counts towards the majority only after it was written. The copies of the others may be
-/// enough.
+/// 3.6: the leader's own copy counts towards the majority only after it was written. The copies of the others
+/// may be enough.
 #[test]
 fn leader_counts_itself_when_its_write_is_done() {
     let mut cluster = Cluster::of(3);
@@ -146,7 +146,8 @@ fn transfer_brings_the_target_up_to_date_first() {
     assert!(cluster.leads(3) && cluster.terms(3) == [1, 1, 2]);
 }
 
-/// 3.10, step 3: the target then starts an election as if its timer had expired, in a new term and without pre-votes.
+/// 3.10, step 3: the target then starts an election as if its timer had expired, in a new term and without
+/// pre-votes.
 #[test]
 fn transfer_target_campaigns_immediately() {
     let mut cluster = Cluster::of(3);
@@ -170,7 +171,8 @@ fn transfer_vote_is_granted_despite_an_active_leader() {
     }
 }
 
-/// 3.10: if the target is not elected within about an election timeout, the prior leader accepts client requests again.
+/// 3.10: if the target is not elected within about an election timeout, the prior leader accepts client
+/// requests again.
 #[test]
 fn transfer_is_aborted_after_an_election_timeout() {
     let mut cluster = Cluster::of(3);

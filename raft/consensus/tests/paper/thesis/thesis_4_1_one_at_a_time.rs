@@ -63,7 +63,8 @@ fn second_change_waits_for_the_first() {
     assert!(cluster.try_change(1, &second).is_ok());
 }
 
-/// 4.1, as corrected after publication: a leader makes no change before it has committed an entry of its own term.
+/// 4.1, as corrected after publication: a leader makes no change before it has committed an entry of its own
+/// term.
 #[test]
 fn change_waits_for_a_commit_in_the_own_term() {
     let mut cluster = Cluster::with_spares(3, 1);
@@ -101,8 +102,8 @@ fn follower_refuses_a_change() {
     assert_eq!(refused, Err(ConfChangeError::NotLeader { leader: Some(NodeId(1)) }));
 }
 
-/// 4.1: a server accepts appends from a leader that is not in its configuration. Otherwise, no server could ever be
-/// added.
+/// 4.1: a server accepts appends from a leader that is not in its configuration. Otherwise, no server could
+/// ever be added.
 #[test]
 fn append_of_an_unknown_leader_is_accepted() {
     let mut cluster = Cluster::of(1);
@@ -110,9 +111,9 @@ fn append_of_an_unknown_leader_is_accepted() {
     assert_eq!((cluster.terms(1), cluster.status(1).leader), (vec![3], Some(NodeId(2))));
 }
 
-/// 4.1: a server also votes for a candidate that is not in its configuration, because it may not know about the change
-/// yet. Deviation: only if the candidate knows a committed entry that is not applied here, because the change could be
-/// this entry.
+/// 4.1: a server also votes for a candidate that is not in its configuration, because it may not know about
+/// the change yet. Deviation: only if the candidate knows a committed entry that is not applied here, because
+/// the change could be this entry.
 #[test]
 fn unknown_candidate_gets_a_vote() {
     for (committed, said) in [
@@ -149,8 +150,8 @@ fn server_outside_its_configuration_does_not_campaign() {
     assert_eq!((cluster.role(3), cluster.take_sent().len()), (StateRole::Follower, 0));
 }
 
-/// 4.1. Deviation: since a change takes effect when it is applied, a server does not start an election before it has
-/// applied all committed changes.
+/// 4.1. Deviation: since a change takes effect when it is applied, a server does not start an election before
+/// it has applied all committed changes.
 #[test]
 fn node_with_an_unapplied_change_does_not_campaign() {
     let mut cluster = Cluster::with_spares(3, 1);

@@ -9,8 +9,8 @@ use quorate_consensus::{
 
 use crate::messages::{ELECTION, vote_request};
 
-/// 4.2.1: if a voter is added with an empty log, the cluster may not be able to commit after a failure. A learner
-/// avoids this.
+/// 4.2.1: if a voter is added with an empty log, the cluster may not be able to commit after a failure. A
+/// learner avoids this.
 #[test]
 fn learner_that_catches_up_costs_no_availability() {
     for (step, committed) in [(AddLearner(NodeId(4)), true), (AddVoter(NodeId(4)), false)] {
@@ -37,8 +37,8 @@ fn removed_leader_steps_down() {
     assert_eq!(cluster.status(2).membership, cluster.status(3).membership);
 }
 
-/// 4.2.2: the leader replicates the entry that removes it, and leads until a majority has it and knows that it is
-/// committed.
+/// 4.2.2: the leader replicates the entry that removes it, and leads until a majority has it and knows that
+/// it is committed.
 #[test]
 fn removed_leader_leads_until_the_change_is_committed() {
     let mut cluster = Cluster::of(3);
@@ -53,7 +53,8 @@ fn removed_leader_leads_until_the_change_is_committed() {
     assert!(!cluster.leads(1));
 }
 
-/// 4.2.2: alternatively, leadership is transferred first, and then the former leader is removed like any other server.
+/// 4.2.2: alternatively, leadership is transferred first, and then the former leader is removed like any
+/// other server.
 #[test]
 fn leader_may_hand_over_before_it_is_removed() {
     let mut cluster = Cluster::of(3);
@@ -64,7 +65,8 @@ fn leader_may_hand_over_before_it_is_removed() {
     assert_eq!((cluster.leader(), cluster.term(2)), (Some(2), 2));
 }
 
-/// 4.2.3: a server that has heard from a leader within the minimum election timeout does not vote, and keeps its term.
+/// 4.2.3: a server that has heard from a leader within the minimum election timeout does not vote, and keeps
+/// its term.
 #[test]
 fn nobody_votes_while_the_leader_is_alive() {
     let mut cluster = Cluster::of(3);
@@ -82,8 +84,8 @@ fn leader_ignores_vote_requests_of_a_disruptive_server() {
     assert!(cluster.leads(1) && cluster.term(1) == 1 && cluster.take_sent().is_empty());
 }
 
-/// 4.2.3: pre-votes alone are not enough, because a removed server may have a recent log. So servers that hear from a
-/// leader refuse pre-votes too.
+/// 4.2.3: pre-votes alone are not enough, because a removed server may have a recent log. So servers that
+/// hear from a leader refuse pre-votes too.
 #[test]
 fn pre_vote_of_a_removed_server_is_refused() {
     let mut cluster = Cluster::of(4);
@@ -126,7 +128,8 @@ fn whole_cluster_can_be_replaced() {
     assert_eq!(cluster.membership(3), "voters=[n3 n4]");
 }
 
-/// 4.3: a change with several steps always uses a joint configuration, and one with a single step only on request.
+/// 4.3: a change with several steps always uses a joint configuration, and one with a single step only on
+/// request.
 #[test]
 fn several_steps_make_a_joint_configuration() {
     for (steps, transition, joint) in [
@@ -140,7 +143,8 @@ fn several_steps_make_a_joint_configuration() {
     }
 }
 
-/// 4.4: a change that would leave no voter is refused, so that an operator cannot destroy the cluster by mistake.
+/// 4.4: a change that would leave no voter is refused, so that an operator cannot destroy the cluster by
+/// mistake.
 #[test]
 fn last_voter_cannot_be_removed() {
     let mut cluster = Cluster::of(1);

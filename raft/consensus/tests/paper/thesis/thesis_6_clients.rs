@@ -1,4 +1,5 @@
-//! Chapter 6, Client interaction: finding the leader (6.2), and reads (6.4). Sessions (6.3) are in the crate `quorate`.
+//! Chapter 6, Client interaction: finding the leader (6.2), and reads (6.4). Sessions (6.3) are in the crate
+//! `quorate`.
 
 use harness::{Cluster, envelope};
 use quorate_consensus::{
@@ -38,8 +39,8 @@ fn leader_with_a_quorum_stays() {
     assert!(cluster.leads(1) && cluster.term(1) == 1);
 }
 
-/// 6.2: a server forgets its leader when it starts an election, so that it does not send clients to a leader that was
-/// cut off.
+/// 6.2: a server forgets its leader when it starts an election, so that it does not send clients to a leader
+/// that was cut off.
 #[test]
 fn follower_forgets_its_leader_when_it_campaigns() {
     let mut cluster = Cluster::of(3);
@@ -84,8 +85,8 @@ fn forwarded_proposal_is_refused_if_the_next_leader_lacks_it() {
     assert_eq!(cluster.node(3).forwards.pop().unwrap().outcome, ForwardOutcome::Refused);
 }
 
-/// 6.4, step 1: a leader that has not committed an entry of its own term does not know the commit index yet, so reads
-/// wait.
+/// 6.4, step 1: a leader that has not committed an entry of its own term does not know the commit index yet,
+/// so reads wait.
 #[test]
 fn read_of_a_new_leader_waits() {
     let mut cluster = Cluster::of(3);
@@ -97,8 +98,8 @@ fn read_of_a_new_leader_waits() {
     assert_eq!((outcomes(&mut cluster, 1), outcomes(&mut cluster, 2)), (vec![], vec![]));
 }
 
-/// 6.4, step 2: the read index is the commit index at the time of the request. Later proposals do not have to be
-/// visible.
+/// 6.4, step 2: the read index is the commit index at the time of the request. Later proposals do not have to
+/// be visible.
 #[test]
 fn read_index_is_the_commit_index_at_the_request() {
     let mut cluster = Cluster::of(3);
@@ -175,8 +176,8 @@ fn reads_share_a_round() {
     assert_eq!(outcomes(&mut cluster, 1).len(), 5);
 }
 
-/// 6.4: a follower answers a read after it has asked its leader for the index. The leader takes the same steps as for
-/// its own reads.
+/// 6.4: a follower answers a read after it has asked its leader for the index. The leader takes the same
+/// steps as for its own reads.
 #[test]
 fn follower_asks_its_leader() {
     for (voters, followers) in [(5, 4), (4, 3)] {
@@ -192,8 +193,8 @@ fn follower_asks_its_leader() {
     }
 }
 
-/// 6.4: the round shows that a majority still follows the leader. The follower that asks is one of them, so with three
-/// voters no other one has to be asked.
+/// 6.4: the round shows that a majority still follows the leader. The follower that asks is one of them, so
+/// with three voters no other one has to be asked.
 #[test]
 fn follower_and_leader_are_a_majority_of_three() {
     let mut cluster = Cluster::of(3);
@@ -207,7 +208,8 @@ fn follower_and_leader_are_a_majority_of_three() {
     assert!(cluster.network.in_flight.is_empty());
 }
 
-/// 6.4.1: with a lease, a leader answers without sending a message, as long as a majority has responded recently.
+/// 6.4.1: with a lease, a leader answers without sending a message, as long as a majority has responded
+/// recently.
 #[test]
 fn leader_with_a_lease_answers_at_once() {
     let mut cluster = with_leases(3);

@@ -18,7 +18,8 @@ fn pre_vote_changes_no_term_and_no_vote() {
     assert_eq!(cluster.take_sent(), ["n2@1 → n1 PreVoteResponse granted=true"]);
 }
 
-/// 9.6: servers refuse pre-votes while they hear from a leader, so a node that comes back does not depose the leader.
+/// 9.6: servers refuse pre-votes while they hear from a leader, so a node that comes back does not depose the
+/// leader.
 #[test]
 fn pre_vote_is_refused_while_the_leader_is_alive() {
     let mut cluster = Cluster::of(3);
@@ -32,8 +33,8 @@ fn pre_vote_is_refused_while_the_leader_is_alive() {
     assert_eq!(cluster.take_sent(), ["n2@1 → n3 PreVoteResponse granted=false committed=1@1"]);
 }
 
-/// 10.2.1: the leader sends entries to its followers while it is still writing them, and may commit them before its own
-/// write is finished.
+/// 10.2.1: the leader sends entries to its followers while it is still writing them, and may commit them
+/// before its own write is finished.
 #[test]
 fn leader_writes_while_its_followers_do() {
     let mut cluster = Cluster::of(3);

@@ -56,7 +56,8 @@ impl Log {
         self.terms.push(term);
     }
 
-    /// Removes all entries after `index`. What is written of them, or is being written, does not count any more.
+    /// Removes all entries after `index`. What is written of them, or is being written, does not count any
+    /// more.
     pub(super) fn truncate(&mut self, index: LogIndex) {
         if index >= self.last().index {
             return;

@@ -1,35 +1,42 @@
 //! Raft as an executable specification: what a server must do at each step.
 //!
-//! The code follows the TLA+ specification in Ongaro's thesis (appendix B) and etcd's version of it, `etcdraft.tla`. It
-//! does not follow the code of this project, so that a mistake there is not repeated here. Fields and functions have
-//! the names that these texts give them. [`tracer`] runs the specification beside every node, and
-//! compares the two after each call.
+//! The code follows the TLA+ specification in Ongaro's thesis (appendix B) and etcd's version of it,
+//! `etcdraft.tla`. It does not follow the code of this project, so that a mistake there is not repeated here.
+//! Fields and functions have the names that these texts give them. [`tracer`] runs the specification beside
+//! every node, and compares the two after each call.
 //!
-//! The invariants of `oracle.rs` accept every state that is not harmful yet. The specification also requires the exact
-//! vote, commit index and acknowledgements. It does not cover disks that lose entries, because none does in this test.
+//! The invariants of `oracle.rs` accept every state that is not harmful yet. The specification also requires
+//! the exact vote, commit index and acknowledgements. It does not cover disks that lose entries, because none
+//! does in this test.
 //!
 //! # Amendments
-//! The published text does not cover everything that a correct server may do, or that a real server needs. These are
-//! the differences. The code refers to them by their numbers.
+//! The published text does not cover everything that a correct server may do, or that a real server needs.
+//! These are the differences. The code refers to them by their numbers.
 //!
-//! 1. **A message with a newer term may be ignored**, as if the network had lost it. A server that hears its leader does so with vote
-//!    requests (thesis §4.2.3).
-//! 2. **A term is adopted in steps** of [`Term::STEP_MAX`], so that one damaged message cannot use up all terms.
-//! 3. **A vote may be refused although the text grants it**: to keep the promise on which a leader's lease rests, or to a candidate of lower
-//!    priority. A refusal never does harm.
+//! 1. **A message with a newer term may be ignored**, as if the network had lost it. A server that hears its
+//!    leader does so with vote requests (thesis §4.2.3).
+//! 2. **A term is adopted in steps** of [`Term::STEP_MAX`], so that one damaged message cannot use up all
+//!    terms.
+//! 3. **A vote may be refused although the text grants it**: to keep the promise on which a leader's lease
+//!    rests, or to a candidate of lower priority. A refusal never does harm.
 //! 4. **Only a voter's first answer counts** for a candidate. The text counts a grant that follows a refusal.
-//! 5. **A candidate's own vote counts when it is durable**, not at once. Otherwise a crash could make it stand twice in a term.
-//! 6. **Appends and heartbeats of an older term get a heartbeat response.** It tells the old leader the newer term, which is all that the
-//!    refusal in the text is for.
-//! 7. **A heartbeat commits only what appends have shown to be equal** in this term. The text takes the leader's word, which is wrong for a
-//!    server whose disk was restored from an older copy.
-//! 8. **Refused votes teach the commit index.** Without that, two servers that need each other's votes could wait for ever.
-//! 9. **The leader's own copy counts when it is durable** (thesis §10.2.1). The text has the leader acknowledge its own entries at once.
-//! 10. **A second leader of a term is refused.** Only a stray message can cause one. The text has no such messages.
-//!     The same goes for a later leader of a single voter that has voted for itself.
-//! 11. **A change of membership is in effect when it is applied**, as in etcd, and there are joint configurations, which its text leaves out.
+//! 5. **A candidate's own vote counts when it is durable**, not at once. Otherwise a crash could make it
+//!    stand twice in a term.
+//! 6. **Appends and heartbeats of an older term get a heartbeat response.** It tells the old leader the newer
+//!    term, which is all that the refusal in the text is for.
+//! 7. **A heartbeat commits only what appends have shown to be equal** in this term. The text takes the
+//!    leader's word, which is wrong for a server whose disk was restored from an older copy.
+//! 8. **Refused votes teach the commit index.** Without that, two servers that need each other's votes could
+//!    wait for ever.
+//! 9. **The leader's own copy counts when it is durable** (thesis §10.2.1). The text has the leader
+//!    acknowledge its own entries at once.
+//! 10. **A second leader of a term is refused.** Only a stray message can cause one. The text has no such
+//!     messages. The same goes for a later leader of a single voter that has voted for itself.
+//! 11. **A change of membership is in effect when it is applied**, as in etcd, and there are joint
+//!     configurations, which its text leaves out.
 //! 12. **The answer to a read tells the commit index**, as a heartbeat does. The text has no reads.
-//! 13. **A change names the configuration that it changes**, for servers that do not know the initial one. In the text, all servers know it.
+//! 13. **A change names the configuration that it changes**, for servers that do not know the initial one. In
+//!     the text, all servers know it.
 
 mod log;
 mod membership;
@@ -167,11 +174,13 @@ impl Server {
             return self.accept(leader, self.commit_index);
         }
         if !is_committed && !self.log.holds(previous) {
-            // The leader has no entry of a later term than `previous` up to there, so the logs part no later than at this hint (§5.3).
+            // The leader has no entry of a later term than `previous` up to there, so the logs part no later
+            // than at this hint (§5.3).
             let hint = self.log.last_at_most(previous);
             return self.reply(leader, Reply::Rejected { rejected: previous.index, hint });
         }
-        // `HasNoConflict`: the log keeps what it has as long as nothing differs, also if the message names less.
+        // `HasNoConflict`: the log keeps what it has as long as nothing differs, also if the message names
+        // less.
         if let Some(first) =
             entries.iter().find(|entry| entry.id.index > self.commit_index && !self.log.holds(entry.id))
         {
@@ -214,7 +223,8 @@ impl Server {
         self.accept(leader, last.index);
     }
 
-    /// `AdvanceCommitIndex`: the last entry of the current term that a quorum has makes everything up to it committed.
+    /// `AdvanceCommitIndex`: the last entry of the current term that a quorum has makes everything up to it
+    /// committed.
     fn advance_commit_index(&mut self) {
         let agree_index = self.match_index.values().copied().chain([self.log.durable()]);
         let own = (self.id, self.log.durable());

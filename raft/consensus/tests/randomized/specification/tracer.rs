@@ -1,7 +1,8 @@
 //! Runs the specification beside a node, and panics at the first difference.
 //!
-//! The node decides when it starts an election, which proposals it accepts, and when it sends something. Everything
-//! else follows from its inputs. The specification computes it from the same inputs, and the results are compared.
+//! The node decides when it starts an election, which proposals it accepts, and when it sends something.
+//! Everything else follows from its inputs. The specification computes it from the same inputs, and the
+//! results are compared.
 
 #![expect(
     clippy::wildcard_enum_match_arm,
@@ -266,7 +267,8 @@ impl SpecificationTracer {
         ready.messages.iter().try_for_each(|envelope| self.check_request(envelope))
     }
 
-    /// `AppendEntries` and `Heartbeat`: a leader sends what is in its log, and tells no more than is committed.
+    /// `AppendEntries` and `Heartbeat`: a leader sends what is in its log, and tells no more than is
+    /// committed.
     fn check_request(&self, envelope: &Envelope) -> Result<(), String> {
         let server = &self.server;
         if envelope.term != server.current_term || server.state != State::Leader {

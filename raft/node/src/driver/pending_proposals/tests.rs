@@ -67,7 +67,8 @@ fn i4_each_waiter_gets_the_response_to_its_own_entry() {
 fn i4_another_entry_at_the_same_index_is_not_an_answer() {
     let mut pending_proposals = pending_proposals();
     let mut deposed = wait(&mut pending_proposals, 1, 2);
-    // This node becomes the leader again, and proposes a command at the same index before the first one is decided.
+    // This node becomes the leader again, and proposes a command at the same index before the first one is
+    // decided.
     let mut again = wait(&mut pending_proposals, 3, 2);
     apply(&mut pending_proposals, 1, 1, "not asked for");
     apply(&mut pending_proposals, 3, 2, "of term 3");
@@ -209,8 +210,8 @@ fn batch_with_an_overwritten_tail_resolves_as_partly_applied() {
 fn i4_proposals_of_two_terms_at_the_same_indexes_are_kept_separate() {
     let mut pending_proposals = pending_proposals();
     let mut deposed = wait_for_many(&mut pending_proposals, 1, 2, 8);
-    // Another leader has committed only the first two. Then this node becomes the leader again, and proposes new
-    // commands before the others are decided.
+    // Another leader has committed only the first two. Then this node becomes the leader again, and proposes
+    // new commands before the others are decided.
     let mut again = wait_for_many(&mut pending_proposals, 3, 5, 2);
     apply_run(&mut pending_proposals, &[(1, 1), (1, 2), (1, 3)], "of term 1");
     assert_eq!(pending_proposals.len(), 6 + 2);

@@ -1,9 +1,9 @@
 //! Log compaction: decides when the next snapshot is due, and how much of the log must stay.
 //!
-//! A follower that receives a snapshot also needs the entries after it. If the snapshot is large and the link is slow,
-//! the leader makes newer snapshots meanwhile. If it compacted the log completely each time, the follower could never
-//! continue after the snapshot that it gets. So the leader keeps the entries that its followers still need, up to a
-//! limit: see [`Options::catch_up_log_bytes`].
+//! A follower that receives a snapshot also needs the entries after it. If the snapshot is large and the link
+//! is slow, the leader makes newer snapshots meanwhile. If it compacted the log completely each time, the
+//! follower could never continue after the snapshot that it gets. So the leader keeps the entries that its
+//! followers still need, up to a limit: see [`Options::catch_up_log_bytes`].
 
 use std::{collections::VecDeque, ops::RangeInclusive, time::Duration};
 
@@ -28,7 +28,8 @@ const REPLAY_TIME_FACTOR: u32 = 2;
 /// limits, they would all make their snapshots at the same time, and clients would notice the load.
 const PERCENT: RangeInclusive<u32> = 75..=125;
 
-/// The time until a snapshot that has failed is tried again, in election timeouts. It doubles with each retry.
+/// The time until a snapshot that has failed is tried again, in election timeouts. It doubles with each
+/// retry.
 const RETRY_TIMEOUTS: u64 = 10;
 
 /// Decides when the next snapshot of the state machine is due. Only one is made at a time.
@@ -76,7 +77,8 @@ struct CompactionPoint {
 }
 
 impl Compaction {
-    /// `seed` must be different on each node of a cluster. `snapshot_index` is the last entry in the stored snapshot.
+    /// `seed` must be different on each node of a cluster. `snapshot_index` is the last entry in the stored
+    /// snapshot.
     pub(crate) fn new(options: &Options, seed: u64, snapshot_index: LogIndex) -> Self {
         let mut rng = Pcg64::seed_from_u64(seed);
         Self {
@@ -135,8 +137,8 @@ impl Compaction {
         self.begun_at_bytes = self.dispatched_bytes;
     }
 
-    /// Returns whether a snapshot from the leader is still being written. `dispatched` is the last entry that the
-    /// applier was given.
+    /// Returns whether a snapshot from the leader is still being written. `dispatched` is the last entry that
+    /// the applier was given.
     pub(crate) fn awaits_restore(&self, dispatched: LogIndex) -> bool {
         self.snapshot_index > dispatched
     }
@@ -198,9 +200,10 @@ impl Compaction {
         self.is_urgent |= self.is_enabled();
     }
 
-    /// Has the entries up to `last` removed from the log with the next snapshot, even if followers lack them. Returns
-    /// whether the stored snapshot contains them. If not, the first call for this `last` (`is_first`) makes a snapshot
-    /// due at once, even if the node makes none otherwise. Later calls only poll for the result.
+    /// Has the entries up to `last` removed from the log with the next snapshot, even if followers lack them.
+    /// Returns whether the stored snapshot contains them. If not, the first call for this `last` (`is_first`)
+    /// makes a snapshot due at once, even if the node makes none otherwise. Later calls only poll for the
+    /// result.
     pub(crate) fn discard_through(&mut self, last: LogIndex, is_first: bool) -> bool {
         self.discarded = self.discarded.max(last);
         self.is_urgent |= is_first && self.snapshot_index < last;
@@ -208,20 +211,21 @@ impl Compaction {
     }
 
     /// Returns how many entries stay in the log before the latest snapshot, which ends at `last`: the usual
-    /// ones, and those that the followers still need, within the limits. Also returns a follower
-    /// that receives its snapshot more slowly than the log grows, if there is one. It will need another snapshot.
+    /// ones, and those that the followers still need, within the limits. Also returns a follower that
+    /// receives its snapshot more slowly than the log grows, if there is one. It will need another snapshot.
     pub(crate) fn entries_to_keep(
         &mut self,
         last: LogIndex,
         followers: &[(NodeId, Progress)],
         options: &Options,
     ) -> (u64, Option<NodeId>) {
-        // The snapshot may only be a small checkpoint marker. So also consider the sizes of the snapshots that were sent.
+        // The snapshot may only be a small checkpoint marker. So also consider the sizes of the snapshots
+        // that were sent.
         let sent = followers.iter().filter_map(|(_, progress)| progress.snapshot.as_ref());
         let largest = sent.map(|sent| sent.data.size()).fold(self.snapshot_bytes, u64::max);
-        // If a follower lacks more than this, a new snapshot reaches it sooner. If its link is faster than clients
-        // write, the entries that it lacks after a snapshot are never more than the size of that snapshot. The factor
-        // of 2 leaves time to install it.
+        // If a follower lacks more than this, a new snapshot reaches it sooner. If its link is faster than
+        // clients write, the entries that it lacks after a snapshot are never more than the size of that
+        // snapshot. The factor of 2 leaves time to install it.
         let worth_keeping = largest.max(self.after_bytes).saturating_mul(2);
         let max_bytes = options.catch_up_log_bytes.min(worth_keeping);
         let usual = self.usual_base;
@@ -245,9 +249,9 @@ impl Compaction {
         (last.0 - base.0, too_slow)
     }
 
-    /// Returns the job that installs `snapshot`, and keeps `keep` of its entries. If a follower is catching up with
-    /// these, the storage must not delete them later to save room. Otherwise the follower would need another snapshot,
-    /// and the same could happen again during each transfer.
+    /// Returns the job that installs `snapshot`, and keeps `keep` of its entries. If a follower is catching
+    /// up with these, the storage must not delete them later to save room. Otherwise the follower would need
+    /// another snapshot, and the same could happen again during each transfer.
     pub(crate) fn job(
         &self,
         snapshot: Snapshot,
@@ -257,7 +261,8 @@ impl Compaction {
     ) -> WriteJob {
         let base = LogIndex(snapshot.last.index.0.saturating_sub(keep));
         let is_catching_up = |(_, progress): &(NodeId, Progress)| {
-            // It has not even reached the previous snapshot. A follower that is only a moment behind does not count.
+            // It has not even reached the previous snapshot. A follower that is only a moment behind does not
+            // count.
             let is_far_behind =
                 matches!(progress.state, ProgressState::Replicate) && progress.matched < self.snapshot_index;
             progress.covered() >= base && (progress.snapshot.is_some() || is_far_behind)
@@ -267,7 +272,8 @@ impl Compaction {
         WriteJob::Compact { snapshot: Box::new(snapshot), keep, retention_bytes }
     }
 
-    /// Lets no other snapshot begin until [`on_ended`](Self::on_ended). Returns `false` if one is in progress.
+    /// Lets no other snapshot begin until [`on_ended`](Self::on_ended). Returns `false` if one is in
+    /// progress.
     pub(crate) fn reserve(&mut self) -> bool {
         !std::mem::replace(&mut self.is_in_progress, true)
     }
@@ -286,15 +292,16 @@ impl Compaction {
     /// Records that the current snapshot has failed. It is tried again even if the log does not grow.
     pub(crate) fn on_failed(&mut self, election_ticks: u64) {
         self.on_ended();
-        // While the log grows fast, many snapshots may fail within a moment. That does not postpone the retry.
+        // While the log grows fast, many snapshots may fail within a moment. That does not postpone the
+        // retry.
         if self.retry_in.is_none() {
             self.retry_in = Some((RETRY_TIMEOUTS * election_ticks) << self.failures.min(10));
             self.failures += 1;
         }
     }
 
-    /// Returns whether no snapshot is in progress, or is still to be tried again. Unless the state machine `has_failed`,
-    /// none may be due because entries must leave the log either.
+    /// Returns whether no snapshot is in progress, or is still to be tried again. Unless the state machine
+    /// `has_failed`, none may be due because entries must leave the log either.
     pub(crate) fn is_idle(&self, has_failed: bool) -> bool {
         let is_due = self.is_urgent && self.discarded > self.snapshot_index && !has_failed;
         !is_due && self.retry_in.is_none() && !self.is_in_progress
@@ -308,8 +315,8 @@ impl Compaction {
         self.is_urgent |= self.retry_in.take_if(|ticks| *ticks == 0).is_some();
     }
 
-    /// Returns whether a snapshot up to `last` is newer than the stored one. A snapshot from the leader may have
-    /// replaced that meanwhile.
+    /// Returns whether a snapshot up to `last` is newer than the stored one. A snapshot from the leader may
+    /// have replaced that meanwhile.
     pub(crate) fn is_newer(&self, last: LogIndex) -> bool {
         last > self.snapshot_index
     }

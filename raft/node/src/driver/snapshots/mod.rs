@@ -1,7 +1,7 @@
 //! Decides when snapshots are made, and what happens with them.
 //!
-//! The applier begins a snapshot, another thread writes it as a [`SnapshotTask`], and the writer installs it. Only one is
-//! made at a time.
+//! The applier begins a snapshot, another thread writes it as a [`SnapshotTask`], and the writer installs it.
+//! Only one is made at a time.
 
 mod cancellation;
 pub(crate) mod compaction;
@@ -83,8 +83,8 @@ impl SnapshotTask {
     /// `is_cancelled` makes it fail soon.
     ///
     /// # Errors
-    /// [`StopReason`] if the storage has failed. An error or a panic while the state is written leaves only an
-    /// incomplete snapshot, so that is reported in the result.
+    /// [`StopReason`] if the storage has failed. An error or a panic while the state is written leaves only
+    /// an incomplete snapshot, so that is reported in the result.
     pub(crate) fn run(self, is_cancelled: Arc<AtomicBool>) -> Result<SnapshotMade, StopReason> {
         let SnapshotPlan { last, membership, saver } = self.plan;
         let is_copy = saver.is_none();
@@ -117,11 +117,12 @@ impl Snapshots {
         context.conditions.clear(Kind::SnapshotFailed);
     }
 
-    /// Begins a snapshot if the log has grown enough since the last one. Begins a copy of the state if a follower needs a
-    /// snapshot and the storage has none to send.
+    /// Begins a snapshot if the log has grown enough since the last one. Begins a copy of the state if a
+    /// follower needs a snapshot and the storage has none to send.
     pub(crate) fn begin_if_due(&mut self, raw: &RawNode, dispatch: &mut Dispatch, context: &Context) {
-        // A node that has joined with empty storage does not know the members until it applies the first change. A snapshot
-        // from that time would have no voters, and no follower would accept it if this node became the leader.
+        // A node that has joined with empty storage does not know the members until it applies the first
+        // change. A snapshot from that time would have no voters, and no follower would accept it if this
+        // node became the leader.
         if dispatch.failure.is_some() || raw.membership().voters.incoming.nodes().is_empty() {
             return self.refuse_requests();
         }
@@ -130,8 +131,8 @@ impl Snapshots {
         }
         self.complete_requests();
         self.compaction.is_urgent |= !self.requests.is_empty();
-        // Changes of membership are applied when their entries are given to the applier. So this is the membership as
-        // of entry `last`.
+        // Changes of membership are applied when their entries are given to the applier. So this is the
+        // membership as of entry `last`.
         let last = dispatch.last;
         let membership = raw.membership();
         let logger = context.logger();
@@ -182,7 +183,8 @@ impl Snapshots {
             self.task = Some(Box::new(task));
         }
         if report.restored > 0 && dispatch.is_durable {
-            // The storage now contains the whole state that came from the leader. Replace it with a checkpoint marker.
+            // The storage now contains the whole state that came from the leader. Replace it with a
+            // checkpoint marker.
             self.compaction.force_snapshot();
         }
     }

@@ -1,10 +1,10 @@
 //! Snapshots for followers, if the state machine stores its state itself.
 //!
-//! The storage of such a node contains only a [checkpoint marker](crate::applier::checkpoint), and no snapshot that could be
-//! sent. When a follower needs a snapshot, the consensus algorithm asks the storage for one, and gets the answer that
-//! it is not ready yet. The driver notices this, and has the state machine
-//! [begin](crate::applier::ApplyJob::BeginSnapshot) a copy of its current state. When the consensus
-//! algorithm asks again, it gets the copy. The copy is written directly to the follower's connection, and never to this
+//! The storage of such a node contains only a [checkpoint marker](crate::applier::checkpoint), and no
+//! snapshot that could be sent. When a follower needs a snapshot, the consensus algorithm asks the storage
+//! for one, and gets the answer that it is not ready yet. The driver notices this, and has the state machine
+//! [begin](crate::applier::ApplyJob::BeginSnapshot) a copy of its current state. When the consensus algorithm
+//! asks again, it gets the copy. The copy is written directly to the follower's connection, and never to this
 //! node's disk. The same happens while the stored snapshot is damaged.
 
 use std::{
@@ -29,8 +29,8 @@ use crate::{
 const IN_MEMORY_MAX: usize = 1 << 20;
 /// The size of the pieces that are passed to the thread that sends the copy.
 const PIECE_BYTES: usize = 256 << 10;
-/// The number of ticks after which a copy is dropped if no follower has needed it. Until then, a database cannot free
-/// the old state that the copy refers to.
+/// The number of ticks after which a copy is dropped if no follower has needed it. Until then, a database
+/// cannot free the old state that the copy refers to.
 const TIMEOUT_TICKS: u32 = 200;
 
 /// Shared between the storage, which is asked for a snapshot, and the driver, which has one made.
@@ -40,7 +40,8 @@ pub(crate) struct StreamedSnapshots(Arc<Mutex<StreamState>>);
 #[derive(Default)]
 struct StreamState {
     is_wanted: bool,
-    /// The snapshot for the next follower that needs one, and its age in ticks. Boxed, because most nodes never have one.
+    /// The snapshot for the next follower that needs one, and its age in ticks. Boxed, because most nodes
+    /// never have one.
     ready: Option<Box<(Snapshot, u32)>>,
 }
 
@@ -74,12 +75,14 @@ impl StreamedSnapshots {
     }
 }
 
-/// The storage that the consensus algorithm reads. It returns copies of the state instead of checkpoint markers.
+/// The storage that the consensus algorithm reads. It returns copies of the state instead of checkpoint
+/// markers.
 pub(crate) struct StreamingStorage<S> {
     pub(crate) storage: S,
     pub(crate) copies: StreamedSnapshots,
-    /// The stored snapshot, if the state on disk contained more at the start. It is not sent either: after a disaster recovery,
-    /// the log may lack entries that the state contains, so a follower that applied the log would reach another state.
+    /// The stored snapshot, if the state on disk contained more at the start. It is not sent either: after a
+    /// disaster recovery, the log may lack entries that the state contains, so a follower that applied the
+    /// log would reach another state.
     pub(crate) superseded: Option<LogIndex>,
     pub(crate) reads: Arc<StorageReads>,
 }
@@ -160,8 +163,8 @@ impl<S: Storage> Storage for StreamingStorage<S> {
     }
 }
 
-/// Returns the output of `write` as snapshot data, without storing it. `write` is called again each time the data are
-/// read.
+/// Returns the output of `write` as snapshot data, without storing it. `write` is called again each time the
+/// data are read.
 pub(crate) fn streamed(write: WriteSnapshotFn) -> io::Result<SnapshotData> {
     let mut measured = Measured { bytes: 0, kept: Some(Vec::new()) };
     write(&mut measured)?;

@@ -62,8 +62,8 @@ fn i1_a_command_that_the_next_leader_commits_is_never_refused() {
     assert_eq!(ticket.try_take(), Some(Outcome::Applied(1)));
 }
 
-/// I4: Each applied entry answered the client that had waited longest. After a change of leader, clients received
-/// responses to the commands of others.
+/// I4: Each applied entry answered the client that had waited longest. After a change of leader, clients
+/// received responses to the commands of others.
 #[test]
 fn i4_each_client_gets_its_own_response_after_a_leader_change() {
     let mut cluster = Cluster::new(3, &options());
@@ -86,8 +86,8 @@ fn i4_each_client_gets_its_own_response_after_a_leader_change() {
     }
 }
 
-/// I3: A client waited forever for its response, because the leader stepped down with the command in its log, the state
-/// machine panicked, or the node was stopped.
+/// I3: A client waited forever for its response, because the leader stepped down with the command in its log,
+/// the state machine panicked, or the node was stopped.
 /// <https://github.com/databendlabs/openraft/issues/1816>
 /// <https://github.com/databendlabs/openraft/commit/dd29c2e9>
 /// <https://github.com/databendlabs/openraft/commit/43dd8b6f>
@@ -126,8 +126,8 @@ fn i3_stopping_node_resolves_pending_commands_and_queries() {
     assert_eq!(query.try_take(), Some(refused(RefusalReason::Stopped, None)));
 }
 
-/// The command is committed, and the slow state machine is applying it. So the outcome is certain, whichever node
-/// becomes the next leader.
+/// The command is committed, and the slow state machine is applying it. So the outcome is certain, whichever
+/// node becomes the next leader.
 #[test]
 fn i1_command_being_applied_is_answered_after_the_leader_steps_down() {
     let mut cluster = Cluster::new(1, &options());

@@ -3,8 +3,8 @@
 use super::*;
 use crate::consensus::{ProgressState, Snapshot, SnapshotStatus};
 
-/// Options with which a snapshot is due after a few commands, and the log is compacted even if a follower still needs
-/// it.
+/// Options with which a snapshot is due after a few commands, and the log is compacted even if a follower
+/// still needs it.
 pub(super) fn short_log() -> Options {
     Options { compact_after_bytes: 100, catch_up_log_bytes: 0, ..options() }
 }
@@ -25,7 +25,8 @@ impl Cluster {
     }
 }
 
-/// D9: A snapshot became due while another one was still being created. It was never created, and the log kept growing.
+/// D9: A snapshot became due while another one was still being created. It was never created, and the log
+/// kept growing.
 /// <https://github.com/databendlabs/openraft/issues/1829>
 #[test]
 fn d9_snapshot_comes_due_while_another_is_made() {
@@ -66,8 +67,8 @@ fn is_snapshot(envelope: &Envelope) -> bool {
 }
 
 impl Cluster {
-    /// Applies `count` commands on node 1, which makes each snapshot that becomes due. Time passes, and the snapshot
-    /// for node 3 makes progress.
+    /// Applies `count` commands on node 1, which makes each snapshot that becomes due. Time passes, and the
+    /// snapshot for node 3 makes progress.
     fn write_while_a_snapshot_travels(&mut self, count: u32) {
         for _ in 0..count {
             self.propose(1, LONG).on_done(drop);
@@ -78,8 +79,8 @@ impl Cluster {
         }
     }
 
-    /// Returns a cluster in which node 1 is sending a snapshot to node 3, which is far behind, and that snapshot. From
-    /// now on, node 1 keeps up to `catch_up_log_bytes` of its log for followers.
+    /// Returns a cluster in which node 1 is sending a snapshot to node 3, which is far behind, and that
+    /// snapshot. From now on, node 1 keeps up to `catch_up_log_bytes` of its log for followers.
     fn with_a_snapshot_on_its_way(catch_up_log_bytes: u64) -> (Self, Arc<Snapshot>) {
         let options = Options { compact_after_bytes: 1000, ..short_log() };
         let mut cluster = Self::new(3, &options);
@@ -116,8 +117,8 @@ impl Cluster {
     }
 }
 
-/// In another library, the log was compacted while a large snapshot was being sent. The follower then needed another
-/// snapshot, again and again.
+/// In another library, the log was compacted while a large snapshot was being sent. The follower then needed
+/// another snapshot, again and again.
 #[test]
 fn follower_catches_up_from_the_log_after_a_slow_snapshot_transfer() {
     let (mut cluster, snapshot) = Cluster::with_a_snapshot_on_its_way(u64::MAX);
@@ -162,8 +163,8 @@ fn too_slow_follower_does_not_block_compaction_and_gets_a_new_snapshot() {
     assert_eq!(cluster.restored(), 2);
 }
 
-/// J19: Installing a snapshot took longer than the leader's timeout, or the leader had compacted its log again in the
-/// meantime. The follower received one snapshot after another and never caught up.
+/// J19: Installing a snapshot took longer than the leader's timeout, or the leader had compacted its log
+/// again in the meantime. The follower received one snapshot after another and never caught up.
 /// <https://github.com/ClickHouse/NuRaft/issues/121>
 /// <https://github.com/hashicorp/consul/issues/9609>
 #[test]
@@ -193,7 +194,8 @@ fn j19_slow_restore_under_steady_writes() {
 }
 
 impl Cluster {
-    /// Applies commands until node 1 compacts its log. Returns how much room its storage may then spend on kept entries.
+    /// Applies commands until node 1 compacts its log. Returns how much room its storage may then spend on
+    /// kept entries.
     fn retention_bytes(&mut self) -> u64 {
         let task = loop {
             self.propose(1, LONG).on_done(drop);

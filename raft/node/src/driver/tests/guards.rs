@@ -81,7 +81,8 @@ fn a_leader_that_is_cut_off_loses_its_guard_before_another_has_one() {
     assert!(next > token(1));
 }
 
-/// No node waits for an election timeout here, because the leader itself tells its successor to start an election.
+/// No node waits for an election timeout here, because the leader itself tells its successor to start an
+/// election.
 #[test]
 fn a_leader_that_never_hears_of_its_successor_loses_its_guard_in_time() {
     let mut timed = Timed::with_guard();
@@ -158,8 +159,8 @@ fn tokens_grow_when_the_whole_cluster_is_restarted() {
     panic!("nobody holds a guard");
 }
 
-/// The terms of a cluster that is set up from a backup begin at 1 again. Then the operator must give it a greater
-/// epoch.
+/// The terms of a cluster that is set up from a backup begin at 1 again. Then the operator must give it a
+/// greater epoch.
 #[test]
 fn the_epoch_of_the_options_counts_if_the_state_machine_has_none() {
     let mut timed =
@@ -168,7 +169,8 @@ fn the_epoch_of_the_options_counts_if_the_state_machine_has_none() {
     assert_eq!(timed.holder(), Some((NodeId(1), FencingToken { epoch: 7, term: Term(1) })));
 }
 
-/// A guard needs only the answers of the followers. A program that has overloaded its leader must not lose it.
+/// A guard needs only the answers of the followers. A program that has overloaded its leader must not lose
+/// it.
 #[test]
 fn a_leader_keeps_its_guard_while_its_state_machine_is_far_behind() {
     let mut timed = Timed::new();

@@ -162,7 +162,8 @@ fn leader_that_removes_itself_reports_success() {
     assert_eq!(cluster.node(1).status().core.role, StateRole::Follower);
 }
 
-/// A removed node is shut down. If the other nodes forgot that it was removed, they would wait for its vote for ever.
+/// A removed node is shut down. If the other nodes forgot that it was removed, they would wait for its vote
+/// for ever.
 #[test]
 fn removed_voter_is_not_needed_for_a_quorum_after_a_restart() {
     let mut cluster = Cluster::new(2, &options());

@@ -1,5 +1,5 @@
-//! Tests with several drivers that exchange messages step by step. There are no threads and no clocks, so each run is
-//! the same.
+//! Tests with several drivers that exchange messages step by step. There are no threads and no clocks, so
+//! each run is the same.
 
 use std::{
     collections::BTreeSet,
@@ -221,7 +221,8 @@ impl Cluster {
         self.nodes[id - 1] = node(NodeId(id as u64), &self.storages[id - 1], &options());
     }
 
-    /// Runs all nodes and delivers all messages, until there is nothing left to do. Returns the delivered messages.
+    /// Runs all nodes and delivers all messages, until there is nothing left to do. Returns the delivered
+    /// messages.
     fn settle(&mut self) -> Vec<Envelope> {
         let mut carried = Vec::new();
         loop {

@@ -1,4 +1,5 @@
-//! Tests with slow jobs: writes, batches, snapshots and messages finish in a random order, which depends on a seed.
+//! Tests with slow jobs: writes, batches, snapshots and messages finish in a random order, which depends on a
+//! seed.
 
 use std::collections::VecDeque;
 

@@ -94,8 +94,8 @@ fn lease_query_is_answered_when_leases_are_disabled() {
     assert_eq!(ticket.try_take(), answer(&[]));
 }
 
-/// J26: A read started at the same moment as the entry that it was waiting for was applied. The node did not notice
-/// that the entry was already applied, and the read waited for the next write.
+/// J26: A read started at the same moment as the entry that it was waiting for was applied. The node did not
+/// notice that the entry was already applied, and the read waited for the next write.
 /// <https://github.com/apache/ratis/issues/1311>
 #[test]
 fn j26_read_of_an_index_that_is_just_being_applied() {
@@ -112,7 +112,8 @@ fn j26_read_of_an_index_that_is_just_being_applied() {
     assert!(reads.iter_mut().all(|read| read.try_take() == answer(&["a"])), "no tick, and no write");
 }
 
-/// Until this test was written, a read of an index that came with a snapshot had to wait for the next heartbeat.
+/// Until this test was written, a read of an index that came with a snapshot had to wait for the next
+/// heartbeat.
 #[test]
 fn j26_read_of_an_index_that_a_snapshot_brings() {
     let mut cluster = Cluster::new(3, &compaction::short_log());

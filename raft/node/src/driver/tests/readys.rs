@@ -148,7 +148,8 @@ fn several_readys_are_written_with_one_sync() {
     assert_eq!(node.driver.status().core.durable, LogIndex(3));
 }
 
-/// In another library, a duplicated append was acknowledged at once, while its first copy was still being written.
+/// In another library, a duplicated append was acknowledged at once, while its first copy was still being
+/// written.
 #[test]
 fn an_acknowledgement_that_writes_nothing_waits_for_the_writes_before_it() {
     let mut node = Node::new();

@@ -8,17 +8,17 @@ use crate::consensus::Term;
 
 /// A fencing token: a number that identifies a leader. A later leader always has a greater one.
 ///
-/// Send it with every write that only the leader may do. The resource remembers the greatest token that it has seen,
-/// and refuses writes with a smaller one. So a former leader that does not know yet that it was replaced can do no
-/// harm.
+/// Send it with every write that only the leader may do. The resource remembers the greatest token that it
+/// has seen, and refuses writes with a smaller one. So a former leader that does not know yet that it was
+/// replaced can do no harm.
 ///
-/// Tokens are ordered by epoch, then by term. They print as `epoch-term`, such as `0-7`. For serde, and for resources
-/// that only know numbers, a token is the pair of both numbers.
+/// Tokens are ordered by epoch, then by term. They print as `epoch-term`, such as `0-7`. For serde, and for
+/// resources that only know numbers, a token is the pair of both numbers.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 #[serde(from = "(u64, u64)", into = "(u64, u64)")]
 pub struct FencingToken {
-    /// The epoch, which is compared first. If a cluster is set up again, its terms begin at 1 again, so it needs a
-    /// greater epoch. A `Server` takes the epoch from the clock when a cluster is created, and keeps
+    /// The epoch, which is compared first. If a cluster is set up again, its terms begin at 1 again, so it
+    /// needs a greater epoch. A `Server` takes the epoch from the clock when a cluster is created, and keeps
     /// it in the replicated state (`Group::begin_epoch`). For other nodes, it is
     /// [`Options::epoch`](crate::Options::epoch).
     pub epoch: u64,

@@ -16,14 +16,16 @@ use crate::{
     main_loop::clock::{Clock, SystemClock},
 };
 
-/// Tells whether this node may still act as the leader. While a guard is held, no other node of the cluster holds one.
+/// Tells whether this node may still act as the leader. While a guard is held, no other node of the cluster
+/// holds one.
 ///
-/// The guard ends when the node loses its leadership, or cannot reach a majority for a while. It never becomes valid
-/// again: if the node becomes the leader again, it gets another guard. Clones refer to the same guard.
+/// The guard ends when the node loses its leadership, or cannot reach a majority for a while. It never
+/// becomes valid again: if the node becomes the leader again, it gets another guard. Clones refer to the same
+/// guard.
 ///
 /// # Common mistakes
-/// **Checking once, then working for an hour.** Leadership can end at any time. So work in short steps, and check the
-/// guard before each of them:
+/// **Checking once, then working for an hour.** Leadership can end at any time. So work in short steps, and
+/// check the guard before each of them:
 ///
 /// ```
 /// # use quorate_node::leadership::LeadershipGuard;
@@ -37,10 +39,10 @@ use crate::{
 /// # }
 /// ```
 ///
-/// **Relying on the guard alone.** A thread can be suspended directly after `is_held` has returned `true`, and continue
-/// when another node is the leader. Then only the resource that it writes to can prevent harm. Send the
-/// [token](Self::token) with each write, and have the resource refuse a token that is smaller than the greatest one it
-/// has seen. The example `workers` shows this.
+/// **Relying on the guard alone.** A thread can be suspended directly after `is_held` has returned `true`,
+/// and continue when another node is the leader. Then only the resource that it writes to can prevent harm.
+/// Send the [token](Self::token) with each write, and have the resource refuse a token that is smaller than
+/// the greatest one it has seen. The example `workers` shows this.
 ///
 /// The [module](crate::leadership) explains why guards do not overlap, and what that requires of the clocks.
 #[derive(Clone)]
@@ -50,10 +52,11 @@ pub struct LeadershipGuard {
 }
 
 impl LeadershipGuard {
-    /// Returns whether this node may act as the leader at this moment. After `false`, the answer stays `false`.
+    /// Returns whether this node may act as the leader at this moment. After `false`, the answer stays
+    /// `false`.
     ///
-    /// This only compares the clock with the time at which the guard expires. So it is very cheap, and the answer is
-    /// right even if the node's own threads are suspended.
+    /// This only compares the clock with the time at which the guard expires. So it is very cheap, and the
+    /// answer is right even if the node's own threads are suspended.
     #[must_use]
     pub fn is_held(&self) -> bool {
         self.shared.is_held_at(self.clock.now())
@@ -106,8 +109,8 @@ impl SharedGuard {
     #[must_use]
     pub(crate) fn is_held_at(&self, now: Duration) -> bool {
         let now = nanoseconds(now);
-        // The first caller that finds the guard expired also ends it. Otherwise a late answer of the followers could
-        // renew a guard after its user was told that it has ended.
+        // The first caller that finds the guard expired also ends it. Otherwise a late answer of the
+        // followers could renew a guard after its user was told that it has ended.
         let end = |until| (now >= until).then_some(ENDED);
         self.until.fetch_update(Ordering::Relaxed, Ordering::Relaxed, end).is_err()
     }

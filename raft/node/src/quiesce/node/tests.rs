@@ -96,8 +96,8 @@ fn a_leader_stays_awake_for_a_silent_learner_unless_its_server_is_dead() {
     servers.until_quiesced();
 }
 
-/// When a server dies, many groups lose their leaders at once, and the slowest election determines when all of them
-/// work again. So no group may lose another election timeout to a split vote.
+/// When a server dies, many groups lose their leaders at once, and the slowest election determines when all
+/// of them work again. So no group may lose another election timeout to a split vote.
 #[test]
 fn after_the_death_of_its_leaders_server_every_group_soon_serves_again() {
     for seed in 0..100 {
@@ -208,8 +208,8 @@ fn a_leader_that_was_replaced_while_it_slept_answers_no_read_by_its_lease() {
     );
 }
 
-/// After any sequence of faults, commands are applied again and the group quiesces again. No lease read ever misses
-/// a command that was acknowledged before the read.
+/// After any sequence of faults, commands are applied again and the group quiesces again. No lease read ever
+/// misses a command that was acknowledged before the read.
 #[test]
 fn groups_wake_up_and_quiesce_under_random_faults() {
     for seed in 0..20 {

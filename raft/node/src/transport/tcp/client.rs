@@ -1,8 +1,8 @@
 //! Callers that are not nodes: clients, and servers that do not belong to the cluster yet.
 //!
-//! Clients connect to the same port as the nodes, and prove their [`Role`](super::Role) with a secret or a certificate. The
-//! transport does not read their requests. It passes each connection to a [`ClientAcceptor`], with a non-blocking
-//! socket, so that one thread can serve many clients.
+//! Clients connect to the same port as the nodes, and prove their [`Role`](super::Role) with a secret or a
+//! certificate. The transport does not read their requests. It passes each connection to a
+//! [`ClientAcceptor`], with a non-blocking socket, so that one thread can serve many clients.
 
 use std::time::Duration;
 
@@ -22,8 +22,8 @@ pub trait ClientAcceptor: Send + Sync {
     /// Accepts a new client. Its connection does not block, and this call must not either.
     fn accept(&self, connection: Connection);
 
-    /// Returns whether the transport was told all [predecessors](super::TcpTransport::add_predecessor) of the cluster. Until
-    /// then, clients that expect another cluster are asked to try again later.
+    /// Returns whether the transport was told all [predecessors](super::TcpTransport::add_predecessor) of the
+    /// cluster. Until then, clients that expect another cluster are asked to try again later.
     fn knows_predecessors(&self) -> bool;
 }
 
@@ -43,10 +43,11 @@ pub struct ServerConnection {
     pub node: NodeId,
 }
 
-/// Connects to the server at `address`, which may be a host name. The timeouts of `options` apply. Later reads and
-/// writes fail after `timeout`.
+/// Connects to the server at `address`, which may be a host name. The timeouts of `options` apply. Later
+/// reads and writes fail after `timeout`.
 ///
-/// If a cluster is `expected`, servers of other clusters refuse the connection, unless they were restored from it.
+/// If a cluster is `expected`, servers of other clusters refuse the connection, unless they were restored
+/// from it.
 pub fn connect_to_server(
     address: &str,
     options: &TcpOptions,
@@ -74,7 +75,8 @@ pub fn connect_to_server(
     Ok(ServerConnection { reading, writing, socket, max_request_bytes: max_message_bytes, cluster, node })
 }
 
-/// Returns the error for a client that has `expected` a cluster, and was refused by a server of the cluster `found`.
+/// Returns the error for a client that has `expected` a cluster, and was refused by a server of the cluster
+/// `found`.
 fn explain_refusal(code: u8, expected: u64, found: u64) -> ConnectError {
     let reason = ConnectionRefusal::of(code);
     if reason == ConnectionRefusal::Cluster {

@@ -1,7 +1,7 @@
 //! A connection: a socket, the [`Codec`] that encrypts its bytes, and a buffer for each direction.
 //!
-//! Peers, clients and snapshots all use it. It blocks during its handshake. After that, it either [still does](Connection::blocking),
-//! or is [served by a poller](Connection::nonblocking).
+//! Peers, clients and snapshots all use it. It blocks during its handshake. After that, it either [still
+//! does](Connection::blocking), or is [served by a poller](Connection::nonblocking).
 
 use std::{
     io::{self, ErrorKind, Read, Write as _},
@@ -32,7 +32,8 @@ const KEPT_BYTES: usize = 4 << 20;
 
 /// The two directions of a connection, which different threads can use.
 ///
-/// All reads and writes of the handshake share one deadline, so the other side cannot delay it by sending single bytes.
+/// All reads and writes of the handshake share one deadline, so the other side cannot delay it by sending
+/// single bytes.
 pub struct Connection {
     /// The receiving direction.
     pub reading: ReadHalf,
@@ -132,8 +133,8 @@ impl ReadHalf {
         self.is_ending |= event.is_closed;
     }
 
-    /// Reads once into `buffer`, and adds the decrypted bytes to `data`. Returns how many bytes it has read. At the end of
-    /// the stream, the error is [`UnexpectedEof`](ErrorKind::UnexpectedEof).
+    /// Reads once into `buffer`, and adds the decrypted bytes to `data`. Returns how many bytes it has read.
+    /// At the end of the stream, the error is [`UnexpectedEof`](ErrorKind::UnexpectedEof).
     pub(super) fn fill(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         loop {
             match self.socket.read(buffer) {
@@ -145,7 +146,8 @@ impl ReadHalf {
         }
     }
 
-    /// Like [`fill`](Self::fill), for a connection that a poller serves. Returns whether any bytes had arrived.
+    /// Like [`fill`](Self::fill), for a connection that a poller serves. Returns whether any bytes had
+    /// arrived.
     pub fn try_fill(&mut self, buffer: &mut [u8]) -> io::Result<bool> {
         if !self.is_readable {
             return Ok(false);
@@ -154,7 +156,8 @@ impl ReadHalf {
             Err(error) if error.kind() == ErrorKind::WouldBlock => 0,
             count => count?,
         };
-        // If more bytes arrive, there is another event. But there is no second event for the end of the connection.
+        // If more bytes arrive, there is another event. But there is no second event for the end of the
+        // connection.
         self.is_readable = count == buffer.len() || (count > 0 && self.is_ending);
         Ok(count > 0)
     }
@@ -211,7 +214,8 @@ impl WriteHalf {
         self.unsent.len() - self.sent
     }
 
-    /// Sends as much as the socket accepts without waiting. Returns whether that was all. If not, the poller reports when it has room.
+    /// Sends as much as the socket accepts without waiting. Returns whether that was all. If not, the poller
+    /// reports when it has room.
     pub fn try_flush(&mut self) -> io::Result<bool> {
         match self.flush() {
             Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(false),

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use crate::env::Instant;
 
-/// A longer wait is shortened to this, which is a century. An `Instant` cannot express `Duration::MAX` from now.
+/// A longer wait is shortened to this, which is a century. An `Instant` cannot express `Duration::MAX` from
+/// now.
 const WAIT_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
 /// The time at which an operation on the network fails.
@@ -20,8 +21,8 @@ impl Deadline {
         self.0
     }
 
-    /// Returns the remaining time, or `None` if the deadline has passed. The result is never zero, which sockets would
-    /// take for "no limit".
+    /// Returns the remaining time, or `None` if the deadline has passed. The result is never zero, which
+    /// sockets would take for "no limit".
     pub(super) fn remaining(self) -> Option<Duration> {
         Some(self.0 - Instant::now()).filter(|remaining| !remaining.is_zero())
     }

@@ -1,7 +1,8 @@
 //! The frames in which all data on a connection is sent.
 //!
-//! A frame consists of a checksum, a length, a kind, and a body. `docs/wire-format.md` specifies them. The checksum
-//! covers everything after it, so that data which was changed on the network is not taken for a message.
+//! A frame consists of a checksum, a length, a kind, and a body. `docs/wire-format.md` specifies them. The
+//! checksum covers everything after it, so that data which was changed on the network is not taken for a
+//! message.
 
 use std::{io, mem};
 
@@ -20,13 +21,14 @@ pub enum Kind {
     Message = 1,
     /// Asks whether the other side is alive. Contains 8 bytes, which the answer repeats.
     Ping = 2,
-    /// The answer to a `Ping`, with the same bytes. An empty one is sent without a `Ping`, to show that its sender is
-    /// alive while it prepares an answer.
+    /// The answer to a `Ping`, with the same bytes. An empty one is sent without a `Ping`, to show that its
+    /// sender is alive while it prepares an answer.
     Pong = 3,
-    /// Starts the transfer of a snapshot. Contains its group, the size of its data, and its message without the data.
+    /// Starts the transfer of a snapshot. Contains its group, the size of its data, and its message without
+    /// the data.
     SnapshotHead = 4,
-    /// The number of bytes of the snapshot's data that the receiver has, and their checksum. The sender continues from
-    /// there.
+    /// The number of bytes of the snapshot's data that the receiver has, and their checksum. The sender
+    /// continues from there.
     SnapshotWanted = 5,
     /// The receiver does not accept the snapshot.
     SnapshotRefused = 6,
@@ -126,7 +128,8 @@ impl FrameReader {
         Self { reading, taken: 0, buffer: vec![0; READ_BYTES], max_bytes }
     }
 
-    /// Waits for the next frame. Memory is allocated as the data arrives, not for the announced length at once.
+    /// Waits for the next frame. Memory is allocated as the data arrives, not for the announced length at
+    /// once.
     pub fn read_next(&mut self) -> Result<Frame, FrameError> {
         loop {
             if let Some((kind, body, size)) = first_of(&self.reading.data[self.taken..], self.max_bytes)? {

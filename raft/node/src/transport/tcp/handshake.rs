@@ -1,7 +1,8 @@
-//! The handshake between nodes: both sides introduce themselves and check each other before they send anything else.
+//! The handshake between nodes: both sides introduce themselves and check each other before they send
+//! anything else.
 //!
-//! The caller sends its hello first, and the other side answers with its own. Each side closes the connection if it
-//! does not accept the other. The side that answers also checks clients here.
+//! The caller sends its hello first, and the other side answers with its own. Each side closes the connection
+//! if it does not accept the other. The side that answers also checks clients here.
 
 use std::{io, sync::atomic::Ordering};
 
@@ -23,11 +24,13 @@ pub(super) fn initiate(
 ) -> Result<Hello, ConnectError> {
     send_hello(shared, connection, purpose.code(), expected)?;
     let answer = Hello::read(&mut connection.reading)?;
-    // A server without a node has no identity to check, and a successor belongs to another cluster in any case.
+    // A server without a node has no identity to check, and a successor belongs to another cluster in any
+    // case.
     if answer.own.node == NodeId(0) || answer.code == ConnectionRefusal::Predecessor.code() {
         return Err(ConnectError::refused_by_peer(answer.code));
     }
-    // Check the identity before the code, because a wrong identity explains more than the reason for a refusal.
+    // Check the identity before the code, because a wrong identity explains more than the reason for a
+    // refusal.
     check_cluster(answer.own.cluster, shared.identity.cluster)?;
     if answer.own.node != expected {
         return Err(ConnectError::other_node(answer.own.node, expected));
@@ -63,7 +66,8 @@ pub(super) fn respond(shared: &Shared, connection: &mut Connection) -> Result<Op
 fn check_node(shared: &Shared, connection: &Connection, call: &Hello) -> Result<Caller, ConnectError> {
     let Identity { cluster, node, incarnation } = call.own;
     let own = shared.identity;
-    // This comes first, because even a refused node has an effect: its call keeps a new server from creating a cluster.
+    // This comes first, because even a refused node has an effect: its call keeps a new server from creating
+    // a cluster.
     connection.reading.codec.check_identity(&call.own)?;
     if own.node == NodeId(0) {
         if cluster != 0 {

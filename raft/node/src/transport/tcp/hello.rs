@@ -1,7 +1,7 @@
 //! The hello, which is the first message in each direction of a connection.
 //!
-//! `docs/wire-format.md` specifies the format. All hellos have the same length, so no memory is allocated for an
-//! unknown caller.
+//! `docs/wire-format.md` specifies the format. All hellos have the same length, so no memory is allocated for
+//! an unknown caller.
 
 use std::{
     fmt,
@@ -37,14 +37,14 @@ pub(super) const SECRET_MAGIC: [u8; 8] = *b"quorate+";
 /// The identity with which a node introduces itself, as the caller and as the callee.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Identity {
-    /// The id of the cluster. It can be any number, but must be the same on all nodes. It prevents connections between
-    /// different clusters when addresses are mixed up.
+    /// The id of the cluster. It can be any number, but must be the same on all nodes. It prevents
+    /// connections between different clusters when addresses are mixed up.
     pub cluster: u64,
     /// The node's id.
     pub node: NodeId,
-    /// A random number that was chosen when the node's storage was created, and is stored there. If a node comes back
-    /// with another one, it has lost its data, including votes and entries that it had acknowledged. Its peers then
-    /// refuse it.
+    /// A random number that was chosen when the node's storage was created, and is stored there. If a node
+    /// comes back with another one, it has lost its data, including votes and entries that it had
+    /// acknowledged. Its peers then refuse it.
     ///
     /// Take it from `DiskStorage::incarnation`. For storage in memory, draw a new
     /// random number whenever you create the storage. **With a constant, nobody notices the loss.**
@@ -60,8 +60,8 @@ impl fmt::Display for Identity {
 /// The first message of either side. It names the sender, and the node that the sender expects to talk to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Hello {
-    /// In the caller's hello, its [`Purpose`] or [`CLIENT`]. In the answer, [`ACCEPTED`] or the reason for refusing the
-    /// connection.
+    /// In the caller's hello, its [`Purpose`] or [`CLIENT`]. In the answer, [`ACCEPTED`] or the reason for
+    /// refusing the connection.
     pub(super) code: u8,
     pub(super) own: Identity,
     pub(super) other: NodeId,
@@ -69,8 +69,8 @@ pub(super) struct Hello {
     pub(super) max_message_bytes: usize,
     /// How long the sender waits for data before it considers the connection broken.
     pub(super) idle: Duration,
-    /// A random number that the sender's transport chose when it was started. It tells two processes with the same data
-    /// apart.
+    /// A random number that the sender's transport chose when it was started. It tells two processes with the
+    /// same data apart.
     pub(super) boot_id: u64,
 }
 
@@ -86,7 +86,8 @@ pub(super) enum SecurityMode {
 }
 
 impl SecurityMode {
-    /// Returns the protection that the first bytes of a connection show, or `None` if they are not from a node.
+    /// Returns the protection that the first bytes of a connection show, or `None` if they are not from a
+    /// node.
     fn of(first: &[u8]) -> Option<Self> {
         match first {
             _ if first.starts_with(&MAGIC) => Some(Self::None),
@@ -182,8 +183,8 @@ pub(super) fn first_bytes(magic: [u8; 8], code: u8) -> [u8; LENGTH] {
     bytes
 }
 
-/// Reads the first bytes of the other side, and checks its protection and its version. Their number is the same with and
-/// without a secret. So each side can report that the other one uses a different protection.
+/// Reads the first bytes of the other side, and checks its protection and its version. Their number is the
+/// same with and without a secret. So each side can report that the other one uses a different protection.
 pub(super) fn read_first_bytes(
     reader: &mut impl Read,
     ours: SecurityMode,

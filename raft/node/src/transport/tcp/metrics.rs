@@ -9,8 +9,8 @@ use super::{
 };
 use crate::metrics::{Encoder, MetricSource, Metrics};
 
-/// The metrics of a transport, which `docs/metrics.md` lists. [Add](Metrics::add) them to those of a node, or print them by
-/// themselves. They do not keep the transport running.
+/// The metrics of a transport, which `docs/metrics.md` lists. [Add](Metrics::add) them to those of a node, or
+/// print them by themselves. They do not keep the transport running.
 #[derive(Clone)]
 pub struct TcpMetrics(pub(super) Arc<Shared>);
 

@@ -2,40 +2,46 @@
 //!
 //! # How it works
 //!
-//! - Connections are used in one direction. Each node opens a connection to each peer to send messages, and receives
-//!   messages on the connections that its peers open. So the nodes never have to choose between two connections, and a
-//!   node that can only connect, or only accept connections, still works in one direction. The other direction of a
-//!   connection only carries the answer to the hello and the answers to pings.
+//! - Connections are used in one direction. Each node opens a connection to each peer to send messages, and
+//!   receives messages on the connections that its peers open. So the nodes never have to choose between two
+//!   connections, and a node that can only connect, or only accept connections, still works in one direction.
+//!   The other direction of a connection only carries the answer to the hello and the answers to pings.
 //! - Both sides check the version of the protocol, the cluster, the node, and the incarnation of its storage
-//!   ([`Identity`]). If a node comes back with an empty disk under its old id, all peers that have met it before refuse
-//!   it. They remember it across their own restarts in the file [`TcpOptions::incarnations`]. A peer that has never
-//!   been connected to the node cannot notice the loss, so give a node with an empty disk a new id in any case.
-//! - Each process chooses a random number when it starts, and sends it in its hellos. If two processes alternately
-//!   connect with the id and the storage of the same node, somebody has started a copy of its data directory. This is
-//!   dangerous, because together they could vote twice. All peers then log an error, and accept neither process until
-//!   one of them is stopped.
-//! - The length of a frame is checked before memory is allocated for it, and a checksum protects its contents. An
-//!   unknown caller can use one connection and a few kilobytes, for at most [`TcpOptions::timeout`].
-//! - A main loop writes small messages directly if the connection accepts them without blocking. One thread writes the
-//!   rest for all peers, and reads all that arrives.
-//! - The queue of each peer is limited. When it is full, the oldest messages are dropped. If a peer cannot be reached,
-//!   its queue is emptied after each attempt to connect. Votes, heartbeats and answers overtake the entries that wait.
-//! - If a peer's connection to this node has ended, and this node cannot connect to the peer either, the peer is
-//!   [reported as down](crate::Handle::report_down) to all groups. When a process ends, both happen within a round trip.
+//!   ([`Identity`]). If a node comes back with an empty disk under its old id, all peers that have met it
+//!   before refuse it. They remember it across their own restarts in the file [`TcpOptions::incarnations`]. A
+//!   peer that has never been connected to the node cannot notice the loss, so give a node with an empty disk
+//!   a new id in any case.
+//! - Each process chooses a random number when it starts, and sends it in its hellos. If two processes
+//!   alternately connect with the id and the storage of the same node, somebody has started a copy of its
+//!   data directory. This is dangerous, because together they could vote twice. All peers then log an error,
+//!   and accept neither process until one of them is stopped.
+//! - The length of a frame is checked before memory is allocated for it, and a checksum protects its
+//!   contents. An unknown caller can use one connection and a few kilobytes, for at most
+//!   [`TcpOptions::timeout`].
+//! - A main loop writes small messages directly if the connection accepts them without blocking. One thread
+//!   writes the rest for all peers, and reads all that arrives.
+//! - The queue of each peer is limited. When it is full, the oldest messages are dropped. If a peer cannot be
+//!   reached, its queue is emptied after each attempt to connect. Votes, heartbeats and answers overtake the
+//!   entries that wait.
+//! - If a peer's connection to this node has ended, and this node cannot connect to the peer either, the peer
+//!   is [reported as down](crate::Handle::report_down) to all groups. When a process ends, both happen within
+//!   a round trip.
 //! - A snapshot is sent on a separate connection, so that heartbeats do not have to wait for it. The receiver
-//!   acknowledges each piece. A transfer may take as long as it needs, and only ends if no data arrives. If the
-//!   connection breaks, the next one continues where it stopped.
-//! - The names of all threads begin with the node's: `n1-listen` accepts connections, and `n1-poller` serves them. Other
-//!   threads exist only for a while: `n1-dial-n2` connects to n2, `n1-snap-n2` sends it snapshots, and `n1-caller` shakes hands with
-//!   a caller or receives its snapshot. Failed operations are repeated with exponential backoff.
+//!   acknowledges each piece. A transfer may take as long as it needs, and only ends if no data arrives. If
+//!   the connection breaks, the next one continues where it stopped.
+//! - The names of all threads begin with the node's: `n1-listen` accepts connections, and `n1-poller` serves
+//!   them. Other threads exist only for a while: `n1-dial-n2` connects to n2, `n1-snap-n2` sends it
+//!   snapshots, and `n1-caller` shakes hands with a caller or receives its snapshot. Failed operations are
+//!   repeated with exponential backoff.
 //!
 //! # Access control
 //!
-//! - With a secret, all processes that know the cluster's secret can be nodes: [`TcpOptions::secret`]. This is the simple way.
-//! - With TLS, a process needs a certificate of the cluster's certificate authority, and can only be the node that the
-//!   certificate names: `TcpOptions::tls`, with the feature `tls`.
-//! - Without either, **everybody who can reach the address can pretend to be any node**, and then read all messages,
-//!   vote, and add entries. In this case, the transport listens only on loopback addresses, unless
+//! - With a secret, all processes that know the cluster's secret can be nodes: [`TcpOptions::secret`]. This
+//!   is the simple way.
+//! - With TLS, a process needs a certificate of the cluster's certificate authority, and can only be the node
+//!   that the certificate names: `TcpOptions::tls`, with the feature `tls`.
+//! - Without either, **everybody who can reach the address can pretend to be any node**, and then read all
+//!   messages, vote, and add entries. In this case, the transport listens only on loopback addresses, unless
 //!   [`TcpOptions::insecure`] is set. Checksums detect accidental changes, but not attacks.
 //!
 //! The guide's page on security (`docs/guide/security.md`) explains what each of them protects against.
@@ -187,8 +193,9 @@ use crate::{
     util::codec,
 };
 
-/// The TCP transport of a server. It accepts connections from its peers and connects to them. Clones refer to the same
-/// transport. Its threads end when the last clone is dropped, or when [`stop`](Self::stop) is called.
+/// The TCP transport of a server. It accepts connections from its peers and connects to them. Clones refer to
+/// the same transport. Its threads end when the last clone is dropped, or when [`stop`](Self::stop) is
+/// called.
 #[derive(Clone)]
 pub struct TcpTransport {
     running: Arc<Running>,
@@ -199,8 +206,8 @@ struct Running(Arc<Shared>);
 
 impl TcpTransport {
     /// Creates a transport that listens on `listen`. It does not connect to any peer yet. Without a
-    /// [secret](TcpOptions::secret) and without TLS, it only listens on addresses that other machines cannot reach,
-    /// unless [`TcpOptions::insecure`] is set. It needs a file for [`TcpOptions::incarnations`].
+    /// [secret](TcpOptions::secret) and without TLS, it only listens on addresses that other machines cannot
+    /// reach, unless [`TcpOptions::insecure`] is set. It needs a file for [`TcpOptions::incarnations`].
     ///
     /// # Errors
     /// Returns a [`TcpError`] if the transport cannot be started. No thread is left running then.
@@ -222,8 +229,8 @@ impl TcpTransport {
         bound
     }
 
-    /// Like [`bind`](Self::bind), for a server, which shares its registry of conditions. If it does not know yet which node it will
-    /// be, its identity has only zeros, and the transport accepts only clients.
+    /// Like [`bind`](Self::bind), for a server, which shares its registry of conditions. If it does not know
+    /// yet which node it will be, its identity has only zeros, and the transport accepts only clients.
     #[doc(hidden)]
     pub fn bind_with(
         listen: impl ToSocketAddrs,
@@ -301,45 +308,46 @@ impl TcpTransport {
         self.running.0.local_address
     }
 
-    /// Sets the address of `node`, as `host:port`. The name is resolved again for each attempt to connect. Replaces the
-    /// node's earlier address. Does nothing if `node` is this node.
+    /// Sets the address of `node`, as `host:port`. The name is resolved again for each attempt to connect.
+    /// Replaces the node's earlier address. Does nothing if `node` is this node.
     ///
-    /// If the node cannot be reached there, the transport also tries the address that the node has last announced itself
-    /// ([`TcpOptions::address`]).
+    /// If the node cannot be reached there, the transport also tries the address that the node has last
+    /// announced itself ([`TcpOptions::address`]).
     pub fn set_peer(&self, node: NodeId, address: impl Into<String>) {
         self.running.0.removed.write().remove(&node);
         self.running.0.set_peer(node, address.into());
     }
 
-    /// Removes a peer: closes the connections to it and drops messages for it. The node can still connect and send
-    /// messages, because it may not know yet that it was removed from the cluster. If it
-    /// announces its [address](TcpOptions::address), it even becomes a peer again. Use [`refuse_peer`](Self::refuse_peer) to prevent both.
+    /// Removes a peer: closes the connections to it and drops messages for it. The node can still connect and
+    /// send messages, because it may not know yet that it was removed from the cluster. If it announces its
+    /// [address](TcpOptions::address), it even becomes a peer again. Use [`refuse_peer`](Self::refuse_peer)
+    /// to prevent both.
     pub fn remove_peer(&self, node: NodeId) {
         self.running.0.remove_peer(node);
     }
 
     /// Removes a peer like [`remove_peer`](Self::remove_peer), and refuses its connections until
-    /// [`set_peer`](Self::set_peer) is called for it again. Use this for a node that was removed from the cluster. Call
-    /// it on all remaining nodes, and again after each of their restarts.
+    /// [`set_peer`](Self::set_peer) is called for it again. Use this for a node that was removed from the
+    /// cluster. Call it on all remaining nodes, and again after each of their restarts.
     ///
-    /// With TLS, this also keeps out an attacker who has taken over the removed machine, because a node can only be the
-    /// one that its certificate names. With a secret, it does not, because everybody who knows the secret can use the
-    /// id of any node. In that case, change the secret.
+    /// With TLS, this also keeps out an attacker who has taken over the removed machine, because a node can
+    /// only be the one that its certificate names. With a secret, it does not, because everybody who knows
+    /// the secret can use the id of any node. In that case, change the secret.
     pub fn refuse_peer(&self, node: NodeId) {
         // Do this first. Then a connection whose handshake is in progress is either refused or closed below.
         self.running.0.removed.write().insert(node);
         self.remove_peer(node);
     }
 
-    /// Declares that `cluster` has ended, and that this node's cluster has taken over its state. Nodes of that cluster
-    /// are told so when they connect. They are refused in any case, like the nodes of all other clusters. Clients of
-    /// that cluster are accepted.
+    /// Declares that `cluster` has ended, and that this node's cluster has taken over its state. Nodes of
+    /// that cluster are told so when they connect. They are refused in any case, like the nodes of all other
+    /// clusters. Clients of that cluster are accepted.
     pub fn add_predecessor(&self, cluster: u64) {
         self.running.0.predecessors.write().insert(cluster);
     }
 
-    /// Returns how many file descriptors are left for the clients of a server: the limit of the process (`ulimit -n`),
-    /// without the maximum that this transport and a log need.
+    /// Returns how many file descriptors are left for the clients of a server: the limit of the process
+    /// (`ulimit -n`), without the maximum that this transport and a log need.
     pub fn free_descriptors(&self) -> usize {
         // For the log's files, for snapshots, and for what every process has open.
         const OTHER_DESCRIPTORS: usize = 64;
@@ -353,15 +361,15 @@ impl TcpTransport {
         self.sender_of(GroupId::DEFAULT)
     }
 
-    /// Returns the sender with which to start this server's replica of `group`. All groups share the connections to
-    /// other servers.
+    /// Returns the sender with which to start this server's replica of `group`. All groups share the
+    /// connections to other servers.
     #[must_use]
     pub fn sender_of(&self, group: GroupId) -> TcpSender {
         TcpSender::new(Arc::clone(&self.running.0), group)
     }
 
-    /// Delivers received messages to `inbox`, such as the [`Handle`](crate::Handle) of a node. Messages that arrive
-    /// before this call are dropped.
+    /// Delivers received messages to `inbox`, such as the [`Handle`](crate::Handle) of a node. Messages that
+    /// arrive before this call are dropped.
     pub fn attach(&self, inbox: impl Inbox) {
         self.running.0.inboxes.attach(GroupId::DEFAULT, self.running.0.identity.node, Arc::new(inbox));
     }
@@ -414,11 +422,11 @@ impl TcpTransport {
         TcpMetrics(Arc::clone(&self.running.0))
     }
 
-    /// Closes all connections and waits until the threads have ended, even if there are other clones. No more messages
-    /// are delivered.
+    /// Closes all connections and waits until the threads have ended, even if there are other clones. No more
+    /// messages are delivered.
     ///
-    /// This takes about [`TcpOptions::timeout`] at most. Only a thread that is blocked in a name lookup is left
-    /// behind, and ends later.
+    /// This takes about [`TcpOptions::timeout`] at most. Only a thread that is blocked in a name lookup is
+    /// left behind, and ends later.
     pub fn stop(&self) {
         self.running.0.stop();
     }

@@ -11,66 +11,72 @@ use crate::{overrides::Overrides, transport::tcp::Role};
 /// [bind](super::TcpTransport::bind) yourself also needs a file for [`incarnations`](Self::incarnations).
 #[derive(Clone, Debug)]
 pub struct TcpOptions {
-    /// How long a connection may be silent before it is considered broken. Each side sends something three times in
-    /// this time. An attempt to connect to one IP address may take two thirds of it, and so may the handshake. Default: 3 s.
+    /// How long a connection may be silent before it is considered broken. Each side sends something three
+    /// times in this time. An attempt to connect to one IP address may take two thirds of it, and so may the
+    /// handshake. Default: 3 s.
     ///
-    /// If this is too small, distant or busy peers cannot be reached, and a short pause of a process breaks its
-    /// connections. If it is too large, it takes longer to notice that a peer's machine has failed, and callers that send
-    /// nothing keep a thread busy for longer. The end of a process is always noticed at once.
+    /// If this is too small, distant or busy peers cannot be reached, and a short pause of a process breaks
+    /// its connections. If it is too large, it takes longer to notice that a peer's machine has failed, and
+    /// callers that send nothing keep a thread busy for longer. The end of a process is always noticed at
+    /// once.
     pub timeout: Duration,
 
-    /// The maximum size of a message that is sent or accepted, in bytes. The data of a snapshot is not counted.
-    /// Default: 16 MiB.
+    /// The maximum size of a message that is sent or accepted, in bytes. The data of a snapshot is not
+    /// counted. Default: 16 MiB.
     ///
     /// On every node, this must be at least 4 KiB larger than
     /// [`Config::max_entry_bytes`](crate::consensus::Config::max_entry_bytes) and
-    /// [`Config::max_message_bytes`](crate::consensus::Config::max_message_bytes). Otherwise the node does not start, because a
-    /// larger entry would never arrive, and would block all entries after it. While a message arrives, its connection
-    /// may use three times its size in memory.
+    /// [`Config::max_message_bytes`](crate::consensus::Config::max_message_bytes). Otherwise the node does
+    /// not start, because a larger entry would never arrive, and would block all entries after it. While a
+    /// message arrives, its connection may use three times its size in memory.
     pub max_message_bytes: usize,
 
     /// The maximum size of the appends and proposals that wait for one peer, in bytes. Beyond that, the
     /// oldest are dropped. All other messages have a second queue with the same limit. Default: 32 MiB.
     ///
-    /// This should be larger than [`Config::max_inflight_bytes`](crate::consensus::Config::max_inflight_bytes). Otherwise, some of
-    /// the messages that a leader is allowed to send may be dropped before they are sent.
+    /// This should be larger than
+    /// [`Config::max_inflight_bytes`](crate::consensus::Config::max_inflight_bytes). Otherwise, some of the
+    /// messages that a leader is allowed to send may be dropped before they are sent.
     pub max_queue_bytes: usize,
 
-    /// The maximum number of open connections from peers. Two for each node of the cluster are enough. Default: 128.
+    /// The maximum number of open connections from peers. Two for each node of the cluster are enough.
+    /// Default: 128.
     ///
-    /// In addition, half as many callers (at least 4) may be connected that have not introduced themselves yet. These
-    /// include clients. Beyond that, the transport closes the oldest such connection of the source address that has most.
-    /// All addresses of an IPv6 /64 network count as one.
+    /// In addition, half as many callers (at least 4) may be connected that have not introduced themselves
+    /// yet. These include clients. Beyond that, the transport closes the oldest such connection of the source
+    /// address that has most. All addresses of an IPv6 /64 network count as one.
     ///
-    /// Each connection needs a file descriptor. If connections could use more than half of the file descriptors that
-    /// the process may open (`ulimit -n`), the transport lowers this limit and logs a warning when it starts.
+    /// Each connection needs a file descriptor. If connections could use more than half of the file
+    /// descriptors that the process may open (`ulimit -n`), the transport lowers this limit and logs a
+    /// warning when it starts.
     pub max_connections: usize,
 
     /// The maximum size of a snapshot that this node accepts, in bytes. Default: 1 GiB, and no limit in a
     /// `Server`.
     ///
-    /// If this is too small, a follower that is far behind can never catch up. An arriving snapshot uses this much
-    /// memory, or disk space if there is a [`snapshot_directory`](Self::snapshot_directory).
+    /// If this is too small, a follower that is far behind can never catch up. An arriving snapshot uses this
+    /// much memory, or disk space if there is a [`snapshot_directory`](Self::snapshot_directory).
     pub max_snapshot_bytes: u64,
 
-    /// The directory for arriving snapshots, which stay there until the node has saved them. It must exist, and no
-    /// other program may use it, because the transport deletes old files in it. Default: none, so that snapshots are
-    /// kept in memory.
+    /// The directory for arriving snapshots, which stay there until the node has saved them. It must exist,
+    /// and no other program may use it, because the transport deletes old files in it. Default: none, so that
+    /// snapshots are kept in memory.
     pub snapshot_directory: Option<PathBuf>,
 
-    /// The file in which to store the [incarnations](super::Identity::incarnation) of peers, for example in the node's
-    /// data directory. With it, a peer that has lost its data is refused even if this node was restarted in the meantime.
-    /// Default: none. The transport does not start without a file. A `Server` sets it by itself.
+    /// The file in which to store the [incarnations](super::Identity::incarnation) of peers, for example in
+    /// the node's data directory. With it, a peer that has lost its data is refused even if this node was
+    /// restarted in the meantime. Default: none. The transport does not start without a file. A `Server` sets
+    /// it by itself.
     pub incarnations: Option<PathBuf>,
 
     /// The address at which other nodes can reach this one, as `host:port`. Default: none.
     ///
-    /// The node sends this address to each peer that it connects to, and the peer uses it from then on. So the peer can
-    /// answer even if it does not know this node yet, or knows an old address.
+    /// The node sends this address to each peer that it connects to, and the peer uses it from then on. So
+    /// the peer can answer even if it does not know this node yet, or knows an old address.
     pub address: Option<String>,
 
-    /// A secret that only the nodes of the cluster know. This is the simplest way to keep unauthorized callers out.
-    /// Default: none.
+    /// A secret that only the nodes of the cluster know. This is the simplest way to keep unauthorized
+    /// callers out. Default: none.
     ///
     /// With a secret, all connections between nodes are encrypted and authenticated.
     pub secret: Option<Secret>,
@@ -79,11 +85,11 @@ pub struct TcpOptions {
     #[cfg(feature = "tls")]
     pub tls: Option<Tls>,
 
-    /// Whether the transport may listen on addresses that other machines can reach, although it has neither a secret
-    /// nor TLS. Default: false.
+    /// Whether the transport may listen on addresses that other machines can reach, although it has neither a
+    /// secret nor TLS. Default: false.
     ///
-    /// **Everybody who can reach the address can then pretend to be any node**, and read all messages, vote, and add
-    /// entries. Use this only on networks that nobody except the cluster's nodes can reach.
+    /// **Everybody who can reach the address can then pretend to be any node**, and read all messages, vote,
+    /// and add entries. Use this only on networks that nobody except the cluster's nodes can reach.
     pub insecure: bool,
 
     #[doc(hidden)]
@@ -120,14 +126,14 @@ pub struct TcpOptionsError {
 
 quorate_consensus::debug_as_display!(TcpOptionsError);
 
-/// The file descriptors for the listening socket, the poller and its waker, and for one message connection and one snapshot connection to each of
-/// 15 peers.
+/// The file descriptors for the listening socket, the poller and its waker, and for one message connection
+/// and one snapshot connection to each of 15 peers.
 const OUTGOING_DESCRIPTORS: usize = 33;
 
 impl TcpOptions {
-    /// Returns the maximum number of file descriptors that a transport with these options uses. With the defaults,
-    /// these are 225. Of the usual limit of 1,024 (`ulimit -n`), this leaves enough for the log and for hundreds of
-    /// clients.
+    /// Returns the maximum number of file descriptors that a transport with these options uses. With the
+    /// defaults, these are 225. Of the usual limit of 1,024 (`ulimit -n`), this leaves enough for the log and
+    /// for hundreds of clients.
     #[must_use]
     pub fn max_descriptors(&self) -> usize {
         self.max_connections.saturating_add(self.max_unauthenticated()).saturating_add(OUTGOING_DESCRIPTORS)
@@ -143,8 +149,8 @@ impl TcpOptions {
         self.timeout / 3 * 2
     }
 
-    /// Lowers the number of connections if they could use more than half of the file descriptors that the process may
-    /// open. The other half is for the log and for clients.
+    /// Lowers the number of connections if they could use more than half of the file descriptors that the
+    /// process may open. The other half is for the log and for clients.
     pub(super) fn fitted(mut self, descriptors: Option<u64>) -> Self {
         let half = descriptors.map_or(usize::MAX, |max| usize::try_from(max / 2).unwrap_or(usize::MAX));
         if self.max_descriptors() > half {

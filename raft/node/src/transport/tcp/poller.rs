@@ -1,7 +1,8 @@
 //! The thread that serves all connections for messages, to peers and from them.
 //!
-//! It delivers what arrives, writes what the main loops have left, sends pings, and closes connections that are silent. It notices
-//! the end of a connection at once, and not only with the next message. Clients have other threads, so they cannot delay a heartbeat.
+//! It delivers what arrives, writes what the main loops have left, sends pings, and closes connections that
+//! are silent. It notices the end of a connection at once, and not only with the next message. Clients have
+//! other threads, so they cannot delay a heartbeat.
 
 use std::{
     collections::BTreeMap,
@@ -115,7 +116,8 @@ impl PollerThread {
         let mut buffer = vec![0; READ_BYTES];
         let mut maintain_at = Deadline::after(shared.options.timeout);
         while !shared.threads.are_stopping() {
-            // Timers are compared with the time before the poll. So after a pause of this process, it reads before it judges.
+            // Timers are compared with the time before the poll. So after a pause of this process, it reads
+            // before it judges.
             let now = Deadline::after(Duration::ZERO);
             let wake_at = self.links.values().map(|link| link.wake_at(now)).fold(maintain_at, Deadline::min);
             if let Err(error) = self.poller.poll(&mut events, Some(wake_at.instant() - now.instant()))
@@ -281,8 +283,8 @@ impl Link {
                     let id = peer.id;
                     let address = peer.address();
                     info!(peer.logger, "lost the connection to {id} at {address}, connecting again: {error}");
-                    // A successful handshake does not prove that the connection works. Reset the waiting time only if the
-                    // connection has lasted.
+                    // A successful handshake does not prove that the connection works. Reset the waiting time
+                    // only if the connection has lasted.
                     if since.elapsed() >= shared.options.overrides.max_backoff {
                         peer.backoff.lock().reset();
                     }
@@ -294,7 +296,8 @@ impl Link {
                 caller.record_end(shared, Purpose::Messages, error);
                 drop(open);
                 if let Some(peer) = caller.peer(shared) {
-                    // The next attempt to connect shows whether the peer is down. If there is a connection, that will break first.
+                    // The next attempt to connect shows whether the peer is down. If there is a connection,
+                    // that will break first.
                     peer.has_disconnected.store(true, Ordering::SeqCst);
                     peer.retry_now();
                 }

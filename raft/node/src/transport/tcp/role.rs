@@ -2,10 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-/// What the holder of a secret or a certificate may do. The roles are ordered: a greater one may do everything that a
-/// smaller one may. The guide (`docs/guide/security.md`) lists the requests of each.
+/// What the holder of a secret or a certificate may do. The roles are ordered: a greater one may do
+/// everything that a smaller one may. The guide (`docs/guide/security.md`) lists the requests of each.
 ///
-/// Without a secret and without TLS, nobody can prove anything, and every caller counts as a [server](Self::Server).
+/// Without a secret and without TLS, nobody can prove anything, and every caller counts as a
+/// [server](Self::Server).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum Role {
     /// May send commands to the states of all groups, and read them.

@@ -15,8 +15,8 @@ use crate::{
 
 /// The sender of a [`TcpTransport`](super::TcpTransport), with which a node is started.
 ///
-/// Sending never blocks. Messages that a connection does not accept at once are queued, and a thread of the transport
-/// sends them. After the transport has stopped, messages are dropped.
+/// Sending never blocks. Messages that a connection does not accept at once are queued, and a thread of the
+/// transport sends them. After the transport has stopped, messages are dropped.
 pub struct TcpSender {
     shared: Arc<Shared>,
     group: GroupId,

@@ -1,5 +1,5 @@
-//! Sockets that several threads share, and sets of sockets that can be closed together. Closing a socket wakes the
-//! threads that wait for it.
+//! Sockets that several threads share, and sets of sockets that can be closed together. Closing a socket
+//! wakes the threads that wait for it.
 
 use std::{
     collections::BTreeMap,
@@ -21,8 +21,8 @@ use crate::{
     env::{net::TcpStream, sync::Mutex},
 };
 
-/// A socket that several threads share. It needs only one file descriptor. `TcpStream::try_clone` would need one for
-/// each clone, so that unknown callers could use up the descriptors of the process sooner.
+/// A socket that several threads share. It needs only one file descriptor. `TcpStream::try_clone` would need
+/// one for each clone, so that unknown callers could use up the descriptors of the process sooner.
 #[derive(Clone)]
 pub struct Socket(Arc<SharedSocket>);
 
@@ -36,7 +36,8 @@ impl Socket {
         Self(Arc::new(SharedSocket { stream: socket, received_bytes: AtomicU64::new(0) }))
     }
 
-    /// Returns the number of bytes that were read. It grows even while an encrypted record is still incomplete.
+    /// Returns the number of bytes that were read. It grows even while an encrypted record is still
+    /// incomplete.
     pub fn received_bytes(&self) -> u64 {
         self.0.received_bytes.load(Ordering::Relaxed)
     }
@@ -184,8 +185,8 @@ impl Sockets<IpAddr> {
         self.add(socket, source_of(caller))
     }
 
-    /// Closes sockets until at most `max` are left, each time the oldest one of the source that has most. So a source
-    /// that opens many connections displaces only its own. Returns the number of closed sockets.
+    /// Closes sockets until at most `max` are left, each time the oldest one of the source that has most. So
+    /// a source that opens many connections displaces only its own. Returns the number of closed sockets.
     pub(super) fn close_beyond(&self, max: usize) -> usize {
         let mut set = self.0.lock();
         let surplus = set.open.len().saturating_sub(max);
@@ -203,7 +204,8 @@ impl Sockets<IpAddr> {
     }
 }
 
-/// Returns the address under which a caller is counted. An IPv6 host can choose any address in its /64 network.
+/// Returns the address under which a caller is counted. An IPv6 host can choose any address in its /64
+/// network.
 fn source_of(caller: IpAddr) -> IpAddr {
     match caller.to_canonical() {
         IpAddr::V4(address) => address.into(),
@@ -219,7 +221,8 @@ impl Sockets<Caller> {
         // The node must have lost its older connection without this side noticing.
         set.close_where(|_, older| older.node == caller.node && older.purpose == caller.purpose);
         if set.open.len() >= max {
-            // A peer replaces the oldest unknown caller. Otherwise, many callers with invented ids could keep it out.
+            // A peer replaces the oldest unknown caller. Otherwise, many callers with invented ids could keep
+            // it out.
             let oldest = set.open.iter().position(|(_, other)| caller.is_peer && !other.is_peer)?;
             set.open.remove(oldest).0.shut();
         }

@@ -68,9 +68,11 @@ reasons! {
         Removed = 15 "removed",
         /// The other side does not belong to a cluster yet.
         NotReady = 16 "not_ready",
-        /// The node belongs to a cluster that has ended, and whose state the other side's cluster has taken over.
+        /// The node belongs to a cluster that has ended, and whose state the other side's cluster has taken
+        /// over.
         Predecessor = 17 "predecessor",
-        /// The caller has tried to connect as a node with the secret or the certificate of an admin or a client.
+        /// The caller has tried to connect as a node with the secret or the certificate of an admin or a
+        /// client.
         Role = 18 "role",
     }
 }
@@ -95,8 +97,8 @@ impl ConnectionRefusal {
         Self::ALL.iter().copied().find(|reason| reason.code() == code).unwrap_or(Self::Unknown)
     }
 
-    /// Returns how long connections must fail for this reason until there is a warning. Some reasons may only mean that one of
-    /// the two nodes is starting.
+    /// Returns how long connections must fail for this reason until there is a warning. Some reasons may only
+    /// mean that one of the two nodes is starting.
     pub(super) const fn delay(self) -> Duration {
         let may_be_starting =
             matches!(self, Self::ConnectFailed | Self::Broken | Self::TimedOut | Self::NotReady);
@@ -160,7 +162,8 @@ impl CountsByReason {
     }
 }
 
-/// Defines a struct of counters, each with the name and the help text of its metric. `ALL` lists them for the page of metrics.
+/// Defines a struct of counters, each with the name and the help text of its metric. `ALL` lists them for the
+/// page of metrics.
 macro_rules! counters {
     ($(#[$about:meta])* $name:ident { $($field:ident: $metric:literal $help:literal,)+ } and { $($other:tt)* }) => {
         $(#[$about])*

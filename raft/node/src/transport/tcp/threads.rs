@@ -118,8 +118,8 @@ impl Threads {
         was_running
     }
 
-    /// Waits for at most `at_most` until all threads except the caller's have ended. Returns the number of threads that
-    /// are still running.
+    /// Waits for at most `at_most` until all threads except the caller's have ended. Returns the number of
+    /// threads that are still running.
     pub(super) fn wait(&self, at_most: Duration) -> usize {
         let own = thread::current().id();
 

@@ -1,7 +1,7 @@
 //! Limits how deeply values are nested, because serde needs stack for each level.
 //!
-//! The limits are part of the format. If they depended on the size of a thread's stack, one server would accept a
-//! command that another one cannot apply.
+//! The limits are part of the format. If they depended on the size of a thread's stack, one server would
+//! accept a command that another one cannot apply.
 
 use super::error::{EncodingError, Error};
 
@@ -10,8 +10,8 @@ use super::error::{EncodingError, Error};
 pub(super) enum Level {
     /// An array or a map.
     Container,
-    /// `Some`, or a newtype struct. These usually have no bytes of their own, so without a limit, a recursive type
-    /// could descend forever without reading anything.
+    /// `Some`, or a newtype struct. These usually have no bytes of their own, so without a limit, a recursive
+    /// type could descend forever without reading anything.
     Wrapper,
 }
 

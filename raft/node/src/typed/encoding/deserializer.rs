@@ -1,7 +1,7 @@
 //! Reads CBOR as serde's data model.
 //!
-//! The bytes may come from anywhere. So the [depth](super::depth) is limited, and no length in them is trusted: memory
-//! is allocated for a string only as its bytes arrive.
+//! The bytes may come from anywhere. So the [depth](super::depth) is limited, and no length in them is
+//! trusted: memory is allocated for a string only as its bytes arrive.
 
 use std::{borrow::Cow, collections::BTreeSet};
 
@@ -43,8 +43,8 @@ const NAME_BYTES_MAX: usize = 100;
 pub(super) struct Deserializer<'de> {
     input: Input<'de>,
     depth: Depth,
-    /// Whether the type has skipped an item, or has read one without saying what it expects. Serde does the latter to
-    /// buffer items, and may drop them later.
+    /// Whether the type has skipped an item, or has read one without saying what it expects. Serde does the
+    /// latter to buffer items, and may drop them later.
     pub(super) may_have_ignored: bool,
     /// The fields with data that the type has skipped, if the caller collects them. This needs a stream.
     pub(super) dropped: Option<BTreeSet<String>>,
@@ -75,7 +75,8 @@ impl<'de> Deserializer<'de> {
         if self.available()? == 0 { Ok(value) } else { Err(EncodingError::TrailingBytes.into()) }
     }
 
-    /// Returns the number of bytes that can be read without waiting. For a slice, these are all that are left.
+    /// Returns the number of bytes that can be read without waiting. For a slice, these are all that are
+    /// left.
     pub(super) fn available(&mut self) -> Result<usize, Error> {
         Ok(self.input.fill(1)?.as_ref().len())
     }
@@ -120,8 +121,8 @@ impl<'de> Deserializer<'de> {
         Ok(Elements { deserializer: self, left })
     }
 
-    /// Passes the next item to `visitor`, whatever it is. Items that contain no others are read in other methods, so
-    /// that each level of nesting needs little stack in debug builds.
+    /// Passes the next item to `visitor`, whatever it is. Items that contain no others are read in other
+    /// methods, so that each level of nesting needs little stack in debug builds.
     fn item<V: Visitor<'de>>(&mut self, visitor: V) -> Result<V::Value, Error> {
         match dec::if_major(self.peek()?) {
             major::ARRAY => self.container(|elements| visitor.visit_seq(elements)),

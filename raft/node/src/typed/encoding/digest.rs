@@ -1,15 +1,16 @@
 //! Hashes a value of a type that implements only `Serialize`. There are two uses:
 //!
-//! - With a [`Digest`], replicas find out whether their states differ. It is compared between programs. So it depends on
-//!   nothing that may change without changing the state: not on the names of types, the widths of integers, or the order
-//!   of fields.
-//! - With a [`fingerprint`], one program finds out whether a value was decoded as it was encoded. It covers everything that
-//!   the value tells a serializer, which is more than its encoding contains. So it changes if an untagged enum is decoded
-//!   as another variant, even though both have the same bytes.
+//! - With a [`Digest`], replicas find out whether their states differ. It is compared between programs. So it
+//!   depends on nothing that may change without changing the state: not on the names of types, the widths of
+//!   integers, or the order of fields.
+//! - With a [`fingerprint`], one program finds out whether a value was decoded as it was encoded. It covers
+//!   everything that the value tells a serializer, which is more than its encoding contains. So it changes if
+//!   an untagged enum is decoded as another variant, even though both have the same bytes.
 //!
-//! The order of the elements of sets and maps does not count, because equal `HashSet`s and `HashMap`s differ in it. Serde shows a set
-//! like a list, so only the name of the collection's type tells them apart. The order of a list counts only in a digest. If a `Serialize`
-//! collects a `Vec` from a `HashMap`, a false alarm is tolerable, but a state without snapshots is not.
+//! The order of the elements of sets and maps does not count, because equal `HashSet`s and `HashMap`s differ
+//! in it. Serde shows a set like a list, so only the name of the collection's type tells them apart. The
+//! order of a list counts only in a digest. If a `Serialize` collects a `Vec` from a `HashMap`, a false alarm
+//! is tolerable, but a state without snapshots is not.
 //!
 //! Both detect mistakes. They are not meant to resist an attacker, who could send any value anyway.
 
@@ -31,8 +32,8 @@ use super::{
 /// A hash of a state with 64 bits, which replicas compare. It detects mistakes, and is not
 /// meant to resist an attacker.
 ///
-/// Digests can be added up, and the order in which they are added does not matter. So the digest of a database is the sum
-/// of those of its rows:
+/// Digests can be added up, and the order in which they are added does not matter. So the digest of a
+/// database is the sum of those of its rows:
 ///
 /// ```
 /// # use quorate_node::typed::Digest;
@@ -53,9 +54,9 @@ pub struct Digest {
 }
 
 impl Digest {
-    /// Returns the digest of what `value` shows to serde. The order counts in tuples, arrays, slices, and the lists of the standard
-    /// library and of `rpds`, such as `Vec` and `VecDeque`. It does not count in other collections, because equal sets
-    /// and maps must have equal digests.
+    /// Returns the digest of what `value` shows to serde. The order counts in tuples, arrays, slices, and the
+    /// lists of the standard library and of `rpds`, such as `Vec` and `VecDeque`. It does not count in other
+    /// collections, because equal sets and maps must have equal digests.
     ///
     /// # Errors
     /// [`EncodingError`] if the value is nested too deeply, or its implementation of `Serialize` fails.
@@ -69,8 +70,8 @@ impl Digest {
         self.value
     }
 
-    /// Returns a hash of the names and types of the fields. If it differs between two programs, their states may differ
-    /// only because one of them has a new field.
+    /// Returns a hash of the names and types of the fields. If it differs between two programs, their states
+    /// may differ only because one of them has a new field.
     pub fn layout(&self) -> u64 {
         self.layout.iter().fold(START, |hash, field| mix::<false>(hash, *field))
     }
@@ -83,7 +84,8 @@ impl AddAssign for Digest {
     }
 }
 
-/// The hash, and the variant if the value is an enum. Only the latter tells apart untagged variants with equal fields.
+/// The hash, and the variant if the value is an enum. Only the latter tells apart untagged variants with
+/// equal fields.
 pub(super) type Fingerprint<T> = (u64, Discriminant<T>);
 
 /// Returns the fingerprint of a value that was encoded or decoded, so that its depth is known to be limited.
@@ -92,7 +94,8 @@ pub(super) fn fingerprint<T: Serialize>(value: &T) -> Result<Fingerprint<T>, Err
     Ok((hasher.hash_of(START, value)?, discriminant(value)))
 }
 
-/// Returns whether this is the name of a collection that keeps its elements in the order that the program has chosen.
+/// Returns whether this is the name of a collection that keeps its elements in the order that the program has
+/// chosen.
 fn is_list(type_name: &str) -> bool {
     let path = type_name.trim_start_matches('&').split('<').next().unwrap_or_default();
     let name = path.rsplit("::").next().unwrap_or_default();
@@ -111,7 +114,8 @@ const GOLDEN: u64 = 0x9e37_79b9_7f4a_7c15;
 #[expect(clippy::cast_possible_truncation, reason = "both halves are used")]
 fn mix<const IS_EXACT: bool>(hash: u64, word: u64) -> u64 {
     if IS_EXACT {
-        // Each command needs two fingerprints, and one folded product takes less than half the time of the code below.
+        // Each command needs two fingerprints, and one folded product takes less than half the time of the
+        // code below.
         let product = u128::from(hash ^ word) * u128::from(GOLDEN);
         return product as u64 ^ (product >> 64) as u64;
     }
@@ -274,8 +278,8 @@ macro_rules! scalars {
     )*};
 }
 
-/// Implements methods of the serializer that pass a number on to the method for the widest type of its kind. A fingerprint
-/// has the bytes of the number instead, and so its width.
+/// Implements methods of the serializer that pass a number on to the method for the widest type of its kind.
+/// A fingerprint has the bytes of the number instead, and so its width.
 macro_rules! widened {
     ($($kind:ident, $wide:ident: $($method:ident($type:ty))*;)*) => {$($(
         fn $method(self, value: $type) -> Result<(), Error> {
@@ -346,7 +350,8 @@ impl<'a, const IS_EXACT: bool> ser::Serializer for &'a mut Hasher<IS_EXACT> {
         self.begin()
     }
 
-    /// The type of the collection is part of a fingerprint, so that a list differs from a set with the same elements.
+    /// The type of the collection is part of a fingerprint, so that a list differs from a set with the same
+    /// elements.
     fn collect_seq<I: IntoIterator<Item: Serialize>>(self, elements: I) -> Result<(), Error> {
         let mut list = self.detail(Kind::List, type_name::<I>()).begin()?;
         let is_ordered = !IS_EXACT && is_list(type_name::<I>());
@@ -397,7 +402,8 @@ impl<'a, const IS_EXACT: bool> ser::Serializer for &'a mut Hasher<IS_EXACT> {
         self.variant(name, index, variant).begin()
     }
 
-    /// A digest sees the same as the encoding. A fingerprint asks for the compact form, in which an `IpAddr` differs from a string.
+    /// A digest sees the same as the encoding. A fingerprint asks for the compact form, in which an `IpAddr`
+    /// differs from a string.
     fn is_human_readable(&self) -> bool {
         !IS_EXACT
     }
@@ -437,7 +443,8 @@ impl<const IS_EXACT: bool> ser::SerializeMap for Parts<'_, IS_EXACT> {
 
     fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), Error> {
         self.key = self.hasher.hash_of(START, key)?;
-        // Serde shows a struct with `flatten` as a map, whose keys have this type. Those of collections are owned.
+        // Serde shows a struct with `flatten` as a map, whose keys have this type. Those of collections are
+        // owned.
         if !IS_EXACT && type_name::<T>() == type_name::<str>() {
             self.hasher.layout.insert(self.key);
         }

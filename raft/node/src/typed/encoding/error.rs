@@ -14,8 +14,8 @@ pub enum EncodingError {
     /// The bytes were written by another version of this library, or are not in this format at all.
     #[error("format {0:#04x} is not known here: run a version that can read it")]
     UnknownFormat(u8),
-    /// The bytes are not a valid value of the type. Either the type has changed since they were encoded, or they are
-    /// damaged. The text says what does not match.
+    /// The bytes are not a valid value of the type. Either the type has changed since they were encoded, or
+    /// they are damaged. The text says what does not match.
     #[error(
         "the bytes are not a value of the expected type ({0}): decode them with the version that has encoded them"
     )]
@@ -26,8 +26,8 @@ pub enum EncodingError {
     /// A command has a field with this name, and its type in this program does not.
     #[error("the field `{0}` is not known here: run a version that has it")]
     UnknownField(Arc<str>),
-    /// A new command has so many fields with an `alias`, or that this program would leave out, that it would take too
-    /// long to find out whether all of them are known.
+    /// A new command has so many fields with an `alias`, or that this program would leave out, that it would
+    /// take too long to find out whether all of them are known.
     #[error("the command has too many fields that this program encodes differently: send smaller commands")]
     TooComplex,
     /// The value is [nested too deeply](crate::typed#which-types).
@@ -36,7 +36,8 @@ pub enum EncodingError {
     /// The value's own implementation of `Serialize` has failed with this message.
     #[error("the value's own implementation of `Serialize` has failed: {0}")]
     NotSerialized(Arc<str>),
-    /// Decoding the value would fail, or would return [another value](crate::typed#which-types). The text says which.
+    /// Decoding the value would fail, or would return [another value](crate::typed#which-types). The text
+    /// says which.
     #[error(
         "the value would not be the same after decoding ({0}): check the serde attributes of its type, such as \
          `untagged`, or `skip_serializing_if` without `default`"
@@ -60,8 +61,8 @@ pub enum EncodingError {
 
 quorate_consensus::debug_as_display!(EncodingError);
 
-/// The error of the serializers and the deserializer: that of a snapshot's stream, or an [`EncodingError`] in an
-/// [`io::Error`]. Either takes only one word, which matters because each of their many calls returns it.
+/// The error of the serializers and the deserializer: that of a snapshot's stream, or an [`EncodingError`] in
+/// an [`io::Error`]. Either takes only one word, which matters because each of their many calls returns it.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
 pub(in crate::typed) struct Error(#[from] io::Error);

@@ -16,8 +16,8 @@ pub(super) enum Input<'de> {
     Stream { stream: BufReader<&'de mut dyn io::Read>, last_lent: &'de Lent },
 }
 
-/// Some types can be decoded only from a string that is borrowed until the whole value is decoded. A stream keeps such
-/// strings in this linked list.
+/// Some types can be decoded only from a string that is borrowed until the whole value is decoded. A stream
+/// keeps such strings in this linked list.
 #[derive(Default)]
 pub(super) struct Lent {
     bytes: Box<[u8]>,

@@ -107,7 +107,8 @@ impl<'a> Serializer<'a> {
         Ok(Container { serializer: self, needs_break: length.is_none(), is_in_variant: false })
     }
 
-    /// Begins the map whose only key is the name of a variant, and the array or map with the variant's fields.
+    /// Begins the map whose only key is the name of a variant, and the array or map with the variant's
+    /// fields.
     fn begin_variant(&mut self, name: &str, major: u8, length: usize) -> Result<Container<'_, 'a>, Error> {
         self.begin(major::MAP, Some(1))?.serializer.put(&name)?;
         Ok(Container { is_in_variant: true, ..self.begin(major, Some(length))? })
@@ -143,8 +144,9 @@ macro_rules! primitives {
     )*};
 }
 
-/// This is human readable, which is serde's default, and so is the deserializer. Types such as `IpAddr` have a compact form
-/// and a readable one. Inside `tag`, `untagged` and `flatten`, serde always expects the readable one.
+/// This is human readable, which is serde's default, and so is the deserializer. Types such as `IpAddr` have
+/// a compact form and a readable one. Inside `tag`, `untagged` and `flatten`, serde always expects the
+/// readable one.
 impl<'s, 'a> ser::Serializer for &'s mut Serializer<'a> {
     type Ok = ();
     type Error = Error;
@@ -220,8 +222,8 @@ impl<'s, 'a> ser::Serializer for &'s mut Serializer<'a> {
         self.begin(major::ARRAY, length)
     }
 
-    /// Serde does not tell a `Vec<u8>` from other lists, but the name of the elements' type does. If a compiler ever
-    /// names it differently, the list is written as an array, which decodes to the same value.
+    /// Serde does not tell a `Vec<u8>` from other lists, but the name of the elements' type does. If a
+    /// compiler ever names it differently, the list is written as an array, which decodes to the same value.
     fn collect_seq<I: IntoIterator<Item: Serialize>>(self, elements: I) -> Result<(), Error> {
         let mut elements = elements.into_iter();
         let (at_least, at_most) = elements.size_hint();

@@ -1,5 +1,5 @@
-//! Tests that values are preserved or refused, that unknown fields are found, and that no bytes exhaust the stack or the
-//! memory.
+//! Tests that values are preserved or refused, that unknown fields are found, and that no bytes exhaust the
+//! stack or the memory.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
@@ -140,7 +140,8 @@ fn any_value(is_awkward: bool) -> impl Strategy<Value = Any> {
     })
 }
 
-/// Returns whether `value` is accepted. Panics if it is changed, or if commands and states are treated differently.
+/// Returns whether `value` is accepted. Panics if it is changed, or if commands and states are treated
+/// differently.
 fn is_preserved<T: Serialize + DeserializeOwned + Debug + 'static>(value: &T) -> bool {
     let mut snapshot = Vec::new();
     let is_written = write_verified(value, &mut snapshot).is_ok();
@@ -294,7 +295,8 @@ fn a_field_that_is_encoded_differently_here_is_known() {
     assert_eq!(unknown_field::<Order>(&batch), None);
 }
 
-/// The work is counted in decoded bytes. If each field needed the whole command, they would exceed the budget.
+/// The work is counted in decoded bytes. If each field needed the whole command, they would exceed the
+/// budget.
 #[test]
 fn unknown_field_is_found_among_thousands_of_differently_encoded_ones() {
     let put = json!({ "type": "Put", "name": 1, "ttl": null, "tags": (0..100).collect::<Vec<u8>>() });

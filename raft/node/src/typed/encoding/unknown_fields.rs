@@ -1,14 +1,15 @@
 //! Finds the fields of an encoded command that its type has ignored.
 //!
-//! For `tag`, `untagged` and `flatten`, serde copies items into a buffer, and decodes them from there. The deserializer
-//! cannot see which of them are dropped. So the ignored fields are found from outside, in two steps:
+//! For `tag`, `untagged` and `flatten`, serde copies items into a buffer, and decodes them from there. The
+//! deserializer cannot see which of them are dropped. So the ignored fields are found from outside, in two
+//! steps:
 //!
-//! 1. The decoded command is encoded again. A field that is still there, at the same place and with the same value, is
-//!    known.
-//! 2. Any other field may be known too: it may have an `alias`, or be left out by `skip_serializing_if`. So it is
-//!    probed: the command is decoded again with another value in this field. If that changes nothing, the field is
-//!    ignored. A list may have thousands of such fields, so a probe decodes only an **excerpt** of the command, in which
-//!    each long list or map is cut to one element.
+//! 1. The decoded command is encoded again. A field that is still there, at the same place and with the same
+//!    value, is known.
+//! 2. Any other field may be known too: it may have an `alias`, or be left out by `skip_serializing_if`. So
+//!    it is probed: the command is decoded again with another value in this field. If that changes nothing,
+//!    the field is ignored. A list may have thousands of such fields, so a probe decodes only an **excerpt**
+//!    of the command, in which each long list or map is cut to one element.
 //!
 //! The result depends only on the bytes and the type, so all servers with the same program agree on it.
 
@@ -32,8 +33,8 @@ use super::{
 /// The value with which a field is probed: a byte string that is not UTF-8. Most types refuse it.
 const PROBE: &[u8] = b"\x46\xffprobe";
 
-/// Lists and maps with more elements are cut in an excerpt. Tuples and structs must stay whole, and are hardly ever
-/// that long.
+/// Lists and maps with more elements are cut in an excerpt. Tuples and structs must stay whole, and are
+/// hardly ever that long.
 const LONG: usize = 64;
 
 /// The heads of an array and of a map with one element.
@@ -42,8 +43,8 @@ const MAP_OF_ONE: u8 = 0xa1;
 
 /// An entry of a map, at any depth.
 struct Field {
-    /// A hash of its key, of the keys around it, and of its value unless that is an array or a map. Positions in arrays
-    /// do not count, because sets change their order.
+    /// A hash of its key, of the keys around it, and of its value unless that is an array or a map. Positions
+    /// in arrays do not count, because sets change their order.
     id: u64,
     key: Range<usize>,
     value: Range<usize>,
@@ -58,8 +59,9 @@ struct LongContainer {
     bounds: Vec<usize>,
 }
 
-/// Returns an error if `bytes` contain a field that was ignored when `command` was decoded from them, or if the probes
-/// would have to decode more than `budget` bytes. Values that begin with a `harmless` byte may be ignored.
+/// Returns an error if `bytes` contain a field that was ignored when `command` was decoded from them, or if
+/// the probes would have to decode more than `budget` bytes. Values that begin with a `harmless` byte may be
+/// ignored.
 pub(super) fn require_known<T>(
     bytes: &[u8],
     command: &T,
@@ -87,7 +89,8 @@ where
         }
         let excerpt = decoded(&walk.excerpt(value, &bytes[value.clone()]))?;
         let is_known = excerpt.is_some() && decoded(&walk.excerpt(value, PROBE))? != excerpt;
-        // The type may need the elements that were cut. So only the whole command shows that a field is ignored.
+        // The type may need the elements that were cut. So only the whole command shows that a field is
+        // ignored.
         if !is_known && decoded(&[&bytes[..value.start], PROBE, &bytes[value.end..]].concat())? == Some(whole)
         {
             return Err(unknown(&bytes[key.clone()]));
@@ -161,7 +164,8 @@ impl<'a> Walk<'a> {
         }
     }
 
-    /// Reads the next item, and returns whether it is an array or a map. `path` is a hash of the keys around it.
+    /// Reads the next item, and returns whether it is an array or a map. `path` is a hash of the keys around
+    /// it.
     fn item(&mut self, input: &mut Deserializer<'_>, path: u64) -> Result<bool, Error> {
         let major = dec::if_major(input.peek()?);
         if major != major::ARRAY && major != major::MAP {

@@ -20,8 +20,8 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// The calls to the storages of all nodes, in their order.
 type Calls = Arc<Mutex<Vec<String>>>;
 
-/// Records its calls. The first sync, or the first snapshot that it has to copy, notifies the test and waits until the
-/// test continues it.
+/// Records its calls. The first sync, or the first snapshot that it has to copy, notifies the test and waits
+/// until the test continues it.
 struct Disk {
     name: &'static str,
     calls: Calls,

@@ -1,5 +1,5 @@
-//! Runs many simulations in several threads. Each simulation uses a single thread, so the results do not depend on the
-//! number of threads.
+//! Runs many simulations in several threads. Each simulation uses a single thread, so the results do not
+//! depend on the number of threads.
 
 use std::{
     io::{self, Write},
@@ -52,8 +52,8 @@ pub(crate) struct Limits {
 }
 
 impl Batch {
-    /// Runs the simulations until `stop` is set. Violations are printed to `out`, and each is stored in its own
-    /// directory below `store`.
+    /// Runs the simulations until `stop` is set. Violations are printed to `out`, and each is stored in its
+    /// own directory below `store`.
     ///
     /// # Errors
     /// Fails if a violation cannot be printed or stored.
@@ -135,7 +135,8 @@ struct Store<'a> {
 }
 
 impl Store<'_> {
-    /// Searches for a smaller plan and stores it, for the first violation of each guarantee. Others are only printed.
+    /// Searches for a smaller plan and stores it, for the first violation of each guarantee. Others are only
+    /// printed.
     fn keep(self, case: Case, violation: Violation, is_news: bool, out: &mut dyn Write) -> io::Result<()> {
         if !is_news {
             return writeln!(out, "\n{case}: {violation}\n  once more: {}", case.replay());

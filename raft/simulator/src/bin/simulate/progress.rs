@@ -1,5 +1,5 @@
-//! Shows the progress of simulations. A terminal has a line that is updated. Otherwise, a new line is printed from time
-//! to time.
+//! Shows the progress of simulations. A terminal has a line that is updated. Otherwise, a new line is printed
+//! from time to time.
 
 use std::{
     fmt::Write as _,

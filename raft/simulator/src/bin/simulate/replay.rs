@@ -50,8 +50,8 @@ pub(crate) enum ReplayError {
     Output(#[from] io::Error),
 }
 
-/// Executes the plan in a file, prints the result to `out`, and stores the trace beside the plan. If `is_traced` is
-/// true, also prints everything that happens. Returns whether there was no violation.
+/// Executes the plan in a file, prints the result to `out`, and stores the trace beside the plan. If
+/// `is_traced` is true, also prints everything that happens. Returns whether there was no violation.
 ///
 /// # Errors
 /// Fails if the file does not contain a valid plan, or if the result cannot be printed or stored.

@@ -81,8 +81,8 @@ impl Summary {
         self.groups.values().map(|group| group.requests).sum()
     }
 
-    /// Returns a sentence for each event that a profile should have caused and has not, and for each kind of action
-    /// that is mostly skipped. Profiles with few seeds, and kinds with few actions, are left out.
+    /// Returns a sentence for each event that a profile should have caused and has not, and for each kind of
+    /// action that is mostly skipped. Profiles with few seeds, and kinds with few actions, are left out.
     #[must_use]
     pub(crate) fn not_exercised(&self) -> Vec<String> {
         let enough = self.groups.iter().filter(|(_, group)| group.seeds >= SEEDS_ENOUGH);

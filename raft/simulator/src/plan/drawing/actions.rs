@@ -250,7 +250,8 @@ impl Drawing<'_> {
         self.add(self.at, Action::Renumber { rotates, informs_all, has_latecomer, again });
     }
 
-    /// Makes a read replica early, so that other actions meet it. Often it is promoted later, and a process fails meanwhile.
+    /// Makes a read replica early, so that other actions meet it. Often it is promoted later, and a process
+    /// fails meanwhile.
     fn change_roles(&mut self, target: Target) {
         let (early, demote) = (self.random.duration(Duration::ZERO, self.at), AdminOp::Demote(target));
         let first = self.pick(&[AdminOp::JoinLearner, AdminOp::JoinLearner, demote, demote]);
@@ -331,10 +332,11 @@ impl Drawing<'_> {
         }
     }
 
-    /// Moves replicas of the group several times, without waiting for the move before. Some return to their old servers.
+    /// Moves replicas of the group several times, without waiting for the move before. Some return to their
+    /// old servers.
     fn move_replicas(&mut self) {
-        // A move takes some round trips, and perhaps an election. The next one often begins just before its end is
-        // recorded, especially if the leader of the main group is slow to hear of that.
+        // A move takes some round trips, and perhaps an election. The next one often begins just before its
+        // end is recorded, especially if the leader of the main group is slow to hear of that.
         let (moves, mut at) = (self.pick(&[4, 10]), self.random.duration(Duration::ZERO, self.at / 2));
         let mut usual = Duration::from_millis(200) + 20 * self.plan.network.delay_max;
         let group = std::mem::take(&mut self.group);
@@ -415,7 +417,8 @@ impl Drawing<'_> {
     }
 
     fn outage(&mut self, target: Target, via: Via) {
-        // A cluster needs three servers to survive an outage. With four, it can also do without one of two that are removed.
+        // A cluster needs three servers to survive an outage. With four, it can also do without one of two
+        // that are removed.
         let removes_two = self.random.per_mille(250);
         let lacking = (3 + u64::from(removes_two)).saturating_sub(self.plan.voters);
         let mut before = vec![AdminOp::Add; usize::try_from(lacking).unwrap_or(0)];
@@ -452,7 +455,8 @@ impl Drawing<'_> {
     fn restore_backup(&mut self, target: Target) {
         let (earlier, is_fresh) = (self.random.duration(Duration::ZERO, self.at), self.random.per_mille(200));
         self.admin(earlier, AdminOp::Backup);
-        // Often the new cluster begins where a small group was. Old servers that come back look for that group there.
+        // Often the new cluster begins where a small group was. Old servers that come back look for that
+        // group there.
         let mut small = self.plan.groups.iter().filter(|group| matches!(group.voters.len(), 1 | 2));
         let place =
             small.next().filter(|_| self.random.per_mille(700)).map(|group| Target::Machine(group.voters[0]));
@@ -462,7 +466,8 @@ impl Drawing<'_> {
     fn disaster(&mut self, target: Target) {
         let (chance, machines) = (self.pick(&[200, 400, 600, 800]), 1..=self.plan.voters + self.plan.spares);
         let lost: Vec<_> = machines.clone().filter(|_| self.random.per_mille(chance)).collect();
-        // Most survivors are cut off before. So they lack committed entries, or have some that the others have replaced.
+        // Most survivors are cut off before. So they lack committed entries, or have some that the others
+        // have replaced.
         for machine in machines.filter(|machine| *machine <= self.plan.voters && !lost.contains(machine)) {
             if self.random.per_mille(600) {
                 let before =

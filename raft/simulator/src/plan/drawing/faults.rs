@@ -1,7 +1,7 @@
 //! Draws the faults of networks, processes, disks and clocks that all profiles have.
 //!
-//! Each seed turns on a random subset of them (Groce and others, "Swarm Testing", 2012). With all of them in every seed,
-//! some would always hide the effects of others.
+//! Each seed turns on a random subset of them (Groce and others, "Swarm Testing", 2012). With all of them in
+//! every seed, some would always hide the effects of others.
 
 use std::time::Duration;
 
@@ -78,8 +78,9 @@ fn degraded(usual: NetworkConditions, random: &mut Random) -> NetworkConditions 
 
 /// Draws the rate of a clock. Half of them are extreme, because leases are most at risk there.
 ///
-/// A lease lasts for 3/4 of the election timeout E, and the leader's last tick may be two ticks old. A voter's first tick
-/// may come at once. So with leases, rates of 1 ± r must keep `(3/4 E + 2) / (1 - r)` below `(E - 1) / (1 + r)`.
+/// A lease lasts for 3/4 of the election timeout E, and the leader's last tick may be two ticks old. A
+/// voter's first tick may come at once. So with leases, rates of 1 ± r must keep `(3/4 E + 2) / (1 - r)`
+/// below `(E - 1) / (1 + r)`.
 fn rate(plan: &Plan, random: &mut Random) -> i32 {
     let ticks = i64::from(plan.nodes.election_ticks);
     let for_leases =

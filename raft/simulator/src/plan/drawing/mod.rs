@@ -30,8 +30,8 @@ use crate::{
 /// The numbers of initial members. Each is as likely as it is often in this list.
 const INITIAL_MEMBERS: [u64; 9] = [3, 3, 3, 3, 2, 4, 5, 1, 1];
 
-/// The time in which servers must settle when nothing fails any more. They wait up to ten seconds for each other's
-/// answers, and operators may need several attempts.
+/// The time in which servers must settle when nothing fails any more. They wait up to ten seconds for each
+/// other's answers, and operators may need several attempts.
 const LIVENESS_PHASE: Duration = Duration::from_secs(120);
 
 /// Returns the kinds of actions of a profile, each with its weight.
@@ -190,7 +190,8 @@ pub(super) fn draw(profile: Profile, seed: u64, initial_members: Option<u64>) ->
     plan
 }
 
-/// Returns whether the initial cluster is large or small enough for an action. If not, it is drawn less often.
+/// Returns whether the initial cluster is large or small enough for an action. If not, it is drawn less
+/// often.
 fn is_likely_possible(kind: Kind, plan: &Plan) -> bool {
     let smallest = plan.groups.iter().map(|group| group.voters.len() as u64).filter(|size| *size > 0);
     match kind {
@@ -254,8 +255,8 @@ fn draw_groups(profile: Profile, initial_members: u64, random: &mut Random) -> V
     (0..count).map(|_| group()).collect()
 }
 
-/// Returns a random duration between 0.1 and 12.8 times `usual`, on a logarithmic scale: a value from 0.1 to 0.2 is as
-/// likely as one from 6.4 to 12.8.
+/// Returns a random duration between 0.1 and 12.8 times `usual`, on a logarithmic scale: a value from 0.1 to
+/// 0.2 is as likely as one from 6.4 to 12.8.
 fn around(random: &mut Random, usual: Duration) -> Duration {
     let least = usual / 10 * (1 << random.below(7));
     random.duration(least, least * 2)

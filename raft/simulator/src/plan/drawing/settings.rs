@@ -1,4 +1,5 @@
-//! Draws the configuration of the nodes: every setting that a user has, and the limits that only tests change.
+//! Draws the configuration of the nodes: every setting that a user has, and the limits that only tests
+//! change.
 
 use std::time::Duration;
 
@@ -10,7 +11,8 @@ const UNCHANGED: u32 = 300;
 /// How many of a thousand other clusters change each setting.
 const CHANGED: u32 = 300;
 
-/// The lengths of a tick in milliseconds, each with an election timeout that is long enough for every network.
+/// The lengths of a tick in milliseconds, each with an election timeout that is long enough for every
+/// network.
 const TIMEOUTS: [(u64, u32); 4] = [(20, 30), (25, 20), (50, 14), (100, 6)];
 
 /// Draws the settings. Each has its own random numbers, so that all combinations occur.
@@ -71,8 +73,8 @@ pub(super) fn draw(seed: u64, voters: u64, random: &mut Random) -> NodeSettings 
     }
 }
 
-/// Returns the settings with which a follower must be able to [catch up](crate::plan::Action::CatchUp). The leader makes
-/// snapshots meanwhile, and has to read the entries for it from the disk.
+/// Returns the settings with which a follower must be able to [catch up](crate::plan::Action::CatchUp). The
+/// leader makes snapshots meanwhile, and has to read the entries for it from the disk.
 pub(crate) fn for_catching_up() -> NodeSettings {
     NodeSettings { compact_after_bytes: 2_000, max_log_bytes_in_memory: 1_000, ..NodeSettings::default() }
 }

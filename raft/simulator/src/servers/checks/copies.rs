@@ -32,7 +32,8 @@ pub(in crate::servers) fn read_log_with(
     LogContents::read(&copy, &Path::new(DIRECTORY).join("log")).map_err(|error| error.to_string())
 }
 
-/// Returns what a server has promised in each group: its term, its vote, and that it has all entries up to the last one.
+/// Returns what a server has promised in each group: its term, its vote, and that it has all entries up to
+/// the last one.
 pub(in crate::servers) fn promises(log: &LogContents) -> Vec<(GroupId, HardState, EntryId)> {
     log.groups.iter().map(|(id, group)| (*id, group.report.hard_state, group.report.last)).collect()
 }
@@ -95,7 +96,8 @@ impl Copies {
 
     fn can_repair(&self, owner: usize, item: Item) -> bool {
         let (Item::Entry(group, id) | Item::Snapshot(group, id)) = item else { return true };
-        // Before a server discards its last write, it waits for the voters, but not for a read replica that is down.
+        // Before a server discards its last write, it waits for the voters, but not for a read replica that
+        // is down.
         let is_last_write = self.is_unconfirmed(owner, item);
         let is_asked =
             |at: &usize| !self.removed.contains(at) && (!is_last_write || self.voters.contains(at));

@@ -12,7 +12,8 @@ const BYTES_PER_NEEDED_BYTE: u64 = 8;
 pub(in crate::servers) struct Growth {
     context: Context,
     due: Duration,
-    /// For each host whose log is too large: its oldest segment, and the number of segments when that was noticed.
+    /// For each host whose log is too large: its oldest segment, and the number of segments when that was
+    /// noticed.
     too_large: BTreeMap<usize, (PathBuf, usize)>,
 }
 

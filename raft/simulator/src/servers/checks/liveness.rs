@@ -1,4 +1,5 @@
-//! Checks that the cluster settles when nothing fails, and that clients are served whenever a majority is reachable.
+//! Checks that the cluster settles when nothing fails, and that clients are served whenever a majority is
+//! reachable.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -96,8 +97,9 @@ pub(in crate::servers) fn why_group_unsettled(
     (!is_settled).then(|| format!("{overview:?}, and has started {:?}", status.started))
 }
 
-/// Returns how long the commands may take that clients have abandoned. With the smallest limits, a server executes one
-/// command of a connection at a time, in up to two round trips, and reads no later request before its queue is short.
+/// Returns how long the commands may take that clients have abandoned. With the smallest limits, a server
+/// executes one command of a connection at a time, in up to two round trips, and reads no later request
+/// before its queue is short.
 pub(in crate::servers) fn backlog_time(hosts: &Hosts) -> Duration {
     4 * hosts.context.plan.network.delay_max * hosts.context.lock().abandoned_commands
 }

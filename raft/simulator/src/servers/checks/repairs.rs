@@ -26,7 +26,8 @@ pub(in crate::servers) const REPAIR: &str = "repair of damaged data";
 /// The interval at which the disks are read, while there is damage.
 pub(in crate::servers) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// If all servers have run for this long without any fault, none of them may still wait for a repair before it starts.
+/// If all servers have run for this long without any fault, none of them may still wait for a repair before
+/// it starts.
 const REPAIR_MAX: Duration = Duration::from_secs(15);
 
 /// What the simulation knows about the repairs.
@@ -36,9 +37,11 @@ pub(in crate::servers) struct Repairs {
     check_at: Option<Duration>,
     /// What was damaged at that time.
     damaged: BTreeSet<(usize, Item)>,
-    /// The last time at which a server was down, or may have been unable to reach another one or to give it a copy.
+    /// The last time at which a server was down, or may have been unable to reach another one or to give it a
+    /// copy.
     incomplete_at: Duration,
-    /// The same without the servers that have no usable data. While these cannot join, they give up and start again all the time.
+    /// The same without the servers that have no usable data. While these cannot join, they give up and start
+    /// again all the time.
     copies_incomplete_at: Duration,
     /// The hosts whose removal has taken effect on some server, although their operators are not done yet.
     removed: BTreeSet<usize>,
@@ -132,8 +135,8 @@ impl Repairs {
         }
         self.check_at = (!damaged.is_empty()).then(|| self.context.now() + CHECK_INTERVAL);
         self.damaged = damaged;
-        // The entries of a torn write are lost without any damage, and the servers must cope with that. They cannot if the damage
-        // has destroyed the placeholder which says that the write was torn.
+        // The entries of a torn write are lost without any damage, and the servers must cope with that. They
+        // cannot if the damage has destroyed the placeholder which says that the write was torn.
         if !lost.is_empty() {
             let intact = self.copies_on(hosts, undamaged);
             let mut torn = intact.lost();
@@ -156,8 +159,8 @@ impl Repairs {
         self.is_loss_intended || self.context.now() < self.incomplete_at + REPAIR_MAX
     }
 
-    /// Returns whether a server with a torn write needs a voter that has lost its data, and cannot be replaced without this
-    /// server. The guide says that only an operator's recovery helps then.
+    /// Returns whether a server with a torn write needs a voter that has lost its data, and cannot be
+    /// replaced without this server. The guide says that only an operator's recovery helps then.
     pub(in crate::servers) fn waits_for_lost_voter(&self, hosts: &Hosts, exit: &Exit) -> bool {
         let is_lost = |host: &Host| {
             host.is_wanted
@@ -173,7 +176,8 @@ impl Repairs {
     }
 }
 
-/// Takes back the damage on a server that is about to start, if its log cannot tell any more what the damaged places held.
+/// Takes back the damage on a server that is about to start, if its log cannot tell any more what the damaged
+/// places held.
 pub(in crate::servers) fn check_log_before_start(hosts: &mut Hosts, at: usize) {
     let (host, disk) = (&hosts[at], hosts[at].machine.disk());
     if !matches!(host.directory, Directory::Damaged(_))
@@ -201,8 +205,8 @@ fn undo_damage(hosts: &mut Hosts, at: usize, reason: &str) {
 
 /// Waits until no entry or snapshot is damaged. All servers must be running, without faults.
 pub(in crate::servers) fn await_repairs(cluster: &mut ServerCluster) -> Step {
-    // A server may have been killed between rewriting a record and syncing it. Its next run finds no damage, and the kernel
-    // writes the page.
+    // A server may have been killed between rewriting a record and syncing it. Its next run finds no damage,
+    // and the kernel writes the page.
     for (at, _) in cluster.repairs.damaged.iter().filter(|(_, item)| *item == Item::Copy) {
         let disk = cluster.hosts[*at].machine.disk();
         disk.damaged_files().iter().for_each(|path| _ = disk.write_back(path));
@@ -222,7 +226,8 @@ pub(in crate::servers) fn require_no_damage(cluster: &mut ServerCluster) -> Step
     require(is_repaired, "other servers may need its data for their repairs")
 }
 
-/// Starts all servers again that had damage. They must find their repairs, and must restore their small files.
+/// Starts all servers again that had damage. They must find their repairs, and must restore their small
+/// files.
 pub(super) fn check_repairs_last(cluster: &mut ServerCluster) -> Step {
     let damaged = |host: &Host| {
         let is_member = host.is_wanted && matches!(host.directory, Directory::Of(_));

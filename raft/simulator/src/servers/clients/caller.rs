@@ -26,8 +26,8 @@ use crate::{
 const OWN_CLUSTER: &str = "a client's loyalty to its cluster";
 const TIMERS: &str = "punctuality of timers";
 
-/// If nothing fails, a waiting client must be notified of a change within this time. A client that only polled would be
-/// slower.
+/// If nothing fails, a waiting client must be notified of a change within this time. A client that only
+/// polled would be slower.
 const NOTIFICATION_MAX: Duration = Duration::from_secs(1);
 
 const LEASE: Duration = Duration::from_millis(400);
@@ -58,7 +58,8 @@ pub(in crate::servers) struct Caller {
     pub(in crate::servers) context: Context,
     pub(super) id: ClientId,
     pub(super) group: usize,
-    /// The [incarnation](crate::servers::shared::GroupState::incarnation) of the group for which the handle is used.
+    /// The [incarnation](crate::servers::shared::GroupState::incarnation) of the group for which the handle
+    /// is used.
     pub(super) incarnation: u64,
     pub(super) handle: Arc<dyn Handle>,
     /// The client to which a remote handle belongs.
@@ -67,8 +68,8 @@ pub(in crate::servers) struct Caller {
     pub(super) given: usize,
     /// The greatest position that a reply has shown to this handle, except for local reads.
     pub(super) seen: Arc<Mutex<u64>>,
-    /// Set by the first reply, from which on the handle stays with the group that has given it. Also set by a local read,
-    /// because a removed group may still answer that after the caller has given up.
+    /// Set by the first reply, from which on the handle stays with the group that has given it. Also set by a
+    /// local read, because a removed group may still answer that after the caller has given up.
     pub(super) may_have_reply: Arc<OnceLock<()>>,
     pub(super) timeout: Duration,
 }
@@ -158,7 +159,8 @@ impl Caller {
         }
     }
 
-    /// Takes a lease, and checks that it ends on time without any request. The group must keep its leader meanwhile.
+    /// Takes a lease, and checks that it ends on time without any request. The group must keep its leader
+    /// meanwhile.
     pub(in crate::servers) fn check_long_lease(&self) -> Result<View, CallError> {
         self.send(Request::Call(Command::Lease(self.next_number(), LONG_LEASE)))?;
         os::sleep(LONG_LEASE + Duration::from_secs(1));
@@ -169,8 +171,8 @@ impl Caller {
         Ok(view)
     }
 
-    /// Changes the state while another thread waits for that. Returns what the thread has seen, and how much later than
-    /// the reply to the command.
+    /// Changes the state while another thread waits for that. Returns what the thread has seen, and how much
+    /// later than the reply to the command.
     fn watch(&self) -> Result<(View, Duration), CallError> {
         let (seen, watcher) = (self.execute(Step::Call)?, self.clone());
         let watching = os::spawn("watch", move || watcher.send(Request::Watch(seen)));
@@ -316,7 +318,8 @@ impl Caller {
         self.context.report(self.group, result);
     }
 
-    /// Records the beginning of a request, or its end: whether it is a command, and its outcome as the diagram expects it.
+    /// Records the beginning of a request, or its end: whether it is a command, and its outcome as the
+    /// diagram expects it.
     fn trace(&self, end: Option<(bool, &str)>, text: impl FnOnce() -> String) {
         let place = || self.id.host.map_or(String::new(), |host| format!("on m{}, ", host + 1));
         let end = || {

@@ -13,7 +13,8 @@ use crate::{
 
 const WHOLE_TIMEOUT: &str = "use of the whole timeout";
 
-/// A request may end this much before its timeout, because the rest is too short for a pause and another attempt.
+/// A request may end this much before its timeout, because the rest is too short for a pause and another
+/// attempt.
 const TIMEOUT_SLACK: Duration = Duration::from_millis(20);
 
 impl Caller {
@@ -23,7 +24,8 @@ impl Caller {
         before: &Before,
         error: &CallError,
     ) -> Result<(), BrokenGuarantee> {
-        // A command that has certainly had no effect is not sent again if the timeout may pass during that attempt.
+        // A command that has certainly had no effect is not sent again if the timeout may pass during that
+        // attempt.
         let is_read = !matches!(request, Request::Call(_));
         let is_premature = match error {
             CallError::TimedOut | CallError::WaitTimedOut => true,
@@ -40,10 +42,12 @@ impl Caller {
         })
     }
 
-    /// Returns whether the client certainly has an address at which no server of another cluster has ever run.
+    /// Returns whether the client certainly has an address at which no server of another cluster has ever
+    /// run.
     fn has_own_server(&self, before: &Before) -> bool {
         let shared = self.context.lock();
-        // These start only after the cluster has settled. Before that, initial members may belong to different clusters.
+        // These start only after the cluster has settled. Before that, initial members may belong to
+        // different clusters.
         let foreign = shared.counts.of(Count::ForeignServers);
         before.cluster == shared.cluster
             && shared.predecessors.is_empty()

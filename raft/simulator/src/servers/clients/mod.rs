@@ -288,8 +288,8 @@ impl Client {
         is_current
     }
 
-    /// A client that was answered must know all servers, if they have not changed since it connected, or have announced
-    /// the change.
+    /// A client that was answered must know all servers, if they have not changed since it connected, or have
+    /// announced the change.
     fn learn_addresses(&mut self, were_announced: bool) {
         let shared = self.context.lock();
         if let Some(connection) = &mut self.connection
@@ -300,7 +300,8 @@ impl Client {
         }
     }
 
-    /// Returns the handle of a group. That of a removed group is used until there is a new group with its name.
+    /// Returns the handle of a group. That of a removed group is used until there is a new group with its
+    /// name.
     fn caller(&mut self, group: usize) -> Option<Caller> {
         if self.server.is_none() && !self.can_find_cluster() {
             self.connect(None);
@@ -311,8 +312,8 @@ impl Client {
             (state.is_wanted, state.incarnation, state.id, !shared.predecessors.is_empty())
         };
         let is_lost = |caller: &Caller| match caller.handle.id().zip(latest_id) {
-            // An old server may have shown the client a group that the restored cluster never had. That group can be older
-            // or newer than the one from the backup.
+            // An old server may have shown the client a group that the restored cluster never had. That group
+            // can be older or newer than the one from the backup.
             Some((id, latest)) if is_restored => id != latest,
             // A server that was cut off may have served a local read from a group that was removed.
             Some((id, latest)) => id < latest && caller.may_have_reply.get().is_some(),
@@ -346,7 +347,8 @@ impl Client {
         caller
     }
 
-    /// Returns whether the guide promises that the remote client finds the cluster without being started again.
+    /// Returns whether the guide promises that the remote client finds the cluster without being started
+    /// again.
     fn can_find_cluster(&mut self) -> bool {
         let Some(mut connection) = self.connection.take() else { return false };
         let (cluster, servers) = (connection.client.cluster_id(), self.servers());
@@ -362,8 +364,8 @@ impl Client {
         is_ours && knows_one
     }
 
-    /// Returns the hosts that this client may be given, and the addresses at which it reaches them. Behind the proxy it cannot
-    /// learn others, so it needs one whose state machine works.
+    /// Returns the hosts that this client may be given, and the addresses at which it reaches them. Behind
+    /// the proxy it cannot learn others, so it needs one whose state machine works.
     fn servers(&self) -> Vec<(usize, String)> {
         let shared = self.context.lock();
         let servers = shared.addresses.clone().into_iter();

@@ -1,4 +1,5 @@
-//! Starts the programs of remote clients: those of the plan, and those that connect to the cluster for one task.
+//! Starts the programs of remote clients: those of the plan, and those that connect to the cluster for one
+//! task.
 
 use std::{sync::Arc, time::Duration};
 

@@ -20,8 +20,8 @@ use crate::{
 /// Of a thousand calls, this many are given up within a short time.
 const IMPATIENT: u32 = 150;
 
-/// Returns the group of the client with this number, and its number in that group. The clients of the main group come
-/// first, and then those of each named one. Returns `None` without a workload.
+/// Returns the group of the client with this number, and its number in that group. The clients of the main
+/// group come first, and then those of each named one. Returns `None` without a workload.
 pub(super) fn place(plan: &Plan, number: usize) -> Option<(usize, usize)> {
     workload::exists().then(|| (number / plan.clients.count, number % plan.clients.count))
 }

@@ -25,7 +25,8 @@ use crate::{
 /// How long an operator takes to read an error and to do what it says.
 const READING: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(2));
 
-/// After this time, the cluster has told an operator which group keeps it from replacing a server that has lost its data.
+/// After this time, the cluster has told an operator which group keeps it from replacing a server that has
+/// lost its data.
 const LOST_GROUP_WAIT: Duration = Duration::from_secs(30);
 
 impl Exit {
@@ -78,7 +79,8 @@ const fn reports_damage(error: &ServerError) -> bool {
 }
 
 impl Operators {
-    /// Does what a leader logs about a server that has joined just before a new version: "start a later program there".
+    /// Does what a leader logs about a server that has joined just before a new version: "start a later
+    /// program there".
     pub(super) fn follow_update_advice(&mut self, hosts: &mut Hosts) {
         let Some(advice) = self.context.lock().update_advice.take() else { return };
         let is_named = |at: &usize| {
@@ -90,8 +92,8 @@ impl Operators {
         }
     }
 
-    /// Does what the error of an exit says. Each kind of exit is excused only by its own cause, and only if that cause
-    /// has affected the program that exits. Any other exit is a violation.
+    /// Does what the error of an exit says. Each kind of exit is excused only by its own cause, and only if
+    /// that cause has affected the program that exits. Any other exit is a violation.
     pub(in crate::servers) fn follow_advice(
         &mut self,
         hosts: &mut Hosts,
@@ -137,7 +139,8 @@ impl Operators {
                 repairs.may_wait()
             }
             _ if exit.is_explained_by_disk(&text, host, self.context.is_on_disk()) => true,
-            // If no part of a small file can be read, the server cannot tell a bad page from a disk that fails for a while.
+            // If no part of a small file can be read, the server cannot tell a bad page from a disk that
+            // fails for a while.
             Exit::NotStarted(ServerError::Directory { .. }) => self.on_damaged(hosts, at),
             Exit::NotStarted(error) if reports_damage(error) => self.on_damaged(hosts, at),
             _ => false,
@@ -163,8 +166,8 @@ impl Operators {
         is_possible
     }
 
-    /// Does what the error says: "If every group has a leader without this server, move its directory aside, and
-    /// start it with `join` and `take_over`." Returns whether the directory was damaged.
+    /// Does what the error says: "If every group has a leader without this server, move its directory aside,
+    /// and start it with `join` and `take_over`." Returns whether the directory was damaged.
     fn on_damaged(&mut self, hosts: &mut Hosts, at: usize) -> bool {
         let is_damaged = matches!(hosts[at].directory, Directory::Damaged(_));
         if is_damaged && hosts.leader_of(0).is_some() {
@@ -232,8 +235,8 @@ impl Operators {
     }
 }
 
-/// Removes each group that was created on one or two servers, of which one had lost its data. Such a group never has a
-/// leader, and the messages say that it must be removed.
+/// Removes each group that was created on one or two servers, of which one had lost its data. Such a group
+/// never has a leader, and the messages say that it must be removed.
 pub(in crate::servers) fn remove_lost_groups(cluster: &mut ServerCluster) {
     if cluster.hosts.lost_data_at.is_none_or(|at| cluster.now() < at + LOST_GROUP_WAIT) {
         return;

@@ -1,4 +1,5 @@
-//! Runs each attempt of an operation on a thread of a server or of an `Admin`, and decides whether to repeat it.
+//! Runs each attempt of an operation on a thread of a server or of an `Admin`, and decides whether to repeat
+//! it.
 
 use std::time::Duration;
 

@@ -16,7 +16,8 @@ pub(super) const EFFECT: &str = "effect of an operation";
 /// The time in which the statuses of the servers must show such an effect.
 const VISIBLE_AFTER: Duration = STATUS_INTERVAL.saturating_mul(5);
 
-/// Without pre-vote, a server that was cut off has a high term. It learns that it was demoted only after an election.
+/// Without pre-vote, a server that was cut off has a high term. It learns that it was demoted only after an
+/// election.
 const DISRUPTION: Duration = Duration::from_secs(3);
 
 impl Operators {
@@ -72,7 +73,8 @@ impl Operators {
         self.backups.push(Backup { file, began, histories: histories.collect(), clusters });
     }
 
-    /// Checks that the servers show the effect of the last operation, unless an action has disturbed them since.
+    /// Checks that the servers show the effect of the last operation, unless an action has disturbed them
+    /// since.
     pub(super) fn check_expectation(&mut self, hosts: &Hosts) {
         let Some((goal, group, done, deadline)) = self.expectation.take() else { return };
         if hosts.last_action >= done {
@@ -104,8 +106,8 @@ impl Operators {
     }
 }
 
-/// Returns false if a server leads a group, and another server with a replica of it leads two groups fewer. The main
-/// group may count or not.
+/// Returns false if a server leads a group, and another server with a replica of it leads two groups fewer.
+/// The main group may count or not.
 fn are_leaders_balanced(hosts: &Hosts) -> bool {
     let Some(status) = hosts.statuses().next() else { return true };
     let leaders: Vec<_> = (0..=hosts.context.plan.groups.len()).map(|group| hosts.leader_of(group)).collect();

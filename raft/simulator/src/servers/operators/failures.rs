@@ -1,8 +1,8 @@
-//! Commands at which the state fails, and an operator who does what the guide says about them. The other faults of the plan
-//! continue meanwhile.
+//! Commands at which the state fails, and an operator who does what the guide says about them. The other
+//! faults of the plan continue meanwhile.
 //!
-//! A corrected program applies such a command. That changes the state, but no reply shows it.  So the history stays
-//! linearizable even if the only server that has applied the command is lost.
+//! A corrected program applies such a command. That changes the state, but no reply shows it. So the history
+//! stays linearizable even if the only server that has applied the command is lost.
 
 use std::{
     cell::RefCell,
@@ -118,12 +118,13 @@ pub(in crate::servers) struct FailureOperator {
     random: Random,
     /// The programs that send the planted commands.
     senders: Vec<OneShot>,
-    /// The groups in which a bug may still strike, because no later command was applied yet. Each has the program that
-    /// sends one, while that runs.
+    /// The groups in which a bug may still strike, because no later command was applied yet. Each has the
+    /// program that sends one, while that runs.
     suspects: BTreeMap<usize, Option<OneShot>>,
     /// The operation in progress, and the number of the command that it skips.
     task: Option<(AdminTask<()>, Option<u64>)>,
-    /// The earliest time for the next operation. The servers have published the effects of the last one by then.
+    /// The earliest time for the next operation. The servers have published the effects of the last one by
+    /// then.
     due: Duration,
     /// For a command, the host that loses its power during the first skip, and how long after its beginning.
     interruptions: BTreeMap<u64, (usize, Duration)>,
@@ -225,7 +226,8 @@ impl FailureOperator {
         check_promises(hosts);
     }
 
-    /// A planted command may wait in a log, and a timer fails only when time passes. So sends a command after them.
+    /// A planted command may wait in a log, and a timer fails only when time passes. So sends a command after
+    /// them.
     fn check_suspects(&mut self, hosts: &Hosts, clients: &Clients) {
         if self.suspects.is_empty() || self.known(hosts).is_some() {
             return;
@@ -295,7 +297,8 @@ impl FailureOperator {
             return restart_failed(hosts, |failure| failure.command.is_none());
         }
         let Some(number) = number.filter(|_| end.is_ok() || refusal.contains("has applied")) else { return };
-        // The bug is fixed in any case. After a skip, that must make no difference to any server that starts later.
+        // The bug is fixed in any case. After a skip, that must make no difference to any server that starts
+        // later.
         with(number, |planted| {
             planted.is_skipped |= end.is_ok();
             planted.corrected.extend(hosts.iter().map(|host| host.machine.host()));

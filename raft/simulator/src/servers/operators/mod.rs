@@ -1,4 +1,5 @@
-//! Operators who change the cluster. They repeat an operation that has failed, through any server or an `Admin`.
+//! Operators who change the cluster. They repeat an operation that has failed, through any server or an
+//! `Admin`.
 
 pub(super) mod advice;
 mod attempts;
@@ -42,7 +43,8 @@ pub(super) struct Operators {
     /// The machine on which each `Admin` runs. It never fails.
     pub(super) machine: Machine,
     jobs: Vec<Job>,
-    /// An operation that was done while nothing else happened, when it was done, and by when its effect must be visible.
+    /// An operation that was done while nothing else happened, when it was done, and by when its effect must
+    /// be visible.
     pub(super) expectation: Option<(Goal, usize, Duration, Duration)>,
     pub(super) backups: Vec<Backup>,
     /// How many attempts the library has refused.
@@ -208,7 +210,8 @@ impl Operators {
         Ok(Goal::MoveReplica { old, new: self.random.pick(&without).or(with.last()).copied().unwrap_or(old) })
     }
 
-    /// Returns a server that the operators may ask to remove. The library must refuse if the others need it now.
+    /// Returns a server that the operators may ask to remove. The library must refuse if the others need it
+    /// now.
     fn removable(&self, hosts: &mut Hosts, group: usize, target: Target) -> Step<usize> {
         let at = hosts.resolve(group, target)?;
         self.check_dispensable(hosts, at).map(|()| at)

@@ -47,8 +47,8 @@ pub(super) fn prepare_demotion(cluster: &mut ServerCluster, group: usize, target
 }
 
 fn change_role(cluster: &mut ServerCluster, at: usize, is_learner: bool) -> Step {
-    // An attempt whose operator has given up may still wait on a server that is cut off. It must end before the
-    // opposite operation begins, because it would rightly undo that one.
+    // An attempt whose operator has given up may still wait on a server that is cut off. It must end before
+    // the opposite operation begins, because it would rightly undo that one.
     if cluster.operators.changed_roles.contains(&at) {
         cluster.heal()?;
         cluster.hosts.network.is_unreliable = true;

@@ -23,7 +23,8 @@ const STORED_AFTER: Duration = Duration::from_secs(2);
 /// How long a server of another cluster keeps an old address.
 const REUSED_FOR: Duration = Duration::from_secs(20);
 
-/// How long a latecomer stays away after the others have recovered. They have stopped searching often by then.
+/// How long a latecomer stays away after the others have recovered. They have stopped searching often by
+/// then.
 const LATE: Duration = Duration::from_secs(12);
 
 /// Gives one server another address. It needs no list if it knows where the others are.
@@ -79,8 +80,8 @@ fn check_can_move(cluster: &mut ServerCluster) -> Step {
     Ok(())
 }
 
-/// Returns the hosts whose servers have a place in the cluster, even if they are still joining. One with a damaged
-/// directory may have to take over, which is only possible at its old address.
+/// Returns the hosts whose servers have a place in the cluster, even if they are still joining. One with a
+/// damaged directory may have to take over, which is only possible at its old address.
 fn movable(hosts: &Hosts) -> Vec<usize> {
     let mut wanted = hosts.wanted();
     wanted.retain(|at| !matches!(hosts[*at].directory, Directory::New | Directory::Damaged(_)));
@@ -101,7 +102,8 @@ fn can_spare_one(cluster: &ServerCluster) -> bool {
         && cluster.hosts.voters().len() >= 3
 }
 
-/// Restarts some servers at other addresses, and returns their hosts. The first one is given the new list in any case.
+/// Restarts some servers at other addresses, and returns their hosts. The first one is given the new list in
+/// any case.
 fn change_addresses(cluster: &mut ServerCluster, rotates: bool, informs_all: bool) -> Step<Vec<usize>> {
     let mut hosts = movable(&cluster.hosts);
     require(!hosts.is_empty(), "no server can move")?;
@@ -118,7 +120,8 @@ fn change_addresses(cluster: &mut ServerCluster, rotates: bool, informs_all: boo
     if cluster.random.per_mille(400) {
         hosts.truncate(2 + cluster.random.index(hosts.len()));
     }
-    // An operation would apply to the server that has got the address. A user's database is not on the simulated disk.
+    // An operation would apply to the server that has got the address. A user's database is not on the
+    // simulated disk.
     let can_rotate =
         have_all_data(&cluster.hosts) && cluster.operators.unfinished().is_none() && !workload::exists();
     if rotates && can_rotate && hosts.len() > 1 {
@@ -155,7 +158,8 @@ fn give_new_address(hosts: &mut Hosts, at: usize, is_reused: bool, downtime: Dur
     hosts.iter_mut().for_each(|host| host.copy = None);
 }
 
-/// Gives each of these machines the disk and the program of the next one. The addresses stay with the machines.
+/// Gives each of these machines the disk and the program of the next one. The addresses stay with the
+/// machines.
 fn rotate(cluster: &mut ServerCluster, hosts: &[usize]) {
     cluster.hosts.end_network_faults();
     let mut servers = Vec::new();

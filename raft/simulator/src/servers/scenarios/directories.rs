@@ -168,9 +168,10 @@ pub(super) fn copy_directory(cluster: &mut ServerCluster, at: usize) -> Step {
     Ok(())
 }
 
-/// Starts a server with an old copy of its directory. It may break promises that it no longer remembers, until a
-/// leader has told it what it has lost. So nothing else fails until it has caught up, and all other replicas get the committed
-/// entries first. Otherwise its vote could elect one that lacks them, which the guide warns of.
+/// Starts a server with an old copy of its directory. It may break promises that it no longer remembers,
+/// until a leader has told it what it has lost. So nothing else fails until it has caught up, and all other
+/// replicas get the committed entries first. Otherwise its vote could elect one that lacks them, which the
+/// guide warns of.
 pub(super) fn restore_directory(cluster: &mut ServerCluster, at: usize, downtime: Duration) -> Step {
     require(cluster.hosts[at].copy.is_some(), "there is no copy of its directory")?;
     cluster.heal()?;
@@ -187,7 +188,8 @@ pub(super) fn restore_directory(cluster: &mut ServerCluster, at: usize, downtime
     Ok(())
 }
 
-/// Returns the least number of replicas among the groups that have one on this host, including the main group.
+/// Returns the least number of replicas among the groups that have one on this host, including the main
+/// group.
 fn replicas_min(hosts: &Hosts, at: usize) -> usize {
     let (Some(status), address) = (hosts[at].status(), hosts[at].address()) else { return 0 };
     let groups = status.groups.iter().filter(|group| group.servers.contains(&address));
@@ -211,7 +213,8 @@ fn check_can_lose_data(cluster: &mut ServerCluster, at: usize) -> Step {
             "the others cannot do without its data",
         );
     }
-    // If an initial member was given a list that is too short, the initial members in this list may have created the cluster.
+    // If an initial member was given a list that is too short, the initial members in this list may have
+    // created the cluster.
     let lists = cluster.hosts.iter().filter_map(|host| match &host.options.bootstrap {
         Bootstrap::Create(list) => Some(list.len()),
         Bootstrap::Join(_) => None,

@@ -1,5 +1,5 @@
-//! Disasters that a cluster does not survive. The operators create a new one from the remaining disks or from a backup,
-//! as the guide's page on recovery says.
+//! Disasters that a cluster does not survive. The operators create a new one from the remaining disks or from
+//! a backup, as the guide's page on recovery says.
 
 use std::{
     collections::BTreeSet,
@@ -130,8 +130,8 @@ pub(super) fn lose_disks(
     continue_on(cluster, first, histories, clusters, old)
 }
 
-/// Cuts the leader off while new clients connect to it, and waits for the next one. So the longest log is not the
-/// most recent one. Returns the number of the old leader's machine.
+/// Cuts the leader off while new clients connect to it, and waits for the next one. So the longest log is not
+/// the most recent one. Returns the number of the old leader's machine.
 pub(super) fn depose_leader(cluster: &mut ServerCluster) -> Step<Option<u64>> {
     cluster.heal()?;
     let Some(old) = cluster.hosts.leader_of(0).filter(|_| cluster.hosts.voters().len() >= 3) else {
@@ -182,8 +182,8 @@ pub(super) fn restore_backup(cluster: &mut ServerCluster, target: Target) -> Ste
     })
 }
 
-/// Takes a backup and restores it, between the two commands of some clients. The new cluster does not know their
-/// sessions, and must not take them for those of its own new clients.
+/// Takes a backup and restores it, between the two commands of some clients. The new cluster does not know
+/// their sessions, and must not take them for those of its own new clients.
 pub(super) fn restore_fresh_backup(cluster: &mut ServerCluster, target: Target) -> Step {
     cluster.heal()?;
     complete_operations(cluster, 0, &[AdminOp::Backup], Via::Admin)?;
@@ -265,7 +265,8 @@ fn stop_all(cluster: &mut ServerCluster, kept: &[usize]) -> Vec<OldDisk> {
     kept.iter().map(|at| (*at, after_power_failure(&cluster.hosts[*at].machine.disk(), 0))).collect()
 }
 
-/// Copies the directories to a new disk of the host `first`, and creates the directory of its new server from them.
+/// Copies the directories to a new disk of the host `first`, and creates the directory of its new server from
+/// them.
 fn recover(
     cluster: &mut ServerCluster,
     first: usize,
@@ -287,7 +288,8 @@ fn recover(
     run_tool(&mut cluster.hosts, first, new, move || run_recovery(&context, &places))
 }
 
-/// Gives a machine a disk, and runs an operator's program there. Then its power fails, so the result must be durable.
+/// Gives a machine a disk, and runs an operator's program there. Then its power fails, so the result must be
+/// durable.
 fn run_tool<T: Send + 'static>(
     hosts: &mut Hosts,
     at: usize,
@@ -362,7 +364,8 @@ fn continue_on(
     cluster.run_for(if is_early { HEAD_START } else { Duration::ZERO })
 }
 
-/// Runs a server of the earlier cluster for `least` or a few seconds more. Its data are in a directory beside the new one.
+/// Runs a server of the earlier cluster for `least` or a few seconds more. Its data are in a directory beside
+/// the new one.
 fn bring_back(cluster: &mut ServerCluster, at: usize, disk: &SimulatedFileSystem, least: Duration) {
     cluster.context.note(format!("m{} comes back with its old data", at + 1));
     cluster.context.count(Count::OldServersReturned);
@@ -406,8 +409,8 @@ fn run_recovery(context: &Context, places: &[(PathBuf, bool)]) -> Result<Promise
         }
         let has_damage = groups_in(&intact).any(|log| !log.damaged.is_empty() || log.is_snapshot_damaged);
         promise = if has_damage { Promise::Nothing } else { Promise::IntactSurvivors };
-        // Damage may hide the proof that the last entries of an intact log belong to the most recent one. Operators who
-        // see that the intact directories have more use only these.
+        // Damage may hide the proof that the last entries of an intact log belong to the most recent one.
+        // Operators who see that the intact directories have more use only these.
         let is_kept = |other: &GroupPlan| {
             plan.groups().iter().any(|own| own.group == other.group && own.last >= other.last)
         };
@@ -427,7 +430,8 @@ fn groups_in(places: &[&PathBuf]) -> impl Iterator<Item = GroupReport> {
     logs.flat_map(|log| log.groups)
 }
 
-/// Runs a server of an earlier cluster, and sends commands to its named groups. The new cluster must not apply them.
+/// Runs a server of an earlier cluster, and sends commands to its named groups. The new cluster must not
+/// apply them.
 fn run_old_program(context: &Context, at: usize, options: &api::ServerOptions) {
     let logger = context.logger(format!("the old m{}", at + 1));
     let Ok(server) = api::start_server(context, (at, OLD), options, logger) else { return };

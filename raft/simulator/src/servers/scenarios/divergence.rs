@@ -1,5 +1,5 @@
-//! A command that is not deterministic must be found, and a rebuild must repair it. Without one, no server may report a
-//! difference.
+//! A command that is not deterministic must be found, and a rebuild must repair it. Without one, no server
+//! may report a difference.
 
 use std::{
     cell::Cell,
@@ -36,8 +36,8 @@ const REBUILD: &str = "effect of a rebuild";
 const ATTEMPTS: usize = 3;
 
 thread_local! {
-    /// The number of the command that is not deterministic, and the machine on which it has another effect. All simulated
-    /// threads run on this real thread.
+    /// The number of the command that is not deterministic, and the machine on which it has another effect.
+    /// All simulated threads run on this real thread.
     static PLANTED: Cell<Option<(u64, IpAddr)>> = const { Cell::new(None) };
 }
 
@@ -91,7 +91,8 @@ pub(super) fn diverge(
     // A snapshot may have spread the difference, or ended it.
     let marks = marks(cluster, group)?;
     let wrong: Vec<_> = marks.iter().filter_map(|(at, is_marked)| is_marked.then_some(*at)).collect();
-    // Without a replica that is right, nothing differs, but a new replica might. So further alarms prove nothing.
+    // Without a replica that is right, nothing differs, but a new replica might. So further alarms prove
+    // nothing.
     let from = marks.keys().copied().find(|at| !wrong.contains(at)).ok_or(Abort::Ended)?;
     if !wrong.is_empty() {
         expect_difference(cluster, group, &marks, verifies)?;
@@ -142,8 +143,9 @@ fn expect_difference(cluster: &mut ServerCluster, group: usize, marks: &Marks, v
     Ok(())
 }
 
-/// Rebuilds the replicas with the wrong state while clients use them. Their power fails as soon as that is reported as
-/// done, and the program still has its bug, so neither the log nor an old snapshot may be used again.
+/// Rebuilds the replicas with the wrong state while clients use them. Their power fails as soon as that is
+/// reported as done, and the program still has its bug, so neither the log nor an old snapshot may be used
+/// again.
 fn repair(
     cluster: &mut ServerCluster,
     group: usize,

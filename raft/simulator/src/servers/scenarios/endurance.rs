@@ -57,7 +57,8 @@ pub(super) fn endure(cluster: &mut ServerCluster, target: Target, fault: Fault) 
     Ok(())
 }
 
-/// Lets a follower miss a large snapshot, and checks that it catches up over a slow link while a client writes.
+/// Lets a follower miss a large snapshot, and checks that it catches up over a slow link while a client
+/// writes.
 pub(super) fn catch_up(cluster: &mut ServerCluster) -> Step {
     let plan = &cluster.context.plan;
     require(!workload::exists(), "a user's state has other commands")?;
@@ -68,7 +69,8 @@ pub(super) fn catch_up(cluster: &mut ServerCluster) -> Step {
     cluster.hosts.keep_down(at, PowerLoss::None);
     // The leader keeps no more entries for a follower than twice the size of its snapshot.
     (0..4).try_for_each(|_| store(cluster, STATE_BYTES))?;
-    // Larger commands of another group spread the entries that the follower needs thinly over the files of the log.
+    // Larger commands of another group spread the entries that the follower needs thinly over the files of
+    // the log.
     let other = cluster.context.wanted_groups().into_iter().find(|group| *group > 0);
     let loads = [(0, 0)].into_iter().chain(other.map(|group| (group, COMMAND_BYTES)));
     let start_writer = |(group, bytes)| {

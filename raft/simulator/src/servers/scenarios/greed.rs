@@ -1,4 +1,5 @@
-//! A greedy client opens many sessions, and leaves large replies on the servers. Nothing else fails meanwhile.
+//! A greedy client opens many sessions, and leaves large replies on the servers. Nothing else fails
+//! meanwhile.
 
 use std::{
     net::IpAddr,
@@ -26,7 +27,8 @@ use crate::{
     },
 };
 
-/// The greedy client opens more sessions, and asks for more bytes, than [small limits](api::session_limits) allow.
+/// The greedy client opens more sessions, and asks for more bytes, than [small limits](api::session_limits)
+/// allow.
 const SESSIONS: usize = 40;
 const LARGE_REPLIES: usize = 8;
 const LARGE_REPLY_BYTES: usize = 20_000;
@@ -40,8 +42,8 @@ const APPLIED: Duration = Duration::from_millis(500);
 /// Other clients may still open this many sessions, for commands that they have sent before they became idle.
 const LATE_SESSIONS: u64 = 4;
 
-/// Lets a greedy client open many sessions while a modest one has lost a reply. The modest one must still get that
-/// reply, unless its session was evicted. The sessions of the greedy one must be closed when it exits.
+/// Lets a greedy client open many sessions while a modest one has lost a reply. The modest one must still get
+/// that reply, unless its session was evicted. The sessions of the greedy one must be closed when it exits.
 pub(super) fn greedy_client(cluster: &mut ServerCluster) -> Step {
     require(!workload::exists(), "the commands of a workload are not those of the ledger")?;
     cluster.heal()?;

@@ -1,5 +1,5 @@
-//! Checks what [`Health`] says: that it finds nothing in a healthy cluster, that it finds each impairment, and that the cluster
-//! survives the failures that it promises to survive.
+//! Checks what [`Health`] says: that it finds nothing in a healthy cluster, that it finds each impairment,
+//! and that the cluster survives the failures that it promises to survive.
 
 use std::{sync::Arc, time::Duration};
 
@@ -33,7 +33,8 @@ const DETECTION: Duration = Duration::from_secs(10);
 /// A group with fewer voters can never take a failure.
 const VOTERS_MIN: usize = 3;
 
-/// Impairs a server, and kills as many others as the status says that the cluster can take, beginning with `victim`.
+/// Impairs a server, and kills as many others as the status says that the cluster can take, beginning with
+/// `victim`.
 pub(super) fn check_health(
     cluster: &mut ServerCluster,
     group: usize,
@@ -127,7 +128,8 @@ fn impair(
             );
             cluster.expect(|_| (load::query_runs() == 0).then(|| "a slow query has not begun".to_owned()))?;
             if cluster.context.is_on_disk() {
-                // A state on disk is read on another thread. Nothing is stuck until a command waits for the query's lock.
+                // A state on disk is read on another thread. Nothing is stuck until a command waits for the
+                // query's lock.
                 programs.push(cluster.clients.start_one_shot(group, vec![address], |caller| {
                     caller.send(Request::Call(Command::Append(caller.next_number())))
                 }));
@@ -158,7 +160,8 @@ pub(in crate::servers) fn await_health(cluster: &mut ServerCluster) -> Step {
     }
 }
 
-/// Checks that the status of a healthy cluster finds nothing, and allows a minority of its smallest group to fail.
+/// Checks that the status of a healthy cluster finds nothing, and allows a minority of its smallest group to
+/// fail.
 fn expect_lasting_health(cluster: &mut ServerCluster) -> Step {
     // The last faults may have left connections behind that have yet to time out.
     cluster.run_for(DETECTION / 2)?;

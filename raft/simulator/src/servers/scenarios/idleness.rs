@@ -17,7 +17,8 @@ const FAILURE: Duration = Duration::from_secs(8);
 /// The time after which all servers know that they have no leader.
 const DETECTION: Duration = Duration::from_secs(4);
 
-/// The interval at which an idle leader writes timestamps. A leader that was restarted or cut off may lose this much.
+/// The interval at which an idle leader writes timestamps. A leader that was restarted or cut off may lose
+/// this much.
 const TIMESTAMP_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The time that an entry needs to reach a follower, and a tick.
@@ -42,7 +43,8 @@ pub(super) fn migrate(cluster: &mut ServerCluster, via: Via) -> Step {
 pub(super) fn quiet(cluster: &mut ServerCluster, group: usize, lasts: Duration, then: LeaderLoss) -> Step {
     cluster.heal()?;
     if !cluster.context.plan.nodes.pre_vote {
-        // A server that was cut off deposes the leader when it is connected again, and the log's time stands still meanwhile.
+        // A server that was cut off deposes the leader when it is connected again, and the log's time stands
+        // still meanwhile.
         cluster.run_for(DETECTION)?;
         cluster.heal()?;
     }
@@ -74,7 +76,8 @@ pub(super) fn quiet(cluster: &mut ServerCluster, group: usize, lasts: Duration, 
         cluster.run_for(FAILURE)?;
     }
     let last = cluster.run_one_shot(0, "a command", Caller::append)?;
-    // The commands were stamped between their requests and their replies, so only bounds of the loss are known.
+    // The commands were stamped between their requests and their replies, so only bounds of the loss are
+    // known.
     let counted = last.time.saturating_sub(first.time);
     let [least, most] =
         [last.sent - first.answered, last.answered - first.sent].map(|passed| passed.saturating_sub(counted));

@@ -21,7 +21,8 @@ pub(super) struct Joiner {
     node: NodeId,
     /// The member that is down.
     down: Option<usize>,
-    /// The groups that it must have applied before it votes, each with its commit index from before its start.
+    /// The groups that it must have applied before it votes, each with its commit index from before its
+    /// start.
     targets: Vec<(GroupId, LogIndex)>,
     /// The operator who promotes it.
     operator: Option<Process>,

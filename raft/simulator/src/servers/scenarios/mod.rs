@@ -183,7 +183,8 @@ fn kill_all_under_load(cluster: &mut ServerCluster, downtime: Duration) -> Step 
     Ok(())
 }
 
-/// Gives an initial member a list in which another initial member is missing, as if an operator had made a mistake.
+/// Gives an initial member a list in which another initial member is missing, as if an operator had made a
+/// mistake.
 fn omit_initial_member(hosts: &mut Hosts, at: usize, initial_member: u64) -> Step {
     let initial_members = hosts.initial_members();
     require(hosts.context.now().is_zero(), "the initial members may have run before")?;

@@ -26,7 +26,8 @@ const OPERATION_WAIT: Duration = Duration::from_secs(5);
 /// The time in which an operation must be refused, including the time for asking the servers that are down.
 const REFUSAL_MAX: Duration = Duration::from_secs(30);
 
-/// The time in which a server must join. It must end before a failed join times out, which would hide a wait for that.
+/// The time in which a server must join. It must end before a failed join times out, which would hide a wait
+/// for that.
 const JOIN_MAX: Duration = Duration::from_secs(20);
 
 /// Lets the clients connect to the server that will stop, and completes some operations.
@@ -105,7 +106,8 @@ pub(super) fn outage(
     Ok(())
 }
 
-/// Begins operations while only these servers are running. One must be refused if together they would stop the cluster.
+/// Begins operations while only these servers are running. One must be refused if together they would stop
+/// the cluster.
 fn operate_during_outage(
     cluster: &mut ServerCluster,
     group: usize,
@@ -211,7 +213,8 @@ pub(super) fn fail_join(cluster: &mut ServerCluster, after: Duration, via: Via) 
     Ok(())
 }
 
-/// Begins to replace a server by one that cannot catch up, and removes that one. The old server must remain a member.
+/// Begins to replace a server by one that cannot catch up, and removes that one. The old server must remain a
+/// member.
 pub(super) fn cancel_replacement(cluster: &mut ServerCluster, target: Target, via: Via) -> Step {
     cluster.heal()?;
     let old = cluster.hosts.resolve(0, target)?;

@@ -1,4 +1,5 @@
-//! Clients that ask for far more than the cluster can do must cause no election, and must not starve a modest client.
+//! Clients that ask for far more than the cluster can do must cause no election, and must not starve a modest
+//! client.
 
 use std::{io, time::Duration};
 
@@ -42,7 +43,8 @@ const PATIENCE: Duration = Duration::from_secs(12);
 /// The requests of the modest client, including the one that opens its session.
 const MODEST_REQUESTS: u32 = 7;
 
-/// The connections of hostile clients that may have a request in the replica, including those that have vanished.
+/// The connections of hostile clients that may have a request in the replica, including those that have
+/// vanished.
 const CONNECTIONS: u32 = 8;
 
 /// What a hostile client does after each burst.
@@ -108,7 +110,8 @@ pub(super) fn overload(cluster: &mut ServerCluster, group: usize, target: Target
         let message = format!("the terms and the leader were {before:?}, and are {after:?}");
         return Err(cluster.context.violate(group, "no election because of clients", message));
     }
-    // The guide's limit for each request. The state machine spends up to half of its time on reads, which wait for a second.
+    // The guide's limit for each request. The state machine spends up to half of its time on reads, which
+    // wait for a second.
     let commands = u32::try_from(api::client_window(&cluster.context.plan)).unwrap_or(u32::MAX).min(WINDOW)
         + CONNECTIONS;
     if took > MODEST_REQUESTS * (2 * commands * COST + Duration::from_secs(1)) {

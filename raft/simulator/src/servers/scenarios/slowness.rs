@@ -63,7 +63,8 @@ pub(super) fn slow_query(cluster: &mut ServerCluster, group: usize, target: Targ
     Ok(())
 }
 
-/// Sends a large command and takes a backup over slow links. Then lets a server join, and makes the state small again.
+/// Sends a large command and takes a backup over slow links. Then lets a server join, and makes the state
+/// small again.
 pub(super) fn large_command(cluster: &mut ServerCluster) -> Step {
     cluster.heal()?;
     for at in cluster.hosts.wanted() {

@@ -1,5 +1,5 @@
-//! Compares the user's states of all replicas after every step, so that a report can name the step that has made them
-//! differ, and the field.
+//! Compares the user's states of all replicas after every step, so that a report can name the step that has
+//! made them differ, and the field.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -17,14 +17,15 @@ use crate::{
     violation::{BrokenGuarantee, Violation},
 };
 
-/// The number of the latest steps whose whole states are kept. A replica that is further behind is compared by its digest.
+/// The number of the latest steps whose whole states are kept. A replica that is further behind is compared
+/// by its digest.
 const KEPT_STATES: usize = 1_000;
 
 /// The maximum number of characters of a value in a report.
 const VALUE_MAX: usize = 100;
 
-/// Identifies a state: its group, the digest of its commands, its time, its epoch, and how many versions have begun. The
-/// number of commands would not do, because a restored cluster continues from an earlier one.
+/// Identifies a state: its group, the digest of its commands, its time, its epoch, and how many versions have
+/// begun. The number of commands would not do, because a restored cluster continues from an earlier one.
 type Key = (usize, u64, Duration, u64, u32);
 
 /// The step that has changed a state.
@@ -124,7 +125,8 @@ fn difference(path: &str, one: &Value, other: &Value, is_ordered: bool) -> Optio
             keys.find_map(|key| part(format!("{path}{key}"), one.get(key).copied(), other.get(key).copied()))
         }
         (Value::Array(one), Value::Array(other)) => {
-            // A set has its elements in any order. So look only at those that have no equal on the other side.
+            // A set has its elements in any order. So look only at those that have no equal on the other
+            // side.
             let [ones, others] = [(one, other), (other, one)].map(|(own, rest)| {
                 let mut rest: Vec<_> =
                     rest.iter().filter(|_| !is_ordered).map(|it| text(it, false)).collect();
@@ -156,7 +158,8 @@ fn shown(value: Option<&Value>) -> String {
     value.map_or_else(|| "missing".to_owned(), |value| text(value, true).chars().take(VALUE_MAX).collect())
 }
 
-/// Returns a text that is the same for equal values. Maps are sorted, and so are lists unless they are ordered.
+/// Returns a text that is the same for equal values. Maps are sorted, and so are lists unless they are
+/// ordered.
 fn text(value: &Value, is_ordered: bool) -> String {
     let joined = |mut parts: Vec<String>, is_ordered: bool| {
         if !is_ordered {

@@ -1,4 +1,5 @@
-//! Tries commands with [extreme arguments](crate::Simulation::extreme_arguments) on a copy of a replica's state.
+//! Tries commands with [extreme arguments](crate::Simulation::extreme_arguments) on a copy of a replica's
+//! state.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -20,7 +21,8 @@ const SHARE: u32 = 100;
 const LATER: Duration = Duration::from_secs(3600);
 
 impl UserState {
-    /// Sometimes applies two extreme variants of `command` to a copy, and then the command itself. Reports a panic.
+    /// Sometimes applies two extreme variants of `command` to a copy, and then the command itself. Reports a
+    /// panic.
     pub(super) fn try_extreme_arguments(&self, command: &Bytes) {
         let context = CONTEXT.with_borrow(Clone::clone);
         let Some(context) = context.filter(|context| context.plan.clients.extreme_arguments) else { return };

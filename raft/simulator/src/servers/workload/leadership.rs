@@ -1,4 +1,5 @@
-//! Tells a user's workload what a thread on a server sees that waits for leadership, and checks that guards do not overlap.
+//! Tells a user's workload what a thread on a server sees that waits for leadership, and checks that guards
+//! do not overlap.
 
 use std::time::Duration;
 

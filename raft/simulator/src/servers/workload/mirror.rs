@@ -1,14 +1,16 @@
 //! A real directory whose contents follow the crashes and power failures of a simulated machine.
 //!
-//! A database such as SQLite calls the real operating system. So it gets a new temporary directory whenever it is
-//! opened, and the state's directory on the simulated disk decides what it finds there:
+//! A database such as SQLite calls the real operating system. So it gets a new temporary directory whenever
+//! it is opened, and the state's directory on the simulated disk decides what it finds there:
 //!
 //! - After each `sync`, all its files are written to the simulated disk as one durable **image**.
-//! - Before each commit, a **marker** is written there without a sync. When the process ends, the real files are kept
-//!   as they are, without closing the database. If the marker has survived, the next process gets these files.
+//! - Before each commit, a **marker** is written there without a sync. When the process ends, the real files
+//!   are kept as they are, without closing the database. If the marker has survived, the next process gets
+//!   these files.
 //!
-//! So a killed process loses nothing that the database has written. A power failure loses either nothing, or everything
-//! since the last sync. And a disk that is full, broken, emptied or restored has the same effect as on any other file.
+//! So a killed process loses nothing that the database has written. A power failure loses either nothing, or
+//! everything since the last sync. And a disk that is full, broken, emptied or restored has the same effect
+//! as on any other file.
 
 use std::{
     cell::{Cell, RefCell},

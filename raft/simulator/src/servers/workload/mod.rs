@@ -1,7 +1,7 @@
 //! Runs a user's [`TypedWorkload`](crate::typed::TypedWorkload) on the servers.
 //!
-//! The user's state is a part of the [ledger](super::ledger). So the servers are not compiled again for each type, and
-//! the replies to the user's clients are checked like all others.
+//! The user's state is a part of the [ledger](super::ledger). So the servers are not compiled again for each
+//! type, and the replies to the user's clients are checked like all others.
 
 pub(super) mod comparison;
 mod extreme_arguments;
@@ -33,8 +33,8 @@ use crate::{
 };
 
 thread_local! {
-    /// The workload of each group, or none at all. All simulated threads run on this real thread. So a workload need not
-    /// be `Send`, and a state that the library decodes can find its type.
+    /// The workload of each group, or none at all. All simulated threads run on this real thread. So a
+    /// workload need not be `Send`, and a state that the library decodes can find its type.
     static WORKLOADS: RefCell<Vec<Box<dyn AnyTypedWorkload>>> = const { RefCell::new(Vec::new()) };
     static CONTEXT: RefCell<Option<Context>> = const { RefCell::new(None) };
 }
@@ -86,8 +86,8 @@ pub(super) fn adapt(plan: &mut Plan, workloads: &[Box<dyn AnyTypedWorkload>]) {
     }
 }
 
-/// Returns false for an action that takes acknowledged commands or calls in progress away from a workload, whose checks
-/// cannot expect that.
+/// Returns false for an action that takes acknowledged commands or calls in progress away from a workload,
+/// whose checks cannot expect that.
 fn keeps_commands(action: &mut Action) -> bool {
     let is_harmless = |op: &AdminOp| !matches!(op, AdminOp::CreateGroup | AdminOp::RemoveGroup);
     match action {
@@ -143,14 +143,15 @@ fn check(group: usize, state: &dyn Any, describe: impl FnOnce(&dyn AnyTypedWorkl
     });
 }
 
-/// The user's state in one replica, if it is in memory. Its [versions](programs) begin with those of the ledger.
+/// The user's state in one replica, if it is in memory. Its [versions](programs) begin with those of the
+/// ledger.
 #[derive(Serialize, Deserialize)]
 #[serde(from = "(usize, Bytes)", into = "(usize, Bytes)")]
 pub(super) struct UserState {
     group: usize,
     state: Box<dyn AnyState>,
-    /// The bytes that the state was decoded from, until it changes. A server verifies that a snapshot is encoded in the same
-    /// way again, and cannot see that these bytes are a `HashMap` in another order.
+    /// The bytes that the state was decoded from, until it changes. A server verifies that a snapshot is
+    /// encoded in the same way again, and cannot see that these bytes are a `HashMap` in another order.
     decoded_from: Option<Bytes>,
 }
 

@@ -1,7 +1,8 @@
 //! A ledger around a user's state on disk.
 //!
-//! The ledger's contents are stored in the user's database, together with the library's metadata. So they show whether
-//! the database has lost a commit, and the replies to the user's clients are checked like all others.
+//! The ledger's contents are stored in the user's database, together with the library's metadata. So they
+//! show whether the database has lost a commit, and the replies to the user's clients are checked like all
+//! others.
 
 use std::{io::Read, path::Path, sync::Arc, time::Duration};
 

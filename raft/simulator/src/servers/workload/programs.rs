@@ -1,7 +1,7 @@
 //! The programs of a user: the latest one, and perhaps an earlier one from which the servers are updated.
 //!
-//! The ledger has three versions, and the user's state may have any number. The ledger's first version stands for all that
-//! the earlier program knows, its second for the next one, and its third for the rest.
+//! The ledger has three versions, and the user's state may have any number. The ledger's first version stands
+//! for all that the earlier program knows, its second for the next one, and its third for the rest.
 
 use std::{ops::RangeInclusive, time::Duration};
 
@@ -76,12 +76,14 @@ pub(in crate::servers) fn needed_version(
     needed.unwrap_or(Ok(1)).map_err(|message| BrokenGuarantee::new("compatibility of programs", message))
 }
 
-/// Returns whether all replicas encode a state alike. An earlier program may lack fields, until all servers are updated.
+/// Returns whether all replicas encode a state alike. An earlier program may lack fields, until all servers
+/// are updated.
 pub(in crate::servers) fn is_comparable(view: &View) -> bool {
     view.upgrades > 0 || !has_earlier()
 }
 
-/// Checks that all replicas give the same reply to the last command in `view`. Their states may not show a difference.
+/// Checks that all replicas give the same reply to the last command in `view`. Their states may not show a
+/// difference.
 pub(super) fn compare_reply(group: usize, view: &View, command: &Bytes, reply: &Bytes) {
     let Some(context) = CONTEXT.with_borrow(Clone::clone) else { return };
     let advice = if has_earlier() {
@@ -120,8 +122,8 @@ pub(super) fn plan_rolling_update(plan: &mut Plan) {
     }
 }
 
-/// Returns whether the servers begin with the latest program, or `None` without a workload. They do if a workload needs
-/// that, unless the plan upgrades them.
+/// Returns whether the servers begin with the latest program, or `None` without a workload. They do if a
+/// workload needs that, unless the plan upgrades them.
 pub(in crate::servers) fn starts_with_latest(plan: &Plan) -> Option<bool> {
     let version = WORKLOADS.with_borrow(|all| all.iter().map(|workload| workload.version()).max())?;
     Some(version > 1 && !has_upgrades(plan))

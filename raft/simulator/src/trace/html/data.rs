@@ -105,8 +105,8 @@ pub(super) fn of<'a>(plan: &'a Plan, report: &'a Report) -> PageData<'a> {
     }
 }
 
-/// Returns how many records are left out, and the latest records. If a message was sent before these, its end is left
-/// out too.
+/// Returns how many records are left out, and the latest records. If a message was sent before these, its end
+/// is left out too.
 fn latest(records: &[Record]) -> (usize, impl Iterator<Item = &Record> + Clone) {
     let left_out = records.len().saturating_sub(RECORDS_MAX);
     let shown = &records[left_out..];

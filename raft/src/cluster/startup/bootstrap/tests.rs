@@ -27,8 +27,8 @@ fn single_server_bootstraps_at_once() {
     assert_eq!(members.node_of(10), Some(ServerId(1)));
 }
 
-/// All servers store the id of their cluster, so servers with different versions of the library must compute the same
-/// id.
+/// All servers store the id of their cluster, so servers with different versions of the library must compute
+/// the same id.
 #[test]
 fn cluster_id_is_stable_across_versions_and_member_order() {
     let members = InitialMembers::new([member(1, 2), member(0, u64::MAX)]).unwrap();
@@ -124,8 +124,8 @@ impl Simulated {
     }
 }
 
-/// Creates a cluster while messages are delayed, processes crash and directories are emptied. Returns the final state
-/// of each server.
+/// Creates a cluster while messages are delayed, processes crash and directories are emptied. Returns the
+/// final state of each server.
 fn simulate(seed: u64, emptied: f64) -> Vec<Simulated> {
     let mut random = Pcg64::seed_from_u64(seed);
     let count = random.random_range(1..=5);

@@ -11,7 +11,8 @@ use crate::checker::lin_kv::{
     values::{ValueId, Values},
 };
 
-/// Returns the smallest window of the operations that cannot be ordered. The key does not exist at the beginning.
+/// Returns the smallest window of the operations that cannot be ordered. The key does not exist at the
+/// beginning.
 fn conflict(operations: &[Operation]) -> Option<super::Conflict> {
     let error = linearizability::check::<Register>(operations, &Register::MISSING).err()?;
     Some(super::conflict(operations, &error.operations))

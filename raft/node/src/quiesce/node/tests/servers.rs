@@ -1,5 +1,5 @@
-//! Three servers with one group, in one thread and in simulated time. They consist of main loops, failure detectors,
-//! and a network between them.
+//! Three servers with one group, in one thread and in simulated time. They consist of main loops, failure
+//! detectors, and a network between them.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 

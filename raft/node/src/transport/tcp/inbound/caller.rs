@@ -50,8 +50,8 @@ fn refuse(shared: &Shared, socket: &Socket, error: &ConnectError) {
         return;
     }
     if let ConnectError::Misdirected(_) = error {
-        // This is normal while servers change their addresses. The caller reports it until it has found the right one, which
-        // this node would not notice.
+        // This is normal while servers change their addresses. The caller reports it until it has found the
+        // right one, which this node would not notice.
         return debug!(shared.logger, "refused a connection: {error}");
     }
     if !shared.threads.are_stopping() {
@@ -132,8 +132,8 @@ impl From<io::Error> for ReceiveError {
 }
 
 impl AcceptedCaller {
-    /// Returns the peer with its statistics, if the caller is one of the peers. The caller may become one while it is
-    /// connected.
+    /// Returns the peer with its statistics, if the caller is one of the peers. The caller may become one
+    /// while it is connected.
     pub(crate) fn peer(&self, shared: &Shared) -> Option<&Peer> {
         if self.peer.get().is_none()
             && let Some(peer) = shared.peer(self.node)

@@ -6,8 +6,8 @@ use slog::info;
 
 use crate::{health::Kind, transport::tcp::state::Shared};
 
-/// The interval at which the files are read. Unlike notifications, this works on all file systems, and for the symbolic
-/// links with which Kubernetes replaces files.
+/// The interval at which the files are read. Unlike notifications, this works on all file systems, and for
+/// the symbolic links with which Kubernetes replaces files.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Starts the thread, if there are files to read or a certificate that can expire.
@@ -32,8 +32,8 @@ fn run(shared: &Shared) {
     }
 }
 
-/// Raises and clears the conditions of the credentials. A server's watchdog calls this too, because the thread that reads the
-/// files cannot while it hangs.
+/// Raises and clears the conditions of the credentials. A server's watchdog calls this too, because the
+/// thread that reads the files cannot while it hangs.
 pub(crate) fn check(shared: &Shared) {
     let Some(status) = shared.options.credential_status() else { return };
     // A certificate and its key are not replaced at the same moment, so this kind has a delay.

@@ -6,8 +6,8 @@ use slog::{Logger, warn};
 
 use crate::transport::tcp::{error::TcpError, options::TcpOptions};
 
-/// Returns an error if unauthorized callers could reach the transport and pretend to be nodes, unless the options allow
-/// it. Warns about settings that are allowed but dangerous.
+/// Returns an error if unauthorized callers could reach the transport and pretend to be nodes, unless the
+/// options allow it. Warns about settings that are allowed but dangerous.
 pub(crate) fn check(listen: &[SocketAddr], options: &TcpOptions, logger: &Logger) -> Result<(), TcpError> {
     if let Some(path) = options.secret.as_ref().and_then(|secret| secret.readable_by_others()) {
         warn!(

@@ -25,8 +25,9 @@ const WAKE_TIMEOUT: Duration = Duration::from_millis(100);
 const BIND_TIMEOUT: Duration = Duration::from_secs(1);
 const BIND_PAUSE: Duration = Duration::from_millis(20);
 
-/// Listens at one of these addresses. This process may have closed the same address a moment ago. If another thread was
-/// starting a child process just then, that has a copy of the socket until it runs its own program.
+/// Listens at one of these addresses. This process may have closed the same address a moment ago. If another
+/// thread was starting a child process just then, that has a copy of the socket until it runs its own
+/// program.
 pub(crate) fn bind(addresses: &[SocketAddr]) -> io::Result<TcpListener> {
     let deadline = Deadline::after(BIND_TIMEOUT);
     loop {
@@ -52,8 +53,8 @@ pub(crate) fn run(shared: &Arc<Shared>, listener: &TcpListener) {
             Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
             Err(error) => {
                 if lacks_descriptor(&error) {
-                    // Close connections whose caller has not introduced itself, because a peer may need their file
-                    // descriptors.
+                    // Close connections whose caller has not introduced itself, because a peer may need their
+                    // file descriptors.
                     let closed = shared.unauthenticated.close_beyond(shared.unauthenticated.len() / 2);
                     add(&shared.counters.unauthenticated_closed, closed);
                 }
@@ -77,8 +78,8 @@ fn take(shared: &Arc<Shared>, socket: TcpStream, from: IpAddr) -> io::Result<()>
     add(&shared.counters.accepted, 1);
     let socket = Socket::new(socket);
     let unauthenticated = shared.unauthenticated.add_from(&socket, from)?;
-    // Close an old connection instead of refusing the new one. A real caller has introduced itself by then, even if it
-    // shares its address with a stranger.
+    // Close an old connection instead of refusing the new one. A real caller has introduced itself by then,
+    // even if it shares its address with a stranger.
     let closed = shared.unauthenticated.close_beyond(shared.options.max_unauthenticated());
     add(&shared.counters.unauthenticated_closed, closed);
     let own = Arc::clone(shared);

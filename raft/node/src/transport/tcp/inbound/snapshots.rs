@@ -1,8 +1,8 @@
 //! Receives a snapshot, which has its own connection.
 //!
-//! The received data is kept when the connection breaks. At the beginning of the next connection, the receiver sends
-//! the size and the checksum of the data that it has. If the sender's data begins with the same bytes, it continues
-//! from there. Otherwise, it starts from the beginning.
+//! The received data is kept when the connection breaks. At the beginning of the next connection, the
+//! receiver sends the size and the checksum of the data that it has. If the sender's data begins with the
+//! same bytes, it continues from there. Otherwise, it starts from the beginning.
 
 use std::io;
 
@@ -108,7 +108,8 @@ impl SnapshotConnection<'_> {
         self.shared.spools.spool(size).map_err(ReceiveError::Spool)
     }
 
-    /// Receives the missing part of `size` bytes. Acknowledges each piece, so that the sender can measure the link.
+    /// Receives the missing part of `size` bytes. Acknowledges each piece, so that the sender can measure the
+    /// link.
     fn receive_chunks(&mut self, size: u64, spool: &mut Spool) -> Result<(), ReceiveError> {
         self.acknowledge(spool)?;
         loop {

@@ -1,4 +1,5 @@
-//! Connects to peers. A thread does that, and ends when it has passed the connection to the [poller](super::poller).
+//! Connects to peers. A thread does that, and ends when it has passed the connection to the
+//! [poller](super::poller).
 
 pub(crate) mod snapshots;
 
@@ -20,11 +21,12 @@ use super::{
 };
 use crate::{consensus::NodeId, group::GroupId};
 
-/// The maximum number of peers up to which this node adds a peer that it knows only from an incoming connection.
-/// Without this limit, a caller that invents node ids could start any number of threads here.
+/// The maximum number of peers up to which this node adds a peer that it knows only from an incoming
+/// connection. Without this limit, a caller that invents node ids could start any number of threads here.
 const MAX_LEARNED_PEERS: usize = 32;
 
-/// Connects to `peer`, and also returns its hello, which contains its limits. The address is resolved each time.
+/// Connects to `peer`, and also returns its hello, which contains its limits. The address is resolved each
+/// time.
 fn dial(
     shared: &Shared,
     peer: &Peer,
@@ -43,12 +45,13 @@ fn dial(
     Ok((connection, limits, open))
 }
 
-/// Tries to connect to `peer` until that succeeds, or it is closed. `has_failed` says whether a connection has just ended.
+/// Tries to connect to `peer` until that succeeds, or it is closed. `has_failed` says whether a connection
+/// has just ended.
 fn connect(shared: &Shared, peer: &Arc<Peer>, mut has_failed: bool) -> Option<Link> {
     while !peer.is_closed() {
         if std::mem::replace(&mut has_failed, true) {
-            // The waiting messages are old, and Raft will send them again. Drop them, so that the next connection starts
-            // with new ones.
+            // The waiting messages are old, and Raft will send them again. Drop them, so that the next
+            // connection starts with new ones.
             let mut dropped = peer.drop_waiting();
             // Group 0 always gets a report. Other groups get one only if they had messages to send, because
             // there may be thousands of them.
@@ -100,8 +103,8 @@ impl Shared {
         Some(peer)
     }
 
-    /// Sets the address that a node has announced for itself. It replaces the known one, because the node knows its own
-    /// address best.
+    /// Sets the address that a node has announced for itself. It replaces the known one, because the node
+    /// knows its own address best.
     pub(super) fn learn_address(self: &Arc<Self>, node: NodeId, address: &[u8]) {
         let has_room = self.peers.read().len() < MAX_LEARNED_PEERS;
         if let Ok(address) = str::from_utf8(address)
@@ -112,7 +115,8 @@ impl Shared {
         }
     }
 
-    /// Starts the thread that connects to `peer`, unless there is one, or a connection. If that fails, the poller tries again.
+    /// Starts the thread that connects to `peer`, unless there is one, or a connection. If that fails, the
+    /// poller tries again.
     pub(super) fn connect(self: &Arc<Self>, peer: &Arc<Peer>, has_failed: bool) {
         if peer.is_served.swap(true, Ordering::SeqCst) {
             return;

@@ -1,9 +1,9 @@
-//! The thread that sends snapshots to one peer, and exists only while there are some. Each snapshot has its own connection, so that heartbeats never have to
-//! wait for it.
+//! The thread that sends snapshots to one peer, and exists only while there are some. Each snapshot has its
+//! own connection, so that heartbeats never have to wait for it.
 //!
 //! The thread continues to send a snapshot as long as the receiver accepts more of it, however slowly. If the
-//! connection breaks, the thread reports that to the node, which offers the same snapshot again. The receiver then says
-//! how much of it has already arrived.
+//! connection breaks, the thread reports that to the node, which offers the same snapshot again. The receiver
+//! then says how much of it has already arrived.
 
 use std::{
     io,
@@ -61,7 +61,8 @@ pub(crate) fn start(shared: &Arc<Shared>, peer: &Arc<Peer>, snapshot: GroupMessa
     let backoff = shared.backoff(peer.id.0);
     let own = (Arc::clone(shared), Arc::clone(peer));
     if let Err(error) = shared.threads.supervise(name, backoff, move || run(&own.0, &own.1)) {
-        // After a report, the node would offer them again at once. Without one, it does that after its timeout.
+        // After a report, the node would offer them again at once. Without one, it does that after its
+        // timeout.
         while peer.snapshot.take().is_some() {}
         record_failure(peer, &SendError::Thread(error));
     }
@@ -103,7 +104,8 @@ fn run(shared: &Arc<Shared>, peer: &Peer) {
             Err(_) if peer.is_closed() => {}
             Err(error) => {
                 record_failure(peer, &error);
-                // Wait before reporting, because the node offers the snapshot again as soon as it gets this report.
+                // Wait before reporting, because the node offers the snapshot again as soon as it gets this
+                // report.
                 shared.threads.sleep(backoff.next());
                 shared.report_snapshot(&snapshot, SnapshotStatus::Failure);
             }
@@ -136,8 +138,8 @@ impl From<io::Error> for SendError {
     }
 }
 
-/// Sends one snapshot, or the part that the receiver does not have, and waits for the acknowledgement. Returns the size
-/// of the snapshot's data in bytes.
+/// Sends one snapshot, or the part that the receiver does not have, and waits for the acknowledgement.
+/// Returns the size of the snapshot's data in bytes.
 fn send(
     shared: &Arc<Shared>,
     peer: &Peer,
@@ -205,8 +207,8 @@ fn skip(source: &mut Source, held: Prefix) -> io::Result<()> {
     Ok(())
 }
 
-/// The sending direction of the connection. A disk or a state machine may need long to produce the next piece. A second
-/// thread sends pings meanwhile, so that the receiver does not time out.
+/// The sending direction of the connection. A disk or a state machine may need long to produce the next
+/// piece. A second thread sends pings meanwhile, so that the receiver does not time out.
 struct Output {
     writing: Mutex<WriteHalf>,
     is_reading_source: AtomicBool,

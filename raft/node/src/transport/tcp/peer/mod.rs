@@ -60,8 +60,9 @@ pub(crate) struct Peer {
     pub(super) logger: Logger,
 }
 
-/// The addresses at which a peer may be reached. They differ if this node learns of two moves in the wrong order: first
-/// the peer connects and announces its latest address, and then the directory contains the one before.
+/// The addresses at which a peer may be reached. They differ if this node learns of two moves in the wrong
+/// order: first the peer connects and announces its latest address, and then the directory contains the one
+/// before.
 struct Addresses {
     /// The address that was [set](Peer::move_to).
     set: String,
@@ -141,19 +142,21 @@ impl Peer {
         self.retry_now();
     }
 
-    /// Records the address that the peer has announced itself. It is tried too if the peer is not reached at another one.
+    /// Records the address that the peer has announced itself. It is tried too if the peer is not reached at
+    /// another one.
     pub(super) fn record_announced(&self, address: String) {
         self.addresses.lock().announced = Some(address);
     }
 
-    /// Has the next attempt to connect use the other address, if there is one, because this attempt has failed.
+    /// Has the next attempt to connect use the other address, if there is one, because this attempt has
+    /// failed.
     pub(super) fn try_other_address(&self) {
         let mut addresses = self.addresses.lock();
         addresses.uses_announced = !addresses.uses_announced && addresses.announced.is_some();
     }
 
-    /// Adds a socket that was connected to `address`. Returns `None` if the peer has [moved](Self::move_to) since then,
-    /// because `move_to` closes only the sockets that were added before.
+    /// Adds a socket that was connected to `address`. Returns `None` if the peer has [moved](Self::move_to)
+    /// since then, because `move_to` closes only the sockets that were added before.
     ///
     /// # Errors
     /// Returns an error if the peer is closed.
@@ -163,14 +166,16 @@ impl Peer {
         Ok(is_current.then_some(open))
     }
 
-    /// Queues a message for [`send_queued`](Self::send_queued). Returns the messages that were dropped to make room.
+    /// Queues a message for [`send_queued`](Self::send_queued). Returns the messages that were dropped to
+    /// make room.
     pub(super) fn enqueue(&self, queued: Queued) -> Vec<Queued> {
         let dropped = self.queue.lock().push(queued, self.max_queue_bytes);
         self.drop_messages(Dropped::QueueFull, dropped.len());
         dropped
     }
 
-    /// Sends the queued messages if they are few, and the connection is free. Returns `false` if the poller has to be woken for them.
+    /// Sends the queued messages if they are few, and the connection is free. Returns `false` if the poller
+    /// has to be woken for them.
     pub(super) fn send_queued(&self) -> bool {
         let (count, bytes) = self.queue.lock().length();
         let is_done = count == 0
@@ -235,8 +240,8 @@ impl Peer {
         let peer = self.id;
         let address = self.address();
         let is_logged = self.conditions.clear(Kind::Disconnected);
-        // In a healthy cluster, every server connects to every other, so the first connection is not worth a message at a
-        // higher level.
+        // In a healthy cluster, every server connects to every other, so the first connection is not worth a
+        // message at a higher level.
         if is_first || is_logged {
             debug!(self.logger, "connected to {peer} at {address}");
         } else {
@@ -261,12 +266,12 @@ impl Peer {
 }
 
 impl SnapshotSlot {
-    /// Adds a snapshot, unless one of its group is being sent. If a newer one replaced it, the transfer would have to
-    /// start again, and might never finish. When the current transfer ends, the transport reports that to the node,
-    /// which then offers another snapshot if the peer still needs one.
+    /// Adds a snapshot, unless one of its group is being sent. If a newer one replaced it, the transfer would
+    /// have to start again, and might never finish. When the current transfer ends, the transport reports
+    /// that to the node, which then offers another snapshot if the peer still needs one.
     ///
-    /// Returns whether the new snapshot replaces another one. That happens to one that is being sent if it is from an earlier
-    /// term, because the receiver would ignore it.
+    /// Returns whether the new snapshot replaces another one. That happens to one that is being sent if it is
+    /// from an earlier term, because the receiver would ignore it.
     pub(super) fn put(&self, snapshot: GroupMessage) -> bool {
         let mut state = self.0.lock();
         let in_progress = state.in_progress.as_ref().filter(|other| other.group == snapshot.group);
@@ -283,7 +288,8 @@ impl SnapshotSlot {
         superseded
     }
 
-    /// Returns whether the caller has to start a thread, which calls [`take`](Self::take) until that returns `None`.
+    /// Returns whether the caller has to start a thread, which calls [`take`](Self::take) until that returns
+    /// `None`.
     pub(super) fn needs_thread(&self) -> bool {
         !mem::replace(&mut self.0.lock().has_thread, true)
     }

@@ -1,7 +1,8 @@
-//! The messages that wait for one peer. Because of the queue, a slow peer delays neither the node nor the other peers.
+//! The messages that wait for one peer. Because of the queue, a slow peer delays neither the node nor the
+//! other peers.
 //!
-//! Entries may need seconds to cross a link, so all other messages overtake them. Otherwise one group that catches up would delay
-//! the votes and heartbeats of all groups.
+//! Entries may need seconds to cross a link, so all other messages overtake them. Otherwise one group that
+//! catches up would delay the votes and heartbeats of all groups.
 
 use std::collections::VecDeque;
 
@@ -29,7 +30,8 @@ pub(crate) enum Queued {
     ServerHeartbeat(Bytes),
 }
 
-/// A bounded queue. When it is full, the oldest messages are dropped, because newer Raft messages replace older ones.
+/// A bounded queue. When it is full, the oldest messages are dropped, because newer Raft messages replace
+/// older ones.
 #[derive(Default)]
 pub(crate) struct Queue {
     control: Lane,
@@ -44,7 +46,8 @@ struct Lane {
 }
 
 impl Queue {
-    /// Adds a message, and returns the older ones that were dropped to stay within `max_bytes`. The new one is always kept.
+    /// Adds a message, and returns the older ones that were dropped to stay within `max_bytes`. The new one
+    /// is always kept.
     pub(crate) fn push(&mut self, queued: Queued, max_bytes: usize) -> Vec<Queued> {
         let lane = if queued.has_entries() { &mut self.entries } else { &mut self.control };
         let bytes = queued.bytes();

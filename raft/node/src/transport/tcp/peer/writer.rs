@@ -1,8 +1,9 @@
 //! Writes messages to the connection of a peer.
 //!
-//! The thread that holds the [`PeerWriter`] writes. Usually this is a main loop, which avoids waking another thread. What is too
-//! large for that, or what the socket does not accept at once, is left to the [poller](super::super::poller). Only the thread
-//! that holds the writer takes messages from the queue, so they are sent in order.
+//! The thread that holds the [`PeerWriter`] writes. Usually this is a main loop, which avoids waking another
+//! thread. What is too large for that, or what the socket does not accept at once, is left to the
+//! [poller](super::super::poller). Only the thread that holds the writer takes messages from the queue, so
+//! they are sent in order.
 //!
 //! Heartbeats must not wait long behind entries, here or in the network. So large messages are cut into
 //! fragments, and entries are subject to [flow control](FlowControl): each piece ends with a ping, and the
@@ -29,7 +30,8 @@ use crate::{
     },
 };
 
-/// Messages are taken from the queue until they have this size. Until they are sent, nothing can overtake them.
+/// Messages are taken from the queue until they have this size. Until they are sent, nothing can overtake
+/// them.
 pub(super) const BATCH_BYTES: usize = 64 << 10;
 
 /// See [`FlowControl::new`]. At 10 Mbit/s, this takes 52 ms.

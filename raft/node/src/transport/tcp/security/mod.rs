@@ -1,4 +1,5 @@
-//! Encrypts connections with a secret or with TLS. Each of the two has a handshake, which returns a [`Codec`].
+//! Encrypts connections with a secret or with TLS. Each of the two has a handshake, which returns a
+//! [`Codec`].
 
 pub(crate) mod noise;
 pub(crate) mod reload;
@@ -14,12 +15,13 @@ use std::io;
 use super::{connect_error::ConnectError, hello::Identity, statistics::ConnectionRefusal};
 use crate::transport::tcp::Role;
 
-/// Encrypts and decrypts the bytes of one connection. It does no I/O, so it works with blocking and non-blocking sockets.
+/// Encrypts and decrypts the bytes of one connection. It does no I/O, so it works with blocking and
+/// non-blocking sockets.
 ///
 /// One thread may call [`open`](Self::open) while another one calls [`seal`](Self::seal).
 pub trait Codec: Send + Sync {
-    /// Takes the next bytes from the socket, and appends the contents of all complete records to `plain`. The codec keeps
-    /// an incomplete record until the rest of it arrives.
+    /// Takes the next bytes from the socket, and appends the contents of all complete records to `plain`. The
+    /// codec keeps an incomplete record until the rest of it arrives.
     fn open(&self, raw: &[u8], plain: &mut Vec<u8>) -> io::Result<()>;
 
     /// Encrypts `plain`, and appends the result to `raw`. The results must be sent in order.
@@ -33,7 +35,8 @@ pub trait Codec: Send + Sync {
     /// Returns the role that the other side has proved.
     fn role(&self) -> Role;
 
-    /// Checks that the other side may be the node `claimed`. Unless a certificate names its node, every server may.
+    /// Checks that the other side may be the node `claimed`. Unless a certificate names its node, every
+    /// server may.
     fn check_identity(&self, _claimed: &Identity) -> Result<(), ConnectError> {
         require_server(self.role())
     }

@@ -1,15 +1,17 @@
 //! The handshake and the codec of connections that are protected by a secret.
 //!
-//! The handshake is the pattern `NKpsk0` of the Noise protocol, with X25519, ChaChaPoly and BLAKE2s. The caller proves its
-//! role with the pre-shared key of that role. The other side proves that it is a server with the servers' private key. So
-//! a client can neither pose as a server, nor read the connection of another client that has the same secret.
+//! The handshake is the pattern `NKpsk0` of the Noise protocol, with X25519, ChaChaPoly and BLAKE2s. The
+//! caller proves its role with the pre-shared key of that role. The other side proves that it is a server
+//! with the servers' private key. So a client can neither pose as a server, nor read the connection of
+//! another client that has the same secret.
 //!
-//! Each connection has its own keys, which depend on random numbers that both sides delete afterwards. So an attacker who
-//! gets a secret later cannot decrypt recorded connections (forward secrecy). `docs/wire-format.md` specifies the format.
+//! Each connection has its own keys, which depend on random numbers that both sides delete afterwards. So an
+//! attacker who gets a secret later cannot decrypt recorded connections (forward secrecy).
+//! `docs/wire-format.md` specifies the format.
 //!
-//! After the handshake, the data is sent in records, which consist of a length and one message of the Noise protocol. The
-//! number of a record is part of its encryption. So if a record is changed, left out, repeated or reordered on the way,
-//! decrypting it fails, and the connection is closed.
+//! After the handshake, the data is sent in records, which consist of a length and one message of the Noise
+//! protocol. The number of a record is part of its encryption. So if a record is changed, left out, repeated
+//! or reordered on the way, decrypting it fails, and the connection is closed.
 
 use std::{
     io::{self, Write as _},
@@ -35,19 +37,19 @@ use crate::{
 };
 
 const NOISE: &str = "Noise_NKpsk0_25519_ChaChaPoly_BLAKE2s";
-/// The size of the header before the Noise message. It contains the magic bytes, the version, the same `code` as a
-/// hello, and the role of the caller.
+/// The size of the header before the Noise message. It contains the magic bytes, the version, the same `code`
+/// as a hello, and the role of the caller.
 const HEADER_LENGTH: usize = 16;
 const ROLE_OFFSET: usize = 11;
 /// The size of a record's length field.
 const LENGTH_BYTES: usize = 2;
 /// The number of bytes that encryption adds to the contents of a record.
 const TAG_BYTES: usize = 16;
-/// The maximum size of the contents of a record that is sent. The protocol allows more, but the receiver can only decrypt
-/// complete records, so smaller ones arrive sooner.
+/// The maximum size of the contents of a record that is sent. The protocol allows more, but the receiver can
+/// only decrypt complete records, so smaller ones arrive sooner.
 const MAX_PLAIN_BYTES: usize = 32 << 10;
-/// The maximum size of the first record that is received. Until it is decrypted, the other side could be a stranger who
-/// replays a recorded handshake.
+/// The maximum size of the first record that is received. Until it is decrypted, the other side could be a
+/// stranger who replays a recorded handshake.
 const MAX_FIRST_RECORD_BYTES: usize = 256;
 
 /// The codec of a connection whose two sides have proved their roles.
@@ -87,15 +89,16 @@ impl NoiseCodec {
         Self::new(noise, Role::Server)
     }
 
-    /// Performs the handshake with a caller. Its first message can be replayed, so only its hello, which is encrypted
-    /// with the keys of this connection, completes the proof.
+    /// Performs the handshake with a caller. Its first message can be replayed, so only its hello, which is
+    /// encrypted with the keys of this connection, completes the proof.
     pub(crate) fn respond(secret: &Secret, socket: &mut SocketWithDeadline) -> Result<Self, ConnectError> {
         let hello = read_first_bytes(socket, SecurityMode::Secret);
         let list = secret.list.current();
         let (mut noise, caller) =
             hello.and_then(|hello| check_caller(&list, &hello)).inspect_err(|error| {
                 if error.is_permanent() {
-                    // The caller speaks this protocol, but has another secret, protection or version. Tell it which.
+                    // The caller speaks this protocol, but has another secret, protection or version. Tell it
+                    // which.
                     let _told = socket.write_all(&first_bytes(SECRET_MAGIC, error.refusal().code()));
                 }
             })?;
@@ -112,7 +115,8 @@ impl NoiseCodec {
     }
 }
 
-/// Checks that the caller has the role that it names, with one of the accepted secrets. Returns the caller's keys too.
+/// Checks that the caller has the role that it names, with one of the accepted secrets. Returns the caller's
+/// keys too.
 fn check_caller(list: &SecretList, hello: &[u8; LENGTH]) -> Result<(HandshakeState, Keys), ConnectError> {
     let (header, message) = hello.split_at(HEADER_LENGTH);
     let role = *Role::ALL.get(usize::from(header[ROLE_OFFSET])).ok_or_else(wrong_secret)?;

@@ -1,8 +1,8 @@
 //! Replaces a secret or certificates while they are in use.
 //!
-//! New credentials are checked before they replace the current ones, so a damaged or half-written file changes nothing.
-//! After a replacement, the connections that the new credentials would not have accepted are closed. Otherwise an
-//! attacker who has stolen a key could stay connected for ever.
+//! New credentials are checked before they replace the current ones, so a damaged or half-written file
+//! changes nothing. After a replacement, the connections that the new credentials would not have accepted are
+//! closed. Otherwise an attacker who has stolen a key could stay connected for ever.
 
 use std::{
     fmt, io, mem,
@@ -16,7 +16,8 @@ use crate::{
     transport::tcp::sockets::{Socket, WeakSocket},
 };
 
-/// A reload counts as failed if it has not ended after this time. A read from a network file system can block for ever.
+/// A reload counts as failed if it has not ended after this time. A read from a network file system can block
+/// for ever.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The keys of a secret, or the certificates of TLS.
@@ -30,7 +31,8 @@ pub(super) trait Credentials: Sized {
     /// Parses the contents of the files at `paths`.
     fn parse(paths: &[PathBuf], contents: &[Vec<u8>]) -> Result<Self, Self::Error>;
 
-    /// Fails if `next` is valid by itself, but cannot be what the operator has meant to replace these credentials with.
+    /// Fails if `next` is valid by itself, but cannot be what the operator has meant to replace these
+    /// credentials with.
     fn check_successor(&self, next: &Self) -> Result<(), Self::Error>;
 
     fn accepts(&self, proof: &Self::Proof) -> bool;
@@ -43,8 +45,8 @@ pub(super) trait Credentials: Sized {
 pub(super) struct Reloadable<C: Credentials> {
     /// The files that are read again. Empty if the credentials have not come from regular files.
     paths: Vec<PathBuf>,
-    /// The last contents of the files that could be used. Locked during a whole replacement, which handshakes never
-    /// wait for.
+    /// The last contents of the files that could be used. Locked during a whole replacement, which handshakes
+    /// never wait for.
     contents: Mutex<Vec<Vec<u8>>>,
     state: Mutex<State<C>>,
 }
@@ -155,8 +157,8 @@ impl<C: Credentials> Reloadable<C> {
         Ok(())
     }
 
-    /// Records a connection whose handshake has `used` some credentials. Fails if these were replaced meanwhile by ones
-    /// that do not accept it.
+    /// Records a connection whose handshake has `used` some credentials. Fails if these were replaced
+    /// meanwhile by ones that do not accept it.
     pub(super) fn register(&self, used: &Arc<C>, socket: &Socket, proof: C::Proof) -> io::Result<()> {
         let mut state = self.state.lock();
         if !Arc::ptr_eq(used, &state.current) && !state.current.accepts(&proof) {
@@ -250,8 +252,8 @@ mod tests {
         }
     }
 
-    /// L8: Reading the file of the secret blocked on a file system that hung. The server ignored all later changes of
-    /// the secret, and did not say so.
+    /// L8: Reading the file of the secret blocked on a file system that hung. The server ignored all later
+    /// changes of the secret, and did not say so.
     #[test]
     fn l8_reload_that_hangs_is_an_error_until_it_ends() {
         let file = tempfile::NamedTempFile::new().unwrap();

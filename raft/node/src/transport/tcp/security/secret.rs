@@ -15,26 +15,28 @@ use crate::{env::fs, transport::tcp::Role};
 /// The minimum size of a secret that consists of arbitrary bytes. A shorter one could be guessed.
 const MIN_BYTES: usize = 16;
 
-/// A secret with which a server, an admin or a client proves its [`Role`]. It is never sent. All data after the proof
-/// is encrypted and authenticated, and a process without a secret can neither read nor send anything.
+/// A secret with which a server, an admin or a client proves its [`Role`]. It is never sent. All data after
+/// the proof is encrypted and authenticated, and a process without a secret can neither read nor send
+/// anything.
 ///
-/// All servers have the **cluster's secret**. The secrets of admins and clients are derived from it, and no stronger
-/// secret can be computed from a weaker one:
+/// All servers have the **cluster's secret**. The secrets of admins and clients are derived from it, and no
+/// stronger secret can be computed from a weaker one:
 /// ```sh
 /// quorate secret new cluster.secret
 /// quorate secret derive client.secret --role client --from cluster.secret
 /// ```
 ///
 /// # The file
-/// A file has one secret in each line. A server uses the first one for its own connections, and accepts callers with any
-/// of them. Empty lines, and lines that begin with `#`, are ignored.
+/// A file has one secret in each line. A server uses the first one for its own connections, and accepts
+/// callers with any of them. Empty lines, and lines that begin with `#`, are ignored.
 ///
-/// If a file contains nothing that `quorate secret` has written, its whole contents are a cluster's secret, for example
-/// the output of `head -c 32 /dev/urandom | base64`. Do not use a password that people can remember. An attacker who has
-/// recorded the first bytes of a connection can try thousands of passwords per second on each processor.
+/// If a file contains nothing that `quorate secret` has written, its whole contents are a cluster's secret,
+/// for example the output of `head -c 32 /dev/urandom | base64`. Do not use a password that people can
+/// remember. An attacker who has recorded the first bytes of a connection can try thousands of passwords per
+/// second on each processor.
 ///
-/// A server reads the file again every second, and a client whenever it connects. So the secret can be changed while the
-/// cluster runs. Clones share the secret, so it changes for all of them.
+/// A server reads the file again every second, and a client whenever it connects. So the secret can be
+/// changed while the cluster runs. Clones share the secret, so it changes for all of them.
 #[derive(Clone)]
 pub struct Secret {
     pub(super) list: Arc<Reloadable<SecretList>>,
@@ -94,8 +96,8 @@ pub enum SecretError {
         /// The role that it should have.
         needed: Role,
     },
-    /// A secret that is in use can be replaced only by one with a checksum. Otherwise, any text that gets into the file
-    /// by mistake would cut the server off.
+    /// A secret that is in use can be replaced only by one with a checksum. Otherwise, any text that gets
+    /// into the file by mistake would cut the server off.
     #[error(
         "the new secret has no checksum, so it may be damaged: create it with `quorate secret new`, or convert it with \
          `quorate secret derive --role server`"
@@ -118,7 +120,8 @@ impl Secret {
         Ok(Self::new(SecretList { own: Keys::generate()?, others: Vec::new(), has_checksums: true }))
     }
 
-    /// Reads a secret from [a file](Self#the-file). If other users of the machine can read it, a server logs a warning.
+    /// Reads a secret from [a file](Self#the-file). If other users of the machine can read it, a server logs
+    /// a warning.
     ///
     /// # Errors
     /// Returns a [`SecretError`] if the file cannot be read, is damaged, or contains fewer than 16 bytes.
@@ -147,7 +150,8 @@ impl Secret {
         self.list.current().own.role
     }
 
-    /// Returns the secret for `role`, like `quorate secret derive`. It does not follow later changes of this one.
+    /// Returns the secret for `role`, like `quorate secret derive`. It does not follow later changes of this
+    /// one.
     ///
     /// # Errors
     /// [`SecretError::OtherRole`] if `role` is stronger than the role of this secret.
@@ -166,8 +170,8 @@ impl Secret {
         self.list.current().all().map(|keys| keys.to_line() + "\n").collect()
     }
 
-    /// Reads the file again now, if the secret has come from one. Connections that were made with a secret that is no
-    /// longer in it are closed.
+    /// Reads the file again now, if the secret has come from one. Connections that were made with a secret
+    /// that is no longer in it are closed.
     ///
     /// # Errors
     /// Returns a [`SecretError`] if the new contents cannot be used. The secret then stays as it was.

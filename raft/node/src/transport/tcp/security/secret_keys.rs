@@ -5,8 +5,9 @@
 //!                   └─► servers' pre-shared key ──► admins' pre-shared key ──► clients' pre-shared key
 //! ```
 //!
-//! No arrow can be followed backwards. The public key is computed by X25519, and all others by the HKDF (RFC 5869) of
-//! the Noise protocol. The secret of an admin or a client consists of its pre-shared key and the servers' public key.
+//! No arrow can be followed backwards. The public key is computed by X25519, and all others by the HKDF
+//! (RFC 5869) of the Noise protocol. The secret of an admin or a client consists of its pre-shared key and
+//! the servers' public key.
 
 use std::io;
 
@@ -25,7 +26,8 @@ pub(super) struct Keys {
     pub(super) role: Role,
     /// The pre-shared key, which proves the role.
     pub(super) shared: Key,
-    /// The public key of the servers, by which a caller recognizes them. It also identifies the cluster's secret.
+    /// The public key of the servers, by which a caller recognizes them. It also identifies the cluster's
+    /// secret.
     pub(super) public: Key,
     /// The cluster's secret. Only servers have it.
     root: Option<Key>,

@@ -1,8 +1,9 @@
 //! The certificates for mutual TLS 1.3, with which servers, admins and clients prove their roles.
 //!
-//! Each of them has a certificate that is signed by the cluster's certificate authority. A DNS name in it gives the role,
-//! or else the node and the cluster: [`Tls::name`]. Both sides of a connection check the certificate of the other. So a
-//! process without a valid certificate learns nothing, and a process with one cannot pretend to have another name.
+//! Each of them has a certificate that is signed by the cluster's certificate authority. A DNS name in it
+//! gives the role, or else the node and the cluster: [`Tls::name`]. Both sides of a connection check the
+//! certificate of the other. So a process without a valid certificate learns nothing, and a process with one
+//! cannot pretend to have another name.
 
 use std::{
     fmt, io,
@@ -26,11 +27,11 @@ use crate::{consensus::NodeId, transport::tcp::Role};
 /// The default for the time before the expiry of its certificate at which a server begins to warn.
 const EXPIRY_NOTICE: Duration = Duration::from_secs(28 * 24 * 3600);
 
-/// The certificates and the key of a server, an admin or a client, and the certificate authority with which it checks
-/// others.
+/// The certificates and the key of a server, an admin or a client, and the certificate authority with which
+/// it checks others.
 ///
-/// If they have come [from files](Self::from_pem_files), a server reads these again every second, and a client whenever it
-/// connects. Clones share the certificates, so they change for all of them.
+/// If they have come [from files](Self::from_pem_files), a server reads these again every second, and a
+/// client whenever it connects. Clones share the certificates, so they change for all of them.
 #[derive(Clone)]
 pub struct Tls {
     pub(super) certificates: Arc<Reloadable<Certificates>>,
@@ -58,8 +59,8 @@ pub(super) struct Certificates {
 pub(super) struct PeerChain {
     chain: Vec<CertificateDer<'static>>,
     is_caller: bool,
-    /// The time of the handshake. A reload does not close a connection only because its certificate has expired since
-    /// then, because that would cut off the first server that is renewed late.
+    /// The time of the handshake. A reload does not close a connection only because its certificate has
+    /// expired since then, because that would cut off the first server that is renewed late.
     time: UnixTime,
 }
 
@@ -100,15 +101,16 @@ impl Tls {
 
     /// Returns the DNS name that the certificate of a node must have, such as `node-2.cluster-7.quorate`.
     ///
-    /// If the certificate restricts its use (extended key usage), it must allow both `serverAuth` and `clientAuth`,
-    /// because each node opens and accepts connections.
+    /// If the certificate restricts its use (extended key usage), it must allow both `serverAuth` and
+    /// `clientAuth`, because each node opens and accepts connections.
     #[must_use]
     pub fn name(cluster: u64, node: NodeId) -> String {
         format!("node-{}.cluster-{cluster}.quorate", node.0)
     }
 
-    /// Reads PEM data: the certificates of the cluster's certificate authority, the node's own certificate with any
-    /// intermediate certificates, and the node's key. While you replace the authority, pass the certificates of both.
+    /// Reads PEM data: the certificates of the cluster's certificate authority, the node's own certificate
+    /// with any intermediate certificates, and the node's key. While you replace the authority, pass the
+    /// certificates of both.
     ///
     /// # Errors
     /// Returns a [`TlsError`] if any of the data is not valid.
@@ -116,7 +118,8 @@ impl Tls {
         Ok(Self::new(Reloadable::new(Certificates::from_pem(authority, certificates, key)?)))
     }
 
-    /// Does the same as [`from_pem`](Self::from_pem), with PEM files. They are [reloaded](Self::reload) when they change.
+    /// Does the same as [`from_pem`](Self::from_pem), with PEM files. They are [reloaded](Self::reload) when
+    /// they change.
     ///
     /// # Errors
     /// Returns a [`TlsError`] if a file cannot be read or is not valid.
@@ -133,8 +136,8 @@ impl Tls {
         Self { certificates: Arc::new(certificates), names_nodes: true, expiry_notice: EXPIRY_NOTICE }
     }
 
-    /// Sets how long before the expiry of its certificate a server begins to warn. Default: 28 days. Choose less if your
-    /// certificates are renewed automatically at a later time.
+    /// Sets how long before the expiry of its certificate a server begins to warn. Default: 28 days. Choose
+    /// less if your certificates are renewed automatically at a later time.
     #[must_use]
     pub fn with_expiry_notice(self, expiry_notice: Duration) -> Self {
         Self { expiry_notice, ..self }
@@ -146,17 +149,18 @@ impl Tls {
         UNIX_EPOCH + self.certificates.current().expires_at
     }
 
-    /// Reads the files again now, if the certificates have come from files. Open connections stay open, unless the
-    /// certificate of their other side is from an authority that is no longer trusted.
+    /// Reads the files again now, if the certificates have come from files. Open connections stay open,
+    /// unless the certificate of their other side is from an authority that is no longer trusted.
     ///
     /// # Errors
-    /// Returns a [`TlsError`] if the files are not valid, or if the new certificate has expired, is for another role, or
-    /// is no longer from a trusted authority. The earlier certificates then stay in use.
+    /// Returns a [`TlsError`] if the files are not valid, or if the new certificate has expired, is for
+    /// another role, or is no longer from a trusted authority. The earlier certificates then stay in use.
     pub fn reload(&self) -> Result<(), TlsError> {
         self.certificates.reload()
     }
 
-    /// Like [`reload`](Self::reload), for certificates that are not in files: replaces them by those of `other`.
+    /// Like [`reload`](Self::reload), for certificates that are not in files: replaces them by those of
+    /// `other`.
     ///
     /// # Errors
     /// The same as [`reload`](Self::reload).
@@ -164,13 +168,14 @@ impl Tls {
         self.certificates.renew(&other.certificates)
     }
 
-    /// Expects the name [`SERVER`](Self::SERVER) in the certificates of all peers. This is for servers whose node ids
-    /// are not known when the certificates are issued.
+    /// Expects the name [`SERVER`](Self::SERVER) in the certificates of all peers. This is for servers whose
+    /// node ids are not known when the certificates are issued.
     pub fn for_servers(self) -> Self {
         Self { names_nodes: false, ..self }
     }
 
-    /// Returns whether the own certificate needs the name [`SERVER`](Self::SERVER) to be that of a node, and lacks it.
+    /// Returns whether the own certificate needs the name [`SERVER`](Self::SERVER) to be that of a node, and
+    /// lacks it.
     pub(crate) fn lacks_server_name(&self) -> bool {
         !self.names_nodes && self.certificates.current().role != Role::Server
     }
@@ -298,8 +303,8 @@ pub(super) fn has_name(chain: &[CertificateDer<'_>], name: &str) -> bool {
         .is_some_and(|(own, name)| verify_server_name(&own, &name).is_ok())
 }
 
-/// Returns the end of a certificate's validity. rustls tells it only in the error for an expired certificate. Asking it
-/// to verify the certificate at the end of time spares the library a second parser of X.509.
+/// Returns the end of a certificate's validity. rustls tells it only in the error for an expired certificate.
+/// Asking it to verify the certificate at the end of time spares the library a second parser of X.509.
 fn not_after(verifier: &dyn ClientCertVerifier, certificate: &CertificateDer<'_>) -> Option<Duration> {
     match verifier.verify_client_cert(certificate, &[], UnixTime::since_unix_epoch(Duration::MAX)) {
         Err(rustls::Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. })) => {

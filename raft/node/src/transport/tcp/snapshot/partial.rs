@@ -1,8 +1,9 @@
 //! Keeps partly received snapshots when their connection breaks, so that the transfer can be resumed.
 //!
-//! Only leaders send snapshots, and a follower needs one at a time. So a server receives at most one snapshot for each
-//! group. A new connection with a snapshot for the same group closes the older connection, even if it comes from
-//! another server. If both carry the same snapshot, the new connection continues where the old one stopped.
+//! Only leaders send snapshots, and a follower needs one at a time. So a server receives at most one snapshot
+//! for each group. A new connection with a snapshot for the same group closes the older connection, even if
+//! it comes from another server. If both carry the same snapshot, the new connection continues where the old
+//! one stopped.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -55,8 +56,8 @@ pub(crate) struct SnapshotId {
 }
 
 impl PartialSnapshots {
-    /// Returns the partly received snapshot of a group, for the thread that receives one on `socket`. Closes the
-    /// connection that received it before, so that the thread of that connection ends.
+    /// Returns the partly received snapshot of a group, for the thread that receives one on `socket`. Closes
+    /// the connection that received it before, so that the thread of that connection ends.
     pub(crate) fn enter(&self, group: GroupId, socket: &Socket) -> Unfinished {
         let mut slots = self.slots.lock();
         let slot = slots.entry(group).or_default();

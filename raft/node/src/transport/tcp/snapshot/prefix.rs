@@ -5,8 +5,8 @@ use crc32fast::Hasher;
 
 /// The size and the checksum of the first part of a snapshot's data.
 ///
-/// The receiver sends the prefix that it already has. If the sender's data begins with the same bytes, it continues
-/// from there.
+/// The receiver sends the prefix that it already has. If the sender's data begins with the same bytes, it
+/// continues from there.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Prefix {
     pub(crate) bytes: u64,

@@ -1,8 +1,8 @@
 //! Stores a snapshot while it arrives, in memory or in a file.
 //!
-//! The file is removed when the last reference to the snapshot is dropped. Files that remain after a crash are removed
-//! at the next start. The file is not synced, because the node saves the snapshot to its own storage. Its contents are
-//! still verified when they are read, in case the disk has changed them.
+//! The file is removed when the last reference to the snapshot is dropped. Files that remain after a crash
+//! are removed at the next start. The file is not synced, because the node saves the snapshot to its own
+//! storage. Its contents are still verified when they are read, in case the disk has changed them.
 
 use std::{
     io::{self, BufWriter, Read, Write as _},
@@ -40,8 +40,8 @@ pub(crate) struct TempFile(PathBuf);
 
 impl Drop for TempFile {
     fn drop(&mut self) {
-        // This fails if the file no longer exists, which is fine. After any other error, the next start removes the
-        // file.
+        // This fails if the file no longer exists, which is fine. After any other error, the next start
+        // removes the file.
         let _removed = file_system().remove(&self.0);
     }
 }

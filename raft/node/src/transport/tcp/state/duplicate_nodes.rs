@@ -1,9 +1,9 @@
-//! Detects peers that run twice: two processes with the same id and the same data. This happens, for example, when a
-//! copy of a node's directory is started on another machine.
+//! Detects peers that run twice: two processes with the same id and the same data. This happens, for example,
+//! when a copy of a node's directory is started on another machine.
 //!
-//! The two processes do not know of each other, and together they can vote twice in the same term. Each process chooses
-//! a random number when it starts, and sends it in its hellos. After a restart, a node has a new number, and the old
-//! one is never used again. So if two numbers alternate, there are two processes.
+//! The two processes do not know of each other, and together they can vote twice in the same term. Each
+//! process chooses a random number when it starts, and sends it in its hellos. After a restart, a node has a
+//! new number, and the old one is never used again. So if two numbers alternate, there are two processes.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -13,7 +13,8 @@ use crate::{
     transport::tcp::{connect_error::ConnectError, deadline::Deadline, statistics::ConnectionRefusal},
 };
 
-/// How often an earlier process must have returned. A single return may be a delayed hello from before a restart.
+/// How often an earlier process must have returned. A single return may be a delayed hello from before a
+/// restart.
 const RETURNS: u32 = 3;
 /// The maximum number of processes that are remembered for a node.
 const PROCESSES_MAX: usize = 4;
@@ -21,8 +22,8 @@ const PROCESSES_MAX: usize = 4;
 /// The processes of each peer that have connected recently.
 pub(crate) struct DuplicateDetector {
     peers: Mutex<BTreeMap<NodeId, Peer>>,
-    /// How long a process is considered running after its last hello. This is longer than the time between two of
-    /// its attempts to connect.
+    /// How long a process is considered running after its last hello. This is longer than the time between
+    /// two of its attempts to connect.
     memory: Duration,
 }
 

@@ -19,8 +19,8 @@ struct Attached {
 impl Inboxes {
     pub(crate) fn attach(&self, group: GroupId, replica: NodeId, inbox: Arc<dyn Inbox>) {
         let before = self.attached.write().insert(group, Attached { replica, inbox });
-        // Drop the old inbox after releasing the lock. It may hold the last reference to this transport, and dropping
-        // it then stops the transport.
+        // Drop the old inbox after releasing the lock. It may hold the last reference to this transport, and
+        // dropping it then stops the transport.
         drop(before);
     }
 
@@ -34,8 +34,8 @@ impl Inboxes {
         drop(before);
     }
 
-    /// Returns the inbox of a group's replica, if it is on this server. The lock is released before the inbox is used,
-    /// because the inbox may hold the last reference to this transport.
+    /// Returns the inbox of a group's replica, if it is on this server. The lock is released before the inbox
+    /// is used, because the inbox may hold the last reference to this transport.
     pub(crate) fn of_replica(&self, group: GroupId, replica: NodeId) -> Option<Arc<dyn Inbox>> {
         let attached = self.attached.read();
         attached.get(&group).filter(|own| own.replica == replica).map(|own| Arc::clone(&own.inbox))

@@ -1,9 +1,10 @@
-//! Remembers the incarnation that each peer had at the first contact, to recognize peers that have lost their data.
+//! Remembers the incarnation that each peer had at the first contact, to recognize peers that have lost their
+//! data.
 //!
-//! The incarnations are kept in memory and, optionally, in a file. The file has a line with the format, a line such as
-//! `n2 00c0ffee00c0ffee` for each node, and the checksum of everything before it. To change the file, the transport
-//! writes a new one, syncs it, renames it into place, and syncs the directory. After a crash, either the old file or
-//! the new one is there.
+//! The incarnations are kept in memory and, optionally, in a file. The file has a line with the format, a
+//! line such as `n2 00c0ffee00c0ffee` for each node, and the checksum of everything before it. To change the
+//! file, the transport writes a new one, syncs it, renames it into place, and syncs the directory. After a
+//! crash, either the old file or the new one is there.
 
 use std::{
     collections::BTreeMap,
@@ -39,8 +40,8 @@ impl Incarnations {
         Ok(Self { known: Mutex::new(known), file: file.map(fs::absolute) })
     }
 
-    /// Checks that `node` has the known incarnation. If the node is new and one of the peers, its incarnation is
-    /// stored.
+    /// Checks that `node` has the known incarnation. If the node is new and one of the peers, its incarnation
+    /// is stored.
     pub(crate) fn check(&self, node: NodeId, incarnation: u64, is_peer: bool) -> Result<(), ConnectError> {
         let mut known = self.known.lock();
         match known.get(&node) {
@@ -56,8 +57,8 @@ impl Incarnations {
                 let written = self.file.as_ref().map_or(Ok(()), |path| {
                     atomic_file::write(&*file_system(), path, render(&known).as_bytes())
                 });
-                // If the incarnation could not be written to disk, a restart would forget it. So do not rely on it now
-                // either.
+                // If the incarnation could not be written to disk, a restart would forget it. So do not rely
+                // on it now either.
                 written.map_err(|source| {
                     known.remove(&node);
                     ConnectionRefusal::IncarnationNotSaved.error(format!(

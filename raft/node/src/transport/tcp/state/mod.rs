@@ -84,8 +84,8 @@ impl Shared {
         self.client_acceptor.read().clone()
     }
 
-    /// Calls an inbox, if there is one. Returns whether that has worked. All calls go through here, so that an inbox that panics
-    /// stops neither the other groups nor the attempts to connect.
+    /// Calls an inbox, if there is one. Returns whether that has worked. All calls go through here, so that
+    /// an inbox that panics stops neither the other groups nor the attempts to connect.
     fn call<I: ?Sized>(&self, inbox: Option<Arc<I>>, call: impl FnOnce(&I)) -> bool {
         inbox.and_then(|inbox| self.threads.catch("inbox", || call(&inbox))).is_some()
     }
@@ -106,8 +106,8 @@ impl Shared {
         }
     }
 
-    /// Passes a server heartbeat to the server's failure detector, if there is one. Server heartbeats from unknown
-    /// nodes are ignored.
+    /// Passes a server heartbeat to the server's failure detector, if there is one. Server heartbeats from
+    /// unknown nodes are ignored.
     pub(super) fn receive_server_heartbeat(&self, from: NodeId, heartbeat: ServerHeartbeat) {
         let inbox = self.heartbeat_inbox.read().clone();
         if self.peer(from).is_some() {
@@ -118,8 +118,8 @@ impl Shared {
     /// Records that a message was dropped because no node is attached.
     fn record_unattached(&self, group: GroupId, from: NodeId) {
         let count = self.counters.unattached.fetch_add(1, Ordering::Relaxed) + 1;
-        // Do not warn about other groups. They are created and removed at run time, so messages for missing groups are
-        // normal.
+        // Do not warn about other groups. They are created and removed at run time, so messages for missing
+        // groups are normal.
         if group == GroupId::DEFAULT {
             event!(self.conditions.after(Duration::from_secs(1)), "unattached", "received messages are dropped, because no node is attached: pass the handle of the \
                 node to `TcpTransport::attach`";
@@ -142,10 +142,11 @@ impl Shared {
         self.call(self.inboxes.of(group), |inbox| inbox.report_unreachable(node));
     }
 
-    /// Reports `peer` as down to all groups, if its own connection has ended too. Call this when it cannot be connected to.
+    /// Reports `peer` as down to all groups, if its own connection has ended too. Call this when it cannot be
+    /// connected to.
     ///
-    /// That connection ends only when its last message was delivered. A message that came after the report would make the
-    /// nodes follow their dead leader again.
+    /// That connection ends only when its last message was delivered. A message that came after the report
+    /// would make the nodes follow their dead leader again.
     pub(super) fn report_if_down(&self, peer: &Peer) {
         if !self.incoming.has_messages_from(peer.id) && peer.has_disconnected.swap(false, Ordering::SeqCst) {
             for inbox in self.inboxes.all() {
@@ -180,8 +181,8 @@ impl Shared {
         self.peers.read().values().cloned().collect()
     }
 
-    /// Creates a backoff for repeated attempts. Different threads pass different values of `what`, so that they do not
-    /// wait in step.
+    /// Creates a backoff for repeated attempts. Different threads pass different values of `what`, so that
+    /// they do not wait in step.
     pub(super) fn backoff(&self, what: u64) -> Backoff {
         let Identity { node, incarnation, .. } = self.identity;
         let seed = incarnation ^ node.0.rotate_left(32) ^ what.rotate_left(16);

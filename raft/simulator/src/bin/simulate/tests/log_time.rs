@@ -74,7 +74,8 @@ impl TypedWorkload for Timing {
 
     fn check_end(&mut self, _state: &Stopwatch) -> Result<(), String> {
         self.readings.sort();
-        // A lease that is granted by one command must not have ended for a later one before its length has passed.
+        // A lease that is granted by one command must not have ended for a later one before its length has
+        // passed.
         let mut strictest = self.readings[0];
         for later in &self.readings {
             let earlier = strictest;
@@ -104,8 +105,8 @@ fn log_time_never_runs_ahead_without_clock_faults() {
     Simulation::check(1..=3, settings, timing);
 }
 
-/// Runs a cluster in which no command comes for 65 s, while `actions` happen at these seconds. Checks that the log's
-/// time has fallen behind by `loss`.
+/// Runs a cluster in which no command comes for 65 s, while `actions` happen at these seconds. Checks that
+/// the log's time has fallen behind by `loss`.
 fn check_loss(actions: Vec<(u32, Action)>, loss: Range<Duration>) {
     let mut plan = Plan {
         spares: 0,

@@ -1,7 +1,7 @@
 //! Executes plans that have once caused a violation, and that seeds seldom draw.
 //!
-//! A plan shows its bug only as long as the threads run in the same order. If a mutant puts the bug back, then
-//! `cargo mutants-check` tells when the plan no longer shows it.
+//! A plan shows its bug only as long as the threads run in the same order. If a mutant puts the bug back,
+//! then `cargo mutants-check` tells when the plan no longer shows it.
 
 use crate::simulate;
 use quorate_simulator::{plan::Plan, run};
@@ -26,29 +26,32 @@ macro_rules! stored {
 }
 
 stored! {
-    /// All servers had damaged entries and new addresses, and only one was given the list. The others asked only at the old
-    /// addresses, because a server began to look for its peers after its repair.
+    /// All servers had damaged entries and new addresses, and only one was given the list. The others asked
+    /// only at the old addresses, because a server began to look for its peers after its repair.
     damaged_server_misses_new_addresses,
-    /// A leader whose state on disk hung looked for a successor once in five election timeouts. Each time, its check for a
-    /// quorum had just forgotten which followers had answered, so it found none.
+    /// A leader whose state on disk hung looked for a successor once in five election timeouts. Each time,
+    /// its check for a quorum had just forgotten which followers had answered, so it found none.
     hung_leader_finds_no_successor,
-    /// A group was removed and created again after a backup. The simulated client got a handle of the newer group from old
-    /// servers, and kept it, although that group counts as removed in the restored cluster.
+    /// A group was removed and created again after a backup. The simulated client got a handle of the newer
+    /// group from old servers, and kept it, although that group counts as removed in the restored cluster.
     old_servers_show_a_group_newer_than_the_backup,
     /// A power failure brought back the marker of a call that had returned. After a second one, the server
     /// blamed that call for ending the process.
     power_failure_revives_a_marker,
-    /// A recovery kept a state on disk that contained a lost entry. A new server applied the log without it, and so differed.
+    /// A recovery kept a state on disk that contained a lost entry. A new server applied the log without it,
+    /// and so differed.
     recovered_state_has_a_lost_entry,
     /// A repair waited for the answer of a server that was replaced.
     torn_write_waits_for_a_lost_server,
     /// One server lost its directory and took over. Meanwhile a power failure cut off a write on another one.
     torn_write_waits_for_lost_voter,
-    /// One server lost its directory, and a failed sync cut off a write on another one. A new server could not join meanwhile.
+    /// One server lost its directory, and a failed sync cut off a write on another one. A new server could
+    /// not join meanwhile.
     torn_write_waits_while_another_server_joins,
 }
 
-/// A state on disk that has failed makes no snapshot, so a new server cannot catch up. A skip must not wait for that.
+/// A state on disk that has failed makes no snapshot, so a new server cannot catch up. A skip must not wait
+/// for that.
 #[test]
 fn a_server_joins_while_a_state_on_disk_has_failed() {
     pass_with_many_seeds(&include_str!("../../../../plans/join_after_failure.json").parse().unwrap());

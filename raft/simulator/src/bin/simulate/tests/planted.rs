@@ -1,4 +1,5 @@
-//! Tests that planted bugs are found, that their plans are made smaller and stored, and that they can be repeated.
+//! Tests that planted bugs are found, that their plans are made smaller and stored, and that they can be
+//! repeated.
 
 mod workload;
 

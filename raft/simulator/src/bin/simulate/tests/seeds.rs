@@ -1,5 +1,6 @@
-//! Tests that there are no violations with seeds of each profile, and that the same seed always gives
-//! the same result. `QUORATE_CASE=clients:7` runs only that seed of that profile, and `QUORATE_CASE=clients` only that profile.
+//! Tests that there are no violations with seeds of each profile, and that the same seed always gives the
+//! same result. `QUORATE_CASE=clients:7` runs only that seed of that profile, and `QUORATE_CASE=clients` only
+//! that profile.
 
 use std::{
     env,
@@ -43,8 +44,8 @@ fn attempt_one(case: Case, has_failed: &AtomicBool) -> Report {
     report
 }
 
-/// Runs the seeds of a profile, until a seed of any profile has failed. A thorough run takes further seeds while the
-/// profile has not exercised everything, until the summary reports that.
+/// Runs the seeds of a profile, until a seed of any profile has failed. A thorough run takes further seeds
+/// while the profile has not exercised everything, until the summary reports that.
 fn attempt_all(profile: Profile, summary: &Mutex<Summary>, has_failed: &AtomicBool) {
     let (seeds, mut missing) = (number_of_seeds(SEEDS), profile.expected());
     for seed in (1..).take_while(|_| !has_failed.load(Ordering::Relaxed)) {

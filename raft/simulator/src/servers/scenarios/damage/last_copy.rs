@@ -55,7 +55,8 @@ pub(super) fn damage_all_copies(
     finish_scenario(cluster)
 }
 
-/// Lets a bare majority commit an entry, and damages it on all of these servers except for one, which starts last.
+/// Lets a bare majority commit an entry, and damages it on all of these servers except for one, which starts
+/// last.
 pub(super) fn damage_last_write(
     cluster: &mut ServerCluster,
     group: usize,
@@ -91,7 +92,8 @@ pub(super) fn damage_last_write(
     defects.map(drop)
 }
 
-/// Damages both copies of some records on a running server. It must notice that, and be able to start again afterwards.
+/// Damages both copies of some records on a running server. It must notice that, and be able to start again
+/// afterwards.
 pub(super) fn damage_both_zones(
     cluster: &mut ServerCluster,
     group: usize,
@@ -180,7 +182,8 @@ fn defects_in(
         let log = log.ok_or(Abort::Skipped("the record of the entry is damaged too"))?;
         let is_hit = find(&log.groups[&group], entry).is_some_and(|entry| entry.place.is_none());
         require(is_hit, "the page has only zeros of the entry")?;
-        // If another server has the entry, it may be unconfirmed here. Later entries may be on no other server.
+        // If another server has the entry, it may be unconfirmed here. Later entries may be on no other
+        // server.
         let runs = log.groups.iter().flat_map(|(id, it)| it.report.damaged.iter().map(|run| (*id, run)));
         let mut unconfirmed = runs.filter(|(_, run)| run.is_unconfirmed);
         require(
@@ -224,7 +227,8 @@ fn await_replacement(cluster: &mut ServerCluster, group: GroupId, entry: EntryId
     ))
 }
 
-/// Damages servers that are down. After their start, the group must not answer, and each of them must say why.
+/// Damages servers that are down. After their start, the group must not answer, and each of them must say
+/// why.
 fn expect_wait(
     cluster: &mut ServerCluster,
     group: usize,

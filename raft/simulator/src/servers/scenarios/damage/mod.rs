@@ -1,9 +1,10 @@
-//! Damages the files of servers, which must repair them without an operator as long as an intact copy of each committed
-//! entry exists.
+//! Damages the files of servers, which must repair them without an operator as long as an intact copy of each
+//! committed entry exists.
 //!
-//! Each defect is first tried on a copy of the disk, and is left out if it would destroy the last intact copy, or both
-//! copies of a record. A later fault may still do that: a server with the last copy is removed, or a power failure tears a write
-//! next to a damaged page. Then the damage is taken back, and the simulation goes on.
+//! Each defect is first tried on a copy of the disk, and is left out if it would destroy the last intact
+//! copy, or both copies of a record. A later fault may still do that: a server with the last copy is removed,
+//! or a power failure tears a write next to a damaged page. Then the damage is taken back, and the simulation
+//! goes on.
 //!
 //! | file | |
 //! |---|---|
@@ -124,7 +125,8 @@ fn is_survivable(
     else {
         return Ok(false);
     };
-    // The defect may be in a segment whose name is not durable yet, which a server that was only killed still finds.
+    // The defect may be in a segment whose name is not durable yet, which a server that was only killed still
+    // finds.
     let log = match read_log_with(&disk, Unsynced::Kept).and_then(|_| read_log(&disk)) {
         Ok(log) if promises(&log) == promises(&intact) => log,
         read if is_first && is_whole && (read.is_ok() || !defect.spans_zones(&disk)) => {

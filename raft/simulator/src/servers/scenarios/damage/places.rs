@@ -34,7 +34,8 @@ pub(in crate::servers) enum Kind {
 }
 
 impl Defect {
-    /// Chooses any defect in a server's directory. Most are aimed at a part of the format, because chance would seldom hit it.
+    /// Chooses any defect in a server's directory. Most are aimed at a part of the format, because chance
+    /// would seldom hit it.
     pub(in crate::servers) fn choose(
         disk: &SimulatedFileSystem,
         log: &LogContents,
@@ -95,7 +96,8 @@ impl Defect {
         Self { bytes: self.bytes.start.saturating_sub(more())..self.bytes.end + more(), ..self }
     }
 
-    /// Returns whether this may take both copies of a record. The index zone is the first eighth of a segment.
+    /// Returns whether this may take both copies of a record. The index zone is the first eighth of a
+    /// segment.
     pub(super) fn spans_zones(&self, disk: &SimulatedFileSystem) -> bool {
         let size = disk.contents(&self.path).map_or(0, |contents| contents.len() as u64);
         (self.bytes.start + 1..self.bytes.end).contains(&(size / 8).next_multiple_of(PAGE))
@@ -134,8 +136,8 @@ pub(in crate::servers) fn is_small_file(path: &Path) -> bool {
     path.parent() == Some(Path::new(DIRECTORY))
 }
 
-/// Chooses a byte in a file whose name in the server's directory begins with `prefix`, or in a small file if that is empty.
-/// Zeros are left out, and so are files that are being written under a temporary name.
+/// Chooses a byte in a file whose name in the server's directory begins with `prefix`, or in a small file if
+/// that is empty. Zeros are left out, and so are files that are being written under a temporary name.
 fn any_place(disk: &SimulatedFileSystem, prefix: &str, random: &mut Random) -> Option<(PathBuf, u64)> {
     let (start, mut files) = (format!("{DIRECTORY}/{prefix}"), disk.files());
     files.retain(|path| {
