@@ -111,7 +111,7 @@ fn keep_running(servers: &[Server<Queue>]) -> io::Result<()> {
         }
     };
     thread::scope(|scope| {
-        for server in servers.iter() {
+        for server in servers {
             drop(scope.spawn(|| work(server)));
         }
         let read = io::stdin().read_line(&mut String::new());

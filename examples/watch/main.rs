@@ -23,7 +23,7 @@ fn main() -> Result<(), Box<dyn Error>> {
             match next_news(&watcher, "temperature/", &mut known)? {
                 News::All(values) => println!("The initial values are {values:?}."),
                 News::Changes(changes) => {
-                    for change in changes.iter() {
+                    for change in &changes {
                         println!("{change:?}");
                     }
                     if changes.iter().any(|change| change.value.is_none()) {

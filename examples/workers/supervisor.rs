@@ -59,7 +59,7 @@ impl Worker for Supervisor {
                     // The delay doubles after each failure, so that an overloaded resource can recover.
                     let due = now + Duration::from_millis(100 << self.failures.len());
                     let failed = if self.restarts_all { 0..self.workers.len() } else { at..at + 1 };
-                    for worker in self.workers[failed].iter_mut() {
+                    for worker in &mut self.workers[failed] {
                         restart(worker, due);
                     }
                 }

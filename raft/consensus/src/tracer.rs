@@ -80,7 +80,7 @@ impl RawNode {
         if self.is_traced() {
             let mut tracers = core::mem::take(&mut self.tracers);
             let last = self.raft.log.last_id();
-            for tracer in tracers.iter_mut() {
+            for tracer in &mut tracers {
                 tracer.after(call, self, last);
             }
             self.tracers = tracers;

@@ -229,7 +229,7 @@ impl GroupReport {
 
 impl SegmentReport {
     fn add(&mut self, write: &Write) {
-        self.frames = self.frames + write.record.frames.len() as u64;
+        self.frames += write.record.frames.len() as u64;
         self.end = write.end.data;
         self.condition = match write.record.frames[..] {
             [Frame::Seal] => SegmentCondition::Sealed,

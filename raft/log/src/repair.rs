@@ -244,10 +244,10 @@ impl DiskLog {
         }
         patched.dedup_by_key(|segment| segment.sequence());
         patched.iter().try_for_each(|segment| segment.sync()).map_err(|error| shared.fail(error))?;
-        for segment in patched.iter() {
+        for segment in &patched {
             segment.file.evict(0, segment.header.size);
         }
-        for entry in entries.iter() {
+        for entry in entries {
             group.read_again(entry.id.index);
         }
         let is_kept =

@@ -320,7 +320,7 @@ impl Driver {
             self.proposals.next(&self.raw, &mut self.context)
         {
             if let Some(clock) = &mut self.log_clock {
-                for command in commands.iter_mut() {
+                for command in &mut commands {
                     clock.stamp(command, &self.raw);
                 }
             }

@@ -170,7 +170,7 @@ impl Comparison {
             }
         }
         let mut by_value = BTreeMap::<u64, Vec<NodeId>>::new();
-        for (server, hash) in hashes.iter() {
+        for (server, hash) in &hashes {
             by_value.entry(hash.value).or_default().push(*server);
         }
         let mut states = Vec::from_iter(by_value.into_values());

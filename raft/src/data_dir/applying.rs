@@ -252,7 +252,7 @@ mod tests {
     fn a_file_that_cannot_be_read_is_replaced() {
         let directory = tempfile::tempdir().unwrap();
         // A link to a directory can be opened, but neither read nor written.
-        std::os::unix::fs::symlink(".", directory.path().join("applying")).unwrap().unwrap();
+        std::os::unix::fs::symlink(".", directory.path().join("applying")).unwrap();
         assert_eq!([Some(7); 4].map(|ends_at| run(directory.path(), ends_at))[3], Some(7));
     }
 
@@ -321,9 +321,6 @@ mod tests {
             applying.on_stopped(GroupId(group), 5);
         }
         assert_eq!([1, 18, 19].map(|group| open().applied_before(GroupId(group))), [7, 0, 5]);
-        assert_eq!(
-            std::fs::read(directory.path().join("applying")).unwrap().unwrap().len(),
-            2 * RECORD_BYTES
-        );
+        assert_eq!(std::fs::read(directory.path().join("applying")).unwrap().len(), 2 * RECORD_BYTES);
     }
 }

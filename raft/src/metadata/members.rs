@@ -147,7 +147,7 @@ impl Member {
     fn set_role(&mut self, is_learner: bool) {
         if self.is_learner != is_learner {
             self.is_learner = is_learner;
-            self.generation = self.generation + 1;
+            self.generation += 1;
             if self.state == MemberState::Active {
                 self.state = MemberState::Changing;
             }

@@ -314,11 +314,11 @@ impl PlacementTable {
             placement.remove_learners(|server| {
                 !(needed.contains(&server) || will_grow && voters.contains(&server))
             });
-            for server in needed.iter() {
+            for server in &needed {
                 placement.add_learner(*server);
             }
             if placement.generation != generation {
-                changed.push(*group);
+                changed.push(group);
             }
             self.put(group, placement);
         }

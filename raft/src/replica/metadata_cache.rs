@@ -243,7 +243,7 @@ impl MetadataCache {
             }
         }
         if let Some(peers) = &self.peers {
-            for cluster in predecessors.iter() {
+            for cluster in predecessors {
                 peers.add_predecessor(*cluster);
             }
         }

@@ -214,7 +214,7 @@ fn encode(kind: u8, numbers: &[u64], command: &[u8]) -> Bytes {
     let mut out = Vec::with_capacity(HEAD_BYTES + command.len());
     out.put_u8(kind);
     out.put_bytes(0, TIMESTAMP_BYTES);
-    for number in numbers.iter() {
+    for number in numbers {
         encode_varint(*number, &mut out);
     }
     out.put_slice(command);

@@ -213,7 +213,7 @@ fn put_membership(data: &mut BytesMut, membership: &Membership) {
     let Membership { voters, learners, learners_next, auto_leave } = membership;
     for nodes in [voters.incoming.nodes(), voters.outgoing.nodes(), learners, learners_next] {
         data.put_u32(u32::try_from(nodes.len()).unwrap_or(u32::MAX));
-        for node in nodes.iter() {
+        for node in nodes {
             data.put_u64(node.0);
         }
     }

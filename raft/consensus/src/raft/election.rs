@@ -436,7 +436,7 @@ impl Raft {
         let progress = &leader.progress;
         let is_active = |node| node == id || progress.of(node).is_some_and(|p| p.recent_active);
         let has_quorum = self.membership.voters.is_quorum(is_active);
-        for (_, progress) in &mut leader.progress {
+        for (_, progress) in leader.progress.iter_mut() {
             progress.recent_active = false;
         }
         if !has_quorum {

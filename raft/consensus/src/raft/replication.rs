@@ -48,7 +48,7 @@ impl Raft {
             // lost appends with each regular heartbeat. Reads may cause a round of heartbeats in every tick,
             // and would restart that search each time.
             leader.heartbeat_sent = now;
-            for (_, progress) in &mut leader.progress {
+            for (_, progress) in leader.progress.iter_mut() {
                 progress.on_heartbeat_due();
             }
             self.send_heartbeats();

@@ -185,7 +185,7 @@ fn carrying(token: &Bytes) -> proto::Entry {
 
 fn packed(sequences: &[u64]) -> Bytes {
     let mut bytes = BytesMut::with_capacity(8 * sequences.len());
-    for sequence in sequences.iter() {
+    for sequence in sequences {
         bytes.put_u64(*sequence);
     }
     bytes.freeze()

@@ -348,7 +348,7 @@ impl Conditions {
         }
         drop(alerts);
         if logs {
-            for (kind, server, lasted, logger) in resolved.iter() {
+            for (kind, server, lasted, logger) in &resolved {
                 let text = kind.definition().resolved.replace("{}", &server.to_string());
                 info!(logger, # "resolved", "{text}, after {lasted:.0?}");
             }

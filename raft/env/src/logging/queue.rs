@@ -83,7 +83,7 @@ pub fn flush() {
     // A node may have been given a logger from `non_blocking`, so its lines pass through two queues.
     for _ in 0..2 {
         let active = ACTIVE.get().lock().clone();
-        for queue in active.iter() {
+        for queue in &active {
             queue.flush();
         }
     }
@@ -162,8 +162,8 @@ impl Queue {
             Level::Info | Level::Debug | Level::Trace => QUEUED_BYTES_MAX / 2,
         };
         if state.lines.is_empty() || state.bytes + line.bytes() <= room {
-            state.bytes = state.bytes + line.bytes();
-            state.added = state.added + 1;
+            state.bytes += line.bytes();
+            state.added += 1;
             state.lines.push_back(line);
             self.has_line.notify_one();
         } else {

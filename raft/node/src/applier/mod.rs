@@ -367,7 +367,7 @@ impl<S: StateMachine> Applier<S> {
                     self.outcomes.push((entry.id.index, outcome));
                 }
                 report.applied = Some(entry.id.index);
-                report.entries = report.entries + 1;
+                report.entries += 1;
                 slice.end_call(&self.activity);
                 if slice.is_over() {
                     if let Some(last) = entries.last_id().filter(|last| *last != entry.id) {

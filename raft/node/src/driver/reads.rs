@@ -141,8 +141,8 @@ impl Reads {
                     continue;
                 }
                 let Read { query, consistency, waiter } = read;
-                self.waiting = self.waiting - 1;
-                self.dispatched = self.dispatched + 1;
+                self.waiting -= 1;
+                self.dispatched += 1;
                 dispatch.jobs.push(match query {
                     Some(query) if consistency == Consistency::AtLeast(LogIndex::ZERO) => {
                         ApplyJob::AnswerFirst(query, waiter)

@@ -315,10 +315,10 @@ impl RunningNode {
         if self.applier.queue.push(&mut vec![ApplyJob::Stop]) | self.applier.queue.close() {
             tasks.applies.push(Arc::clone(&self.applier));
         }
-        if let WriteMode::Thread(task) = &self.writer {
-            if task.queue.close() {
-                tasks.writes.push(Arc::clone(task));
-            }
+        if let WriteMode::Thread(task) = &self.writer
+            && task.queue.close()
+        {
+            tasks.writes.push(Arc::clone(task));
         }
     }
 }

@@ -104,7 +104,7 @@ impl Collector for Metrics {
         self.own.collect(&mut out);
         // Release the lock before calling the sources, because one of them may take long.
         let added = self.added.lock().clone();
-        for source in added.iter() {
+        for source in &added {
             source.collect(&mut out);
         }
         out.finish()

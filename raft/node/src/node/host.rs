@@ -307,7 +307,7 @@ impl Host {
 impl Drop for Inner {
     fn drop(&mut self) {
         for events in &self.loops {
-            events.send((NodeKey::default(), Event::Close));
+            let _sent = events.send((NodeKey::default(), Event::Close));
         }
     }
 }

@@ -214,7 +214,7 @@ impl FailureDetector {
         }
         if may_quiesce {
             let members: Box<[NodeId]> = members.iter().map(|(member, _)| *member).collect();
-            for member in members.iter() {
+            for member in &members {
                 self.server(*member).announce_quiesced(notice);
             }
             let wake_at = wake_after.map(|after| self.now.saturating_add(after));
@@ -275,7 +275,7 @@ impl FailureDetector {
             if let Some(wake_at) = wake_at {
                 self.timers.remove(&(wake_at, group));
             }
-            for member in members.iter() {
+            for member in &members {
                 self.server(*member).announce_awake(group);
             }
         }

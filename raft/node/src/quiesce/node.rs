@@ -111,8 +111,9 @@ impl Quiescence {
                         .may_follower_quiesce(group.server_of(*leader), QuiesceNotice { group, term, last })
                 })
             };
-            let leader = raw.leader()?;
-            (is_idle() && may_follow(&leader)).then_some(SilenceAction::Quiesce)
+            raw.leader()
+                .is_some_and(|leader| is_idle() && may_follow(&leader))
+                .then_some(SilenceAction::Quiesce)
         } else if is_tick
             && (self.quiesced_since.is_some() || driver.contacts.misses_its_leader(raw, &driver.context))
         {

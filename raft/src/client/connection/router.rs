@@ -119,7 +119,7 @@ impl Router {
         state.leader_waiters.push(completion);
         let candidates = self.candidates(&state);
         drop(state);
-        for address in candidates.iter() {
+        for address in &candidates {
             self.probe(address, Probe::AwaitLeader);
         }
         ticket
@@ -333,7 +333,7 @@ impl Router {
         };
         let stalled = state.stalled().into_iter().filter(|other| !Arc::ptr_eq(other, source));
         let (lost, slow): (Vec<_>, Vec<_>) = stalled.partition(is_lost);
-        for lost in lost.iter() {
+        for lost in &lost {
             state.errors.record(&lost.address, lost.last_error().to_string());
         }
         // Switch only to a server that has responded itself. It may name a leader that is dead, or that this
@@ -345,7 +345,7 @@ impl Router {
         let is_rerouted =
             follows && !leads && known_leader.is_some_and(|leader| state.should_reroute(source, leader));
         if is_rerouted {
-            state.reroutes = state.reroutes + 1;
+            state.reroutes += 1;
             state.avoided = state.current.as_ref().map(|slow| slow.address.clone());
         }
         let takes_commands = (follows && leads) || is_rerouted;

@@ -18,7 +18,7 @@ pub(super) struct LedGroup {
 /// same number.
 pub(super) fn balance(groups: &[LedGroup]) -> BTreeMap<GroupId, ServerId> {
     let mut counts = BTreeMap::<ServerId, usize>::new();
-    for led in groups.iter() {
+    for led in groups {
         *counts.entry(led.leader).or_default() += 1;
     }
     let mut leaders = groups.iter().map(|led| led.leader).collect::<Vec<_>>();

@@ -157,7 +157,7 @@ impl Reporter {
     pub(crate) fn replica_status(&self, replica: &Replica, node: &NodeStatus) -> ReplicaStatus {
         let core = &node.core;
         let mut members = node.members();
-        for member in members.iter_mut() {
+        for member in &mut members {
             member.id = server_of(member.id);
         }
         ReplicaStatus {

@@ -77,7 +77,7 @@ impl DiskProbe {
                 // Replicas without commands would not notice it, and would go on voting for a leader that
                 // needs them.
                 let reason = error.into();
-                for replica in self.replicas.all().iter() {
+                for replica in &self.replicas.all() {
                     replica.node.fail(Clone::clone(&reason));
                 }
                 Some(text)

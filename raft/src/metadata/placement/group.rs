@@ -55,7 +55,7 @@ impl Placement {
     /// table chooses the servers later.
     pub(super) fn new(name: String, on: &[ServerId], epoch: u64) -> Self {
         let mut placement = Self { name, epoch, version: 1, is_converged: true, ..Self::default() };
-        for server in on.iter() {
+        for server in on {
             placement.add_voter(*server);
         }
         placement.replica_count =
@@ -227,7 +227,7 @@ impl Placement {
     }
 
     fn mark_converging(&mut self) {
-        self.generation = self.generation + 1;
+        self.generation += 1;
         self.is_converged = false;
     }
 

@@ -6,10 +6,7 @@ use std::{
 };
 
 use super::*;
-use crate::{
-    consensus::{StorageError, Term},
-    repair::Scrubber,
-};
+use crate::{consensus::Term, repair::Scrubber};
 
 pub(super) const OTHER: GroupId = GroupId(1);
 

@@ -18,7 +18,7 @@ impl MetricSource for TcpMetrics {
     fn collect(&self, out: &mut Encoder<'_>) {
         let shared = &self.0;
         collect_peers(&shared.all_peers(), out);
-        for (name, help, value) in Counters::ALL.iter() {
+        for (name, help, value) in Counters::ALL {
             out.counter(name, help, value(&shared.counters));
         }
         out.counter("quorate_tcp_panics", "Panics in the transport's threads", read(&shared.threads.panics));

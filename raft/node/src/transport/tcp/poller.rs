@@ -155,7 +155,7 @@ impl PollerThread {
                     // This thread must not wait for a disk.
                     let _started = shared.threads.spawn(shared.thread_name("discard"), move || drop(old));
                 }
-                for peer in shared.all_peers().iter() {
+                for peer in &shared.all_peers() {
                     shared.connect(peer, true);
                 }
             }

@@ -55,7 +55,7 @@ impl Transport for TcpSender {
         }
         // An inbox may call the transport, so release the lock first.
         drop(peers);
-        for (server, message) in unaddressed.iter() {
+        for (server, message) in &unaddressed {
             lose(&self.shared, *server, message);
         }
         self.shared.report_lost(full);

@@ -89,7 +89,7 @@ impl SnapshotConnection<'_> {
         let misplaced = || ReceiveError::from(FrameError::Misplaced(kind));
         let group = match frame.body.try_get_u32() {
             Ok(group) if kind == Kind::SnapshotHead => GroupId(group),
-            _ => return Err(misplaced().into()),
+            _ => return Err(misplaced()),
         };
         let size = frame.body.try_get_u64().map_err(|_short| misplaced())?;
         let envelope = self.caller.checked(self.shared, group, wire::decode(frame.body)?)?;

@@ -144,7 +144,7 @@ impl<C: Credentials> Reloadable<C> {
         let mut connections = {
             let mut state = self.state.lock();
             state.current = Arc::clone(next);
-            state.reloads = state.reloads + 1;
+            state.reloads += 1;
             mem::take(&mut state.connections)
         };
         // Verifying thousands of certificates takes a while, so the lock is not held.

@@ -20,7 +20,7 @@ impl Prefix {
     pub(crate) fn push(&mut self, piece: &[u8]) {
         let mut hasher = Hasher::new_with_initial(self.checksum);
         hasher.update(piece);
-        self.bytes = self.bytes + piece.len() as u64;
+        self.bytes += piece.len() as u64;
         self.checksum = hasher.finalize();
     }
 
