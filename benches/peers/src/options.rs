@@ -7,7 +7,7 @@ use crate::Failure;
 /// How to compare. The same for all comparisons.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Options {
-    /// How many rounds; in each, each side is measured once. At least five.
+    /// How many rounds; in each, each side is measured once.
     pub rounds: usize,
     /// How long a side works in a round, if it was asked for; otherwise as long as [`Options::turn`] is told.
     pub turn: Option<Duration>,

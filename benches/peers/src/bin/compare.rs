@@ -34,7 +34,7 @@ struct Arguments {
     only: String,
 
     /// How many rounds; in each, each side does the work once.
-    #[arg(long, default_value_t = 7, value_parser = clap::value_parser!(u16).range(5..))]
+    #[arg(long, default_value_t = 7, value_parser = clap::value_parser!(u16).range(1..))]
     rounds: u16,
 
     /// How long one side works in a round, in milliseconds, about; each comparison has its own default.
