@@ -1,28 +1,34 @@
 //! The log on disk alone: a batch is staged and synced, beside two others that take turns with it.
 //!
-//! - `raft-engine`, the log of TiKV, with its own defaults, writing with `sync`. A write is the same entries and the
-//!   same hard state; its entries are those of raft-rs, as it wants them.
+//! - `raft-engine`, the log of TiKV, with its best settings, writing with `sync`. A write is the same entries
+//!   and the same hard state; its entries are those of raft-rs, as it wants them.
 //! - `write`: as many bytes as our log writes for a batch, written and flushed in a plain file that was written before.
 //!   The least that any log can do: 1 is as fast as the disk.
 //!
-//! The payloads are of random bytes, so that compression, which raft-engine does from 8 KiB on, makes them no fewer.
-//! Making the entries is not in the time; encoding them is. A round's value is the median of its writes: a disk of a
-//! shared machine now and then makes somebody wait for long. Nothing is compacted.
+//! Both logs are in their [steady state](steady), in which they are compacted and only write to reused files.
+//! Making the entries and compacting are not in the time; encoding is. A round's value is the median of its
+//! writes, because the disk of a shared machine sometimes pauses.
 
 mod raft_engine;
+mod steady;
 
 use std::{
-    fmt, fs,
-    path::Path,
+    fmt,
     time::{Duration, Instant},
 };
 
 use bytes::Bytes;
-use quorate::{consensus::StorageWriter as _, log::DiskStorage};
+use quorate::{
+    NodeId,
+    consensus::{EntryId, Membership, Snapshot, StorageWriter as _},
+    log::DiskStorage,
+};
 use quorate_benches::disk::{self, RawFile, frame_bytes};
 use rand::{RngCore as _, SeedableRng as _};
 use rand_pcg::Pcg64Mcg;
+use tempfile::TempDir;
 
+use self::steady::{Compact, SteadyLog};
 use crate::{
     Failure, Options, machine,
     report::{Better, Comparison, Row, Spread},
@@ -31,7 +37,7 @@ use crate::{
 const ENTRY_BYTES: usize = 256;
 const BATCHES: [usize; 3] = [1, 16, 256];
 /// How long one side works in a round.
-const TURN: Duration = Duration::from_millis(250);
+const TURN: Duration = Duration::from_millis(500);
 /// The same payloads on each run.
 const SEED: u64 = 1;
 /// Longer than the largest batch, so that what follows another is not the same.
@@ -62,41 +68,52 @@ impl fmt::Display for Case {
 /// Measures the time of a synced write, in all cases.
 ///
 /// # Errors
-/// If no case is selected, the directory is not on a disk, or somebody could not write.
+/// If no case is selected, the directory is not on a disk, a write fails, or a log does not reuse its files.
 pub fn compare(options: &Options) -> Result<Comparison, Failure> {
     let of_batch = |batch| [Peer::RaftEngine, Peer::Write].map(|peer| Case { batch, peer });
-    options.select(BATCHES.into_iter().flat_map(of_batch))?;
+    let cases = options.select(BATCHES.into_iter().flat_map(of_batch))?;
     let file_system = machine::file_system_of(&options.directory);
     if file_system == "tmpfs" {
         return Err(format!("{} is in memory: build on a disk", options.directory.display()).into());
     }
-    let directory = options.directory.join(format!("disk-{}", std::process::id()));
-    fs::create_dir_all(&directory)?;
-    let rows: Result<Vec<_>, Failure> =
-        BATCHES.into_iter().map(|batch| measure(batch, &directory, options)).collect();
-    fs::remove_dir_all(&directory)?;
-    let mut rows: Vec<_> = rows?.into_iter().flatten().collect();
+    let directory = TempDir::with_prefix_in("disk-", &options.directory)?;
+    let mut payloads = Payloads::new();
+    let path = directory.path().join("quorate");
+    let mut ours = SteadyLog::warm_up(Log { log: disk::open(&path)?, next: 1 }, &path, &mut payloads)?;
+    let path = directory.path().join("raft-engine");
+    let mut theirs = SteadyLog::warm_up(raft_engine::Log::open(&path)?, &path, &mut payloads)?;
+    let mut raw = Raw(RawFile::create(&directory.path().join("raw"))?);
+
+    let mut rows = Vec::new();
+    for batch in BATCHES {
+        if cases.iter().any(|case| case.batch == batch) {
+            rows.extend(measure(batch, &mut [&mut ours, &mut theirs, &mut raw], &mut payloads, options)?);
+        }
+    }
     rows.retain(|row| options.selects(&row.case));
+    let notes = vec![
+        format!("on {file_system}"),
+        format!("quorate: {}", ours.finish()?),
+        format!("raft-engine: {}", theirs.finish()?),
+    ];
     let peer = format!("raft-engine {}, and a bare write", machine::version_of("raft-engine"));
-    Ok(Comparison { name: "disk", peer, rows, notes: vec![format!("on {file_system}")] })
+    Ok(Comparison { name: "disk", peer, rows, notes })
 }
 
 /// All three in turns, for one size of batch.
-fn measure(batch: usize, directory: &Path, options: &Options) -> Result<[Row; 2], Failure> {
-    let path = |name| directory.join(format!("{name}-{batch}"));
-    let mut writers: [Box<dyn Writer>; 3] = [
-        Box::new(Log { log: disk::open(&path("log"))?, next: 1 }),
-        Box::new(raft_engine::Log::open(&path("raft-engine"))?),
-        Box::new(Raw(RawFile::create(&path("raw"))?)),
-    ];
-    let mut payloads = Payloads::new();
+fn measure(
+    batch: usize,
+    writers: &mut [&mut dyn Writer; 3],
+    payloads: &mut Payloads,
+    options: &Options,
+) -> Result<[Row; 2], Failure> {
     let row = |peer| Row::new(Case { batch, peer }.to_string(), "µs/write", Better::Lower);
     let mut rows = [Peer::RaftEngine, Peer::Write].map(row);
     let turn = options.turn(TURN);
-    // The first files are being prepared, and there may be much else that was not flushed yet.
-    time_writes(batch, turn / 2, &mut writers, &mut payloads)?;
+    // The disk may still be busy with earlier writes.
+    time_writes(batch, turn / 2, writers, payloads)?;
     for _ in 0..options.rounds {
-        let [ours, raft_engine, raw] = time_writes(batch, turn, &mut writers, &mut payloads)?;
+        let [ours, raft_engine, raw] = time_writes(batch, turn, writers, payloads)?;
         for (row, theirs) in rows.iter_mut().zip([raft_engine, raw]) {
             row.ours.push(ours);
             row.theirs.push(theirs);
@@ -109,7 +126,7 @@ fn measure(batch: usize, directory: &Path, options: &Options) -> Result<[Row; 2]
 fn time_writes(
     batch: usize,
     turn: Duration,
-    writers: &mut [Box<dyn Writer>; 3],
+    writers: &mut [&mut dyn Writer; 3],
     payloads: &mut Payloads,
 ) -> Result<[f64; 3], Failure> {
     let mut times = [const { Vec::new() }; 3];
@@ -148,6 +165,17 @@ impl Writer for Log {
         let begin = Instant::now();
         self.log.write(&ready)?;
         Ok(begin.elapsed())
+    }
+}
+
+impl Compact for Log {
+    fn compact(&mut self, keep: u64) -> Result<(), Failure> {
+        let snapshot = Snapshot {
+            last: EntryId::new(1, self.next - 1),
+            membership: Membership::of_voters([1, 2, 3].map(NodeId)),
+            data: Vec::new().into(),
+        };
+        Ok(self.log.compact(snapshot, keep)?)
     }
 }
 

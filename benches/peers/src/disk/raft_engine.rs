@@ -1,4 +1,4 @@
-//! The crate `raft-engine`, with its own defaults.
+//! The crate `raft-engine`, with its best settings for this workload.
 
 use std::{
     path::Path,
@@ -7,9 +7,9 @@ use std::{
 
 use bytes::Bytes;
 use raft::eraftpb::{Entry, HardState};
-use raft_engine::{Config, Engine, LogBatch, MessageExt};
+use raft_engine::{Config, Engine, LogBatch, MessageExt, ReadableSize};
 
-use super::Writer;
+use super::{Writer, steady::Compact};
 use crate::Failure;
 
 /// An engine keeps the logs of many groups.
@@ -33,8 +33,28 @@ impl MessageExt for Entries {
 
 impl Log {
     pub(super) fn open(directory: &Path) -> Result<Self, Failure> {
-        let config = Config { dir: directory.to_string_lossy().into_owned(), ..Config::default() };
+        let config = Config {
+            dir: directory.to_string_lossy().into_owned(),
+            // This turns compression off, which would only waste time on random payloads.
+            batch_compression_threshold: ReadableSize(0),
+            enable_log_recycle: true,
+            prefill_for_recycle: true,
+            // The size of our segments.
+            target_file_size: ReadableSize::mb(64),
+            // By default, the engine reuses no file until it has written 10 GiB. With much less than this
+            // value, it would have to rewrite entries that are still needed.
+            purge_threshold: ReadableSize::mb(512),
+            ..Config::default()
+        };
         Ok(Self { engine: Engine::open(config)?, next: 1 })
+    }
+}
+
+impl Compact for Log {
+    fn compact(&mut self, keep: u64) -> Result<(), Failure> {
+        self.engine.compact_to(GROUP, self.next - keep);
+        self.engine.purge_expired_files()?;
+        Ok(())
     }
 }
 
