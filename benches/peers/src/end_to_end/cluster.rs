@@ -4,7 +4,6 @@ use std::{
     ffi::OsString,
     fs::File,
     io,
-    net::TcpListener,
     path::Path,
     process::{Child, Command, Stdio},
     thread,
@@ -120,24 +119,38 @@ impl Cluster {
     }
 
     /// Writes every key and reads it, so that a load finds all keys, and warm servers.
-    pub(super) fn fill(&mut self, data: Data) -> Result<(), EndToEndError> {
+    pub(super) fn fill(&mut self, data: Data, in_flight: usize) -> Result<(), EndToEndError> {
         let extent = Extent::Count(data.keys);
         for operation in [Operation::Put, Operation::Read] {
-            self.measure(&Load { operation, data, in_flight: 64, extent, seed: 0 })?;
+            self.measure(&Load { operation, data, clients: 1, in_flight, extent, seed: 0 })?;
         }
         Ok(())
     }
 
-    /// Runs a load with a client of the leader.
+    /// Runs a load with new clients of the leader.
     pub(super) fn measure(&mut self, load: &Load) -> Result<Cost, EndToEndError> {
         let leader = self.wait_for_leader()?;
-        let client = self.store.client(&self.runtime, leader.server).map_err(|error| self.failed(error))?;
+        let clients = self.connect(leader, load).map_err(|error| self.failed(error))?;
         let before = self.processor_seconds()?;
-        let measured = self.runtime.block_on(load.run(&client)).map_err(|error| self.failed(error))?;
+        let measured = self.runtime.block_on(load.run(&clients)).map_err(|error| self.failed(error))?;
         let after = self.processor_seconds()?;
         let elections = self.wait_for_leader()?.term - leader.term;
         let [servers, client] = [0, 1].map(|side| (after[side] - before[side]) * 1e6 / measured.answers());
         Ok(Cost { measured, servers, client, elections })
+    }
+
+    /// Returns the clients for a load. If it is timed, they first run it for a moment, so that handshakes and
+    /// the growth of flow control windows are not measured.
+    fn connect(&self, leader: Leader, load: &Load) -> Result<Vec<Client>, LoadError> {
+        let mut clients = Vec::new();
+        for _ in 0..load.clients {
+            clients.push(self.store.client(&self.runtime, leader.server)?);
+        }
+        if let Extent::Time(time) = load.extent {
+            let warm_up = Load { extent: Extent::Time(time / 8), seed: 0, ..*load };
+            self.runtime.block_on(warm_up.run(&clients))?;
+        }
+        Ok(clients)
     }
 
     pub(super) fn wait_for_leader(&self) -> Result<Leader, EndToEndError> {
@@ -170,11 +183,4 @@ impl Drop for Cluster {
             let _ended = process.kill().and_then(|()| process.wait());
         }
     }
-}
-
-/// Returns addresses on the loopback interface at which nobody listens now.
-pub(super) fn free_addresses(count: usize) -> io::Result<Vec<String>> {
-    // All of them are held until the last one is known, so that none comes twice.
-    let listeners = (0..count).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<io::Result<Vec<_>>>()?;
-    listeners.iter().map(|listener| Ok(listener.local_addr()?.to_string())).collect()
 }

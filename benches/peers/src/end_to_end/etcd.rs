@@ -13,9 +13,10 @@ use tokio::{runtime::Runtime, time::timeout};
 
 use super::{
     client::Client,
-    cluster::{Leader, SERVERS, Store, free_addresses},
+    cluster::{Leader, SERVERS, Store},
     etcd_api,
     failure::LoadError,
+    network::{Endpoint, endpoints},
 };
 use crate::{Failure, Omitted};
 
@@ -27,14 +28,14 @@ pub(super) struct Etcd {
     program: PathBuf,
     directory: PathBuf,
     /// The addresses at which the servers reach each other.
-    peers: Vec<String>,
+    peers: Vec<Endpoint>,
     /// The addresses at which clients reach them.
-    clients: Vec<String>,
+    clients: Vec<Endpoint>,
 }
 
 impl Etcd {
-    pub(super) fn new(program: &Path, directory: &Path) -> io::Result<Self> {
-        let mut peers = free_addresses(2 * SERVERS)?;
+    pub(super) fn new(program: &Path, directory: &Path, round_trip: Duration) -> io::Result<Self> {
+        let mut peers = endpoints(2 * SERVERS, round_trip)?;
         let clients = peers.split_off(SERVERS);
         Ok(Self { program: program.to_owned(), directory: directory.to_owned(), peers, clients })
     }
@@ -46,16 +47,17 @@ impl Store for Etcd {
     }
 
     fn command_line(&self, server: usize) -> Vec<OsString> {
-        let [peer, client] = [&self.peers, &self.clients].map(|all| format!("http://{}", all[server]));
+        let peer = &self.peers[server];
+        let client = &self.clients[server];
         let members: Vec<_> =
-            (0..SERVERS).map(|other| format!("n{other}=http://{}", self.peers[other])).collect();
+            (0..SERVERS).map(|other| format!("n{other}=http://{}", self.peers[other].advertise)).collect();
         let flags = [
             format!("--name=n{server}"),
             format!("--data-dir={}", self.directory.join(format!("n{server}")).display()),
-            format!("--listen-client-urls={client}"),
-            format!("--advertise-client-urls={client}"),
-            format!("--listen-peer-urls={peer}"),
-            format!("--initial-advertise-peer-urls={peer}"),
+            format!("--listen-client-urls=http://{}", client.listen),
+            format!("--advertise-client-urls=http://{}", client.advertise),
+            format!("--listen-peer-urls=http://{}", peer.listen),
+            format!("--initial-advertise-peer-urls=http://{}", peer.advertise),
             format!("--initial-cluster={}", members.join(",")),
             format!("--quota-backend-bytes={}", 8_u64 << 30),
             // These are our defaults, in milliseconds. Those of etcd are twice as long.
@@ -66,8 +68,8 @@ impl Store for Etcd {
     }
 
     fn leader(&self, runtime: &Runtime) -> Option<Leader> {
-        let status = |address: &String| {
-            let ask = async { etcd_api::Client::connect(address).await.ok()?.status().await.ok() };
+        let status = |endpoint: &Endpoint| {
+            let ask = async { etcd_api::Client::connect(&endpoint.listen).await.ok()?.status().await.ok() };
             runtime.block_on(async { timeout(STATUS_TIMEOUT, ask).await.ok()? })
         };
         let all = self.clients.iter().map(status).collect::<Option<Vec<_>>>()?;
@@ -77,7 +79,7 @@ impl Store for Etcd {
     }
 
     fn client(&self, runtime: &Runtime, server: usize) -> Result<Client, LoadError> {
-        Ok(Client::Etcd(runtime.block_on(etcd_api::Client::connect(&self.clients[server]))?))
+        Ok(Client::Etcd(runtime.block_on(etcd_api::Client::connect(&self.clients[server].advertise))?))
     }
 }
 

@@ -51,6 +51,12 @@ pub(super) enum EndToEndError {
         /// Whose.
         name: &'static str,
     },
+    /// A request was faster than the delay of the network allows.
+    #[error("{name} has answered in less than two round trips: some of its connections bypass the proxies")]
+    Undelayed {
+        /// Whose.
+        name: &'static str,
+    },
     /// The load was not executed.
     #[error("the client of {name} has failed: see that the machine has room for six servers ({source})")]
     Load {

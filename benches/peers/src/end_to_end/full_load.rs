@@ -37,13 +37,21 @@ impl FullLoad {
     /// # Errors
     /// Fails if a put fails, or if there was an election.
     pub fn run(&self) -> Result<(), Failure> {
-        let mut cluster = Cluster::start(&machine::directory()?, Quorate::new)?;
+        let mut cluster =
+            Cluster::start(&machine::directory()?, |directory| Quorate::new(directory, Duration::ZERO))?;
         let data = if self.large { Data::LARGE } else { Data::SMALL };
-        cluster.fill(data)?;
+        cluster.fill(data, 64)?;
         let (begin, term) = (Instant::now(), cluster.wait_for_leader()?.term);
         for seed in (1..).take_while(|_| begin.elapsed().as_secs() < self.seconds) {
             let (in_flight, extent) = (self.in_flight.into(), Extent::Time(TURN));
-            let cost = cluster.measure(&Load { operation: Operation::Put, data, in_flight, extent, seed })?;
+            let cost = cluster.measure(&Load {
+                operation: Operation::Put,
+                data,
+                clients: 1,
+                in_flight,
+                extent,
+                seed,
+            })?;
             let (rate, tail) = (cost.measured.rate(), cost.measured.latency(999) / 1e3);
             let cpu = format!("servers {:.1} µs, client {:.1} µs", cost.servers, cost.client);
             writeln!(io::stdout(), "seed {seed}: {rate:.0} puts/s, p99.9 {tail:.1} ms, {cpu}")?;

@@ -62,7 +62,9 @@ pub(super) enum Extent {
 pub(super) struct Load {
     pub(super) operation: Operation,
     pub(super) data: Data,
-    /// The number of requests that wait for their answers. Each answer is followed by a new request.
+    /// The number of clients. Each has its own connection.
+    pub(super) clients: usize,
+    /// The number of unanswered requests of each client. Each answer is followed by a new request.
     pub(super) in_flight: usize,
     pub(super) extent: Extent,
     /// For the keys.
@@ -88,7 +90,7 @@ pub(super) struct Measured {
 }
 
 impl Load {
-    pub(super) async fn run(&self, client: &Client) -> Result<Measured, LoadError> {
+    pub(super) async fn run(&self, clients: &[Client]) -> Result<Measured, LoadError> {
         let begin = Instant::now();
         let progress = Arc::new(Mutex::new(Progress {
             random: Pcg64::seed_from_u64(self.seed),
@@ -98,7 +100,9 @@ impl Load {
         }));
         let mut latencies = Vec::new();
         let mut tasks = JoinSet::new();
-        for _ in (0..self.in_flight).step_by(if self.operation == Operation::BatchPut { BATCH } else { 1 }) {
+        let requests_per_task = if self.operation == Operation::BatchPut { BATCH } else { 1 };
+        let task_count = clients.len() * self.in_flight.div_ceil(requests_per_task);
+        for client in clients.iter().cycle().take(task_count) {
             let task = self.repeat(client.clone(), Arc::clone(&progress), begin);
             if self.operation == Operation::BlockingPut {
                 tasks.spawn_blocking(|| Handle::current().block_on(task));

@@ -53,11 +53,13 @@ impl MillionKeys {
         if is_selected("etcd") {
             let (program, version) = etcd::find()?;
             writeln!(io::stdout(), "etcd {version}")?;
-            self.measure(Cluster::start(&parent, |directory| Etcd::new(&program, directory))?)?;
+            self.measure(Cluster::start(&parent, |directory| {
+                Etcd::new(&program, directory, Duration::ZERO)
+            })?)?;
         }
         if is_selected("quorate") {
             writeln!(io::stdout(), "quorate")?;
-            self.measure(Cluster::start(&parent, Quorate::new)?)?;
+            self.measure(Cluster::start(&parent, |directory| Quorate::new(directory, Duration::ZERO))?)?;
         }
         Ok(())
     }
@@ -66,7 +68,7 @@ impl MillionKeys {
         let mut out = io::stdout();
         let data = Data { keys: self.puts.min(1_000_000), ..Data::SMALL };
         let extent = Extent::Count(self.puts);
-        let puts = Load { operation: Operation::Put, data, in_flight: 256, extent, seed: 1 };
+        let puts = Load { operation: Operation::Put, data, clients: 1, in_flight: 256, extent, seed: 1 };
         let cost = cluster.measure(&puts)?;
         writeln!(out, "  {:.0} puts/s, {} elections", cost.measured.rate(), cost.elections)?;
         writeln!(out, "  longest time without an answer: {} ms", cost.measured.longest_gap.as_millis())?;

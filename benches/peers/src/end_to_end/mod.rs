@@ -4,9 +4,10 @@
 //!   of requests is in flight, and every answer is checked.
 //! - **The same machine.** Each store is three processes with their default settings, so everything is on disk before it is
 //!   acknowledged. The only exception is that etcd gets our election timeout. Both stores run all the time, but only one is under load. Which one begins changes with each round.
-//! - **The same kind of client.** There is one client with one connection to the leader, which is what etcd is best at.
+//! - **The same kind of client.** A client has one connection to the leader, which is what etcd is best at.
 //!   Each request in flight is a task of tokio, all in one thread. Ours is the public [`Client`](::quorate::Client).
 //!   In the case `blockingput`, each is a thread. In `batchput`, we get 64 puts in one command, and etcd does not.
+//! - **The same network.** With `rtt=50`, each connection of a server or a client passes a [proxy](network).
 //! - **What differs.** Our connections are encrypted, and our commands take effect exactly once. etcd has neither here.
 //!   It keeps old versions of each key in a B-tree on disk, beside its log. Our servers have the store of the example
 //!   `kv_server`, which keeps the keys in memory, and write a snapshot of them from time to time.
@@ -20,13 +21,14 @@ mod failure;
 mod full_load;
 mod load;
 mod million_keys;
+mod network;
 mod quorate;
 mod results;
 
 use std::{fmt, thread, time::Duration};
 
 use self::{
-    cluster::Cluster,
+    cluster::{Cluster, Cost},
     failover::Signal,
     failure::EndToEndError,
     load::{Data, Extent, Load, Operation},
@@ -37,16 +39,30 @@ use crate::{
     report::{Better, Comparison, Row},
 };
 
-/// How long one store is under load in a round. Large values get twice as long, because there are few of them.
+/// How long one store is under load in a round. Cases with slow requests get twice as long.
 const TURN: Duration = Duration::from_secs(2);
 
 /// The pause before each turn, so that work which one store has postponed does not slow down the other.
 const REST: Duration = Duration::from_millis(300);
 
+/// The round-trip time between regions.
+const LONG_ROUND_TRIP: Duration = Duration::from_millis(50);
+
 #[derive(Clone, Copy)]
 enum Case {
-    Load { operation: Operation, data: Data, in_flight: usize },
+    Load(LoadCase),
     Failover(Signal),
+}
+
+#[derive(Clone, Copy)]
+struct LoadCase {
+    operation: Operation,
+    data: Data,
+    clients: usize,
+    /// For each client.
+    in_flight: usize,
+    /// The round-trip time that is added between all servers and clients.
+    round_trip: Duration,
 }
 
 /// Measures puts, linearizable reads and failovers.
@@ -58,18 +74,18 @@ pub fn compare(options: &Options) -> Result<Comparison, Failure> {
     let (program, version) = etcd::find()?;
     let (mut rows, mut notes) = (Vec::new(), Vec::new());
     for case in cases {
+        let round_trip = match case {
+            Case::Load(load) => load.round_trip,
+            Case::Failover(_) => Duration::ZERO,
+        };
         // Each case has new clusters, so that it does not depend on the data of the others.
         let mut clusters = [
-            Cluster::start(&options.directory, quorate::Quorate::new)?,
-            Cluster::start(&options.directory, |directory| etcd::Etcd::new(&program, directory))?,
+            Cluster::start(&options.directory, |directory| quorate::Quorate::new(directory, round_trip))?,
+            Cluster::start(&options.directory, |directory| etcd::Etcd::new(&program, directory, round_trip))?,
         ];
         match case {
-            Case::Load { operation, data, in_flight } => {
-                clusters.iter_mut().try_for_each(|cluster| cluster.fill(data))?;
-                let extent = Extent::Time(options.turn(if data == Data::LARGE { 2 * TURN } else { TURN }));
-                let costs = in_turns(&mut clusters, options.rounds, |cluster, seed| {
-                    cluster.measure(&Load { operation, data, in_flight, extent, seed })
-                })?;
+            Case::Load(load) => {
+                let costs = load.measure(&mut clusters, options)?;
                 rows.extend(results::rows(&case.to_string(), &costs));
                 notes.push(format!("{case}: {}", results::note(&costs)));
             }
@@ -81,6 +97,8 @@ pub fn compare(options: &Options) -> Result<Comparison, Failure> {
             }
         }
     }
+    notes.push("in_flight: for each client".to_owned());
+    notes.push("rtt: in ms; the processor time of the proxies counts as that of the client".to_owned());
     notes.push("cpu: the processor time of the three servers together, for each operation".to_owned());
     notes.push("failover: the longest time without a write; the seed of a round is its number".to_owned());
     Ok(Comparison { name: "end_to_end", peer: format!("etcd {version}"), rows, notes })
@@ -104,30 +122,72 @@ fn in_turns<T>(
 
 impl Case {
     fn all() -> impl Iterator<Item = Self> {
-        let small =
-            |operation| [1, 64, 256].map(|in_flight| Self::Load { operation, data: Data::SMALL, in_flight });
-        let large = Self::Load { operation: Operation::Put, data: Data::LARGE, in_flight: 16 };
-        let (put, batch, blocking) = (Operation::Put, Operation::BatchPut, Operation::BlockingPut);
-        let more = [(put, 1_024), (batch, 256), (batch, 1_024), (blocking, 64)]
-            .map(|(operation, in_flight)| Self::Load { operation, data: Data::SMALL, in_flight });
+        let put = |in_flight| LoadCase::new(Operation::Put, in_flight);
+        let loads = [
+            put(1),
+            put(64),
+            put(256),
+            put(1_024),
+            LoadCase { clients: 2, ..put(1_024) },
+            LoadCase { data: Data::LARGE, ..put(16) },
+            LoadCase { round_trip: LONG_ROUND_TRIP, ..put(1) },
+            LoadCase { round_trip: LONG_ROUND_TRIP, ..put(1_024) },
+            LoadCase { round_trip: LONG_ROUND_TRIP, clients: 2, ..put(1_024) },
+            LoadCase::new(Operation::BatchPut, 256),
+            LoadCase::new(Operation::BatchPut, 1_024),
+            LoadCase::new(Operation::BlockingPut, 64),
+            LoadCase::new(Operation::Read, 1),
+            LoadCase::new(Operation::Read, 64),
+            LoadCase::new(Operation::Read, 256),
+        ];
         let failovers = [Signal::Kill, Signal::Term, Signal::Stop].map(Self::Failover);
-        small(Operation::Put)
-            .into_iter()
-            .chain(more)
-            .chain([large])
-            .chain(small(Operation::Read))
-            .chain(failovers)
+        loads.into_iter().map(Self::Load).chain(failovers)
+    }
+}
+
+impl LoadCase {
+    /// Returns a case with small values, one client and no delay.
+    fn new(operation: Operation, in_flight: usize) -> Self {
+        Self { operation, data: Data::SMALL, clients: 1, in_flight, round_trip: Duration::ZERO }
+    }
+
+    /// Fills both clusters, and returns what the load costs each of them in each round.
+    fn measure(
+        self,
+        clusters: &mut [Cluster; 2],
+        options: &Options,
+    ) -> Result<[Vec<Cost>; 2], EndToEndError> {
+        let Self { operation, data, clients, in_flight, round_trip } = self;
+        let is_delayed = !round_trip.is_zero();
+        for cluster in &mut *clusters {
+            cluster.fill(data, if is_delayed { 1_024 } else { 64 })?;
+        }
+        let turn = if is_delayed || data == Data::LARGE { 2 * TURN } else { TURN };
+        let extent = Extent::Time(options.turn(turn));
+        in_turns(clusters, options.rounds, |cluster, seed| {
+            let cost = cluster.measure(&Load { operation, data, clients, in_flight, extent, seed })?;
+            // Even the fastest request needs one round trip to the leader, and one from there to a follower.
+            if cost.measured.latency(0) < 2.0 * round_trip.as_secs_f64() * 1e6 {
+                return Err(EndToEndError::Undelayed { name: cluster.store.name() });
+            }
+            Ok(cost)
+        })
     }
 }
 
 impl fmt::Display for Case {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let lowercase = |value: &dyn fmt::Debug| format!("{value:?}").to_lowercase();
         match self {
-            Self::Load { operation, data, in_flight } => {
-                write!(f, "{} size={} in_flight={in_flight}", lowercase(operation), data.value_bytes)
-            }
-            Self::Failover(signal) => write!(f, "failover signal={}", lowercase(signal)),
+            Self::Load(load) => load.fmt(f),
+            Self::Failover(signal) => write!(f, "failover signal={}", format!("{signal:?}").to_lowercase()),
         }
+    }
+}
+
+impl fmt::Display for LoadCase {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let operation = format!("{:?}", self.operation).to_lowercase();
+        write!(f, "{operation} size={} in_flight={} ", self.data.value_bytes, self.in_flight)?;
+        write!(f, "clients={} rtt={}", self.clients, self.round_trip.as_millis())
     }
 }

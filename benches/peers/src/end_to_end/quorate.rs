@@ -5,6 +5,7 @@ use std::{
     ffi::OsString,
     fs, io,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use clap::Args;
@@ -19,8 +20,9 @@ use tokio::runtime::Runtime;
 
 use super::{
     client::Client,
-    cluster::{Leader, SERVERS, Store, free_addresses},
+    cluster::{Leader, SERVERS, Store},
     failure::LoadError,
+    network::{Endpoint, endpoints},
 };
 use crate::Failure;
 
@@ -28,7 +30,7 @@ use crate::Failure;
 pub(super) struct Quorate {
     program: PathBuf,
     directory: PathBuf,
-    addresses: Vec<String>,
+    endpoints: Vec<Endpoint>,
     secret: Secret,
 }
 
@@ -37,7 +39,8 @@ pub(super) struct Quorate {
 pub struct ServerProcess {
     data: PathBuf,
     secret_file: PathBuf,
-    address: String,
+    listen: String,
+    advertise: String,
     /// The servers of the cluster.
     cluster: Vec<String>,
 }
@@ -65,7 +68,8 @@ impl ServerProcess {
     /// # Errors
     /// Returns the error of the server.
     pub fn run(&self) -> Result<(), Failure> {
-        let server = Server::open(&self.data).listen(&self.address).cluster(&self.cluster);
+        let server =
+            Server::open(&self.data).listen(&self.listen).advertise(&self.advertise).cluster(&self.cluster);
         let server = server.secret_file(&self.secret_file)?.start(kv_store::Store::default())?;
         server.group(Batches::GROUP).start(Batches::default())?;
         Ok(server.run_until_signal()?)
@@ -73,10 +77,15 @@ impl ServerProcess {
 }
 
 impl Quorate {
-    pub(super) fn new(directory: &Path) -> io::Result<Self> {
-        let (secret, addresses) = (Secret::generate()?, free_addresses(SERVERS)?);
+    pub(super) fn new(directory: &Path, round_trip: Duration) -> io::Result<Self> {
+        let secret = Secret::generate()?;
         fs::write(directory.join("secret"), secret.expose())?;
-        Ok(Self { program: env::current_exe()?, directory: directory.to_owned(), addresses, secret })
+        let endpoints = endpoints(SERVERS, round_trip)?;
+        Ok(Self { program: env::current_exe()?, directory: directory.to_owned(), endpoints, secret })
+    }
+
+    fn addresses(&self) -> Vec<&str> {
+        self.endpoints.iter().map(|endpoint| endpoint.advertise.as_str()).collect()
     }
 }
 
@@ -88,21 +97,24 @@ impl Store for Quorate {
     fn command_line(&self, server: usize) -> Vec<OsString> {
         let (data, secret) = (self.directory.join(format!("n{server}")), self.directory.join("secret"));
         let mut line = vec![self.program.clone().into(), "server".into(), data.into(), secret.into()];
-        line.extend([&self.addresses[server]].into_iter().chain(&self.addresses).map(Into::into));
+        line.push(self.endpoints[server].listen.clone().into());
+        line.push(self.endpoints[server].advertise.clone().into());
+        line.extend(self.addresses().into_iter().map(Into::into));
         line
     }
 
     fn leader(&self, _runtime: &Runtime) -> Option<Leader> {
-        let servers = Admin::builder(&self.addresses).secret(self.secret.clone()).connect().status().ok()?;
+        let servers = Admin::builder(self.addresses()).secret(self.secret.clone()).connect().status().ok()?;
         let reports = &servers.servers;
         let leader = reports.get(&servers.leader?)?;
-        let server = self.addresses.iter().position(|address| *address == leader.address)?;
+        let server = self.addresses().iter().position(|address| *address == leader.address)?;
         let followers = reports.values().filter(|report| report.main.leader == Some(leader.id));
         (followers.count() == SERVERS).then_some(Leader { server, term: leader.main.term })
     }
 
     fn client(&self, _runtime: &Runtime, server: usize) -> Result<Client, LoadError> {
-        let addresses = self.addresses.iter().cycle().skip(server).take(SERVERS);
+        let mut addresses = self.addresses();
+        addresses.rotate_left(server);
         let secret = self.secret.derive(Role::Client).map_err(io::Error::other)?;
         let client = quorate::Client::builder(addresses).secret(secret).connect();
         Ok(Client::Quorate(client.group(Batches::GROUP), client))
