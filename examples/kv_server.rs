@@ -24,6 +24,9 @@ struct Arguments {
     /// The address of any server of an existing cluster, to join that cluster.
     #[arg(long, value_name = "HOST:PORT", group = "others")]
     join: Option<String>,
+    /// Join without a vote: as a read replica, or to replace another server with `quorate replace`.
+    #[arg(long, requires = "others")]
+    learner: bool,
     /// Replace the server that had this address, because its data are lost.
     #[arg(long, requires = "others")]
     take_over: bool,
@@ -44,6 +47,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
     if let Some(member) = arguments.join {
         builder = builder.join(member);
+    }
+    if arguments.learner {
+        builder = builder.learner();
     }
     if arguments.take_over {
         builder = builder.take_over();

@@ -15,6 +15,7 @@ use std::{
 use quorate::{
     Client,
     admin::Admin,
+    transport::tcp::Secret,
     typed::{OnDisk, OnDiskStateMachine as _},
 };
 use quorate_simulator::Random;
@@ -57,10 +58,28 @@ fn addresses() -> [String; 3] {
 }
 
 fn start(data: &Path, addresses: &[String], at: usize) -> Process {
+    start_with(data, at, &["--listen", &addresses[at], "--cluster", &addresses.join(",")])
+}
+
+fn start_with(data: &Path, at: usize, flags: &[&str]) -> Process {
     let mut server = program();
-    server.arg("server").arg(data.join(at.to_string())).args([&addresses[at], &addresses.join(",")]);
+    server.args(["server", "--data"]).arg(data.join(at.to_string())).args(flags);
     let log = std::fs::File::options().create(true).append(true).open(data.join(format!("{at}.log")));
     Process(server.stderr(log.unwrap()).spawn().unwrap())
+}
+
+/// Pipes `input` into the prompt. Returns its output, or its errors if it exits with a failure.
+pub(crate) fn prompt(flags: &[&str], input: &str) -> Result<String, String> {
+    let mut prompt = program();
+    prompt.arg("prompt").args(flags).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let prompt = prompt.spawn().unwrap();
+    prompt.stdin.as_ref().unwrap().write_all(input.as_bytes()).unwrap();
+    let output = prompt.wait_with_output().unwrap();
+    if output.status.success() {
+        Ok(String::from_utf8(output.stdout).unwrap())
+    } else {
+        Err(String::from_utf8(output.stderr).unwrap())
+    }
 }
 
 fn wait_until(what: &str, mut is_done: impl FnMut() -> bool) {
@@ -102,6 +121,36 @@ fn check_databases(data: &Path, acknowledged: &BTreeSet<i64>) {
         Database::digest(&view).unwrap()
     });
     assert!(digests.iter().all(|digest| *digest == digests[0]));
+}
+
+#[test]
+fn a_learner_joins_with_the_secret_and_replaces_a_server() {
+    let data = tempfile::tempdir().unwrap();
+    let [old, new, _] = addresses();
+    let secret = Secret::generate().unwrap();
+    let path = data.path().join("secret");
+    std::fs::write(&path, secret.expose()).unwrap();
+    let secret_flag = format!("--secret-file={}", path.display());
+    let admin = Admin::builder([&old, &new]).secret(secret).connect();
+    let servers = || admin.status().map_or(0, |status| status.servers.len());
+
+    let old_server = start_with(data.path(), 0, &["--listen", &old, "--cluster", &old, &secret_flag]);
+    wait_until("the first server answers", || servers() == 1);
+    prompt(&["--servers", &old, &secret_flag], "CREATE TABLE t AS SELECT 7;").unwrap();
+    let flags = ["--listen", &new, "--join", &old, "--learner", &secret_flag];
+    let learner = start_with(data.path(), 1, &flags);
+    wait_until("the learner answers", || servers() == 2);
+
+    // A server that joins as a voter gets its vote within this time, and then no write succeeds without it.
+    thread::sleep(Duration::from_secs(3));
+    drop(learner);
+    prompt(&["--servers", &old, &secret_flag], "INSERT INTO t VALUES (8);").unwrap();
+
+    let _new_server = start_with(data.path(), 1, &flags);
+    wait_until("the learner answers again", || servers() == 2);
+    admin.replace(&old, &new).wait(PATIENCE).unwrap();
+    drop(old_server);
+    assert_eq!(prompt(&["--servers", &new, &secret_flag], "SELECT * FROM t;").unwrap(), "7\n8\n");
 }
 
 /// `QUORATE_ROUNDS` sets the number of kills, and `QUORATE_SEED` which servers they hit.
@@ -152,19 +201,8 @@ fn no_acknowledged_row_is_lost_or_doubled_when_servers_are_killed() {
         assert!(!comparisons[0].differs(), "{}", comparisons[0]);
         comparisons[0].states.first().is_some_and(|equal| equal.len() == 3)
     });
-    let prompt = program()
-        .args(["prompt", &addresses.join(",")])
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .spawn()
-        .unwrap();
-    writeln!(prompt.stdin.as_ref().unwrap(), "SELECT count(*), 'rows' FROM rows\nCREATE TABLE rows (x)")
-        .unwrap();
-    let shown = String::from_utf8(prompt.wait_with_output().unwrap().stdout).unwrap();
-    assert!(
-        shown.starts_with(&format!("{}|rows\nerror: table rows already exists", acknowledged.len())),
-        "{shown}"
-    );
+    let shown = prompt(&["--servers", &addresses.join(",")], "SELECT count(*), 'rows' FROM rows;");
+    assert_eq!(shown.unwrap(), format!("{}|rows\n", acknowledged.len()));
 
     drop(servers);
     check_databases(data.path(), &acknowledged);
