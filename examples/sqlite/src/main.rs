@@ -4,21 +4,18 @@
 //! cargo run --manifest-path examples/sqlite/Cargo.toml
 //! ```
 
-use std::{
-    error::Error,
-    io::{IsTerminal as _, stdin},
-    panic::resume_unwind,
-    path::PathBuf,
-    thread,
-};
+mod input;
+mod prompt;
+
+use std::{error::Error, panic::resume_unwind, path::PathBuf, process::ExitCode, thread};
 
 use clap::{Args, Parser, Subcommand};
 use quorate::{
     Client, Server,
     logging::{self, Level},
-    typed::{CallError, OnDisk},
+    typed::OnDisk,
 };
-use sqlite_example::{Command, Database, Sql, Value};
+use sqlite_example::Database;
 
 const CLUSTER: [&str; 3] = ["127.0.0.1:7401", "127.0.0.1:7402", "127.0.0.1:7403"];
 
@@ -75,12 +72,17 @@ struct PromptArguments {
     secret_file: Option<PathBuf>,
 }
 
-fn main() -> Result<(), Box<dyn Error>> {
-    match Arguments::parse().part {
+fn main() -> ExitCode {
+    let result = match Arguments::parse().part {
         None => run_all(),
         Some(Part::Server(arguments)) => run_server(arguments),
         Some(Part::Prompt(arguments)) => run_prompt(arguments),
+    };
+    if let Err(error) = result {
+        eprintln!("error: {error}");
+        return ExitCode::FAILURE;
     }
+    ExitCode::SUCCESS
 }
 
 fn run_all() -> Result<(), Box<dyn Error>> {
@@ -96,7 +98,7 @@ fn run_all() -> Result<(), Box<dyn Error>> {
     for thread in starting {
         servers.push(thread.join().unwrap_or_else(|panic| resume_unwind(panic))?);
     }
-    let result = prompt(&Client::<OnDisk<Database>>::builder(CLUSTER).connect());
+    let result = prompt::run(&Client::<OnDisk<Database>>::builder(CLUSTER).connect());
     for server in &servers {
         server.stop()?;
     }
@@ -133,41 +135,5 @@ fn run_prompt(arguments: PromptArguments) -> Result<(), Box<dyn Error>> {
     if let Some(path) = arguments.secret_file {
         builder = builder.secret_file(path)?;
     }
-    prompt(&builder.connect())
-}
-
-fn prompt(client: &Client<OnDisk<Database>>) -> Result<(), Box<dyn Error>> {
-    let show_prompt = || stdin().is_terminal().then(|| eprint!("sql> "));
-    eprintln!("Each line is one transaction. `.migrate NAME SQL` runs SQL only once. End with Ctrl-D.");
-    show_prompt();
-    for line in stdin().lines() {
-        let line = line?;
-        let command = match line.strip_prefix(".migrate ").and_then(|rest| rest.split_once(' ')) {
-            Some((name, text)) => Command::Migrate(name.to_owned(), Sql::new(text, [])),
-            None => Command::Execute(Sql::new(line, [])),
-        };
-        // Only SQLite knows whether a statement writes.
-        let reply = match client.query(&command) {
-            Err(CallError::NotReadOnly) => client.call(&command),
-            reply => reply,
-        };
-        match reply.unwrap_or_else(|error| Err(error.to_string())) {
-            Ok(rows) => {
-                rows.iter().for_each(|row| println!("{}", row.iter().map(text).collect::<Vec<_>>().join("|")))
-            }
-            Err(error) => println!("error: {error}"),
-        }
-        show_prompt();
-    }
-    Ok(())
-}
-
-fn text(value: &Value) -> String {
-    match value {
-        Value::Null => "NULL".to_owned(),
-        Value::Integer(number) => number.to_string(),
-        Value::Real(number) => format!("{number:?}"),
-        Value::Text(text) => text.clone(),
-        Value::Blob(bytes) => bytes.iter().map(|byte| format!("{byte:02x}")).collect(),
-    }
+    prompt::run(&builder.connect())
 }

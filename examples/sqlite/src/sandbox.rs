@@ -115,6 +115,10 @@ impl Sandbox {
     ///
     /// An error of the SQL is a reply, because it is the same on every server. An error of the machine is not.
     pub(crate) fn run(&self, sql: &Sql) -> Result<Option<Reply>> {
+        // SQLite would run only the text before the zero, which may be half of a statement.
+        if sql.text.contains('\0') {
+            return Ok(Some(Err("SQL may not contain a zero byte".to_owned())));
+        }
         let text = sql.text.to_ascii_lowercase();
         if let Some(word) = RESERVED.iter().find(|word| self.is_writer && text.contains(**word)) {
             return Ok(Some(Err(format!(

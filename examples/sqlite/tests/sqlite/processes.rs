@@ -7,7 +7,7 @@ use std::{
     net::{Ipv4Addr, TcpListener},
     path::Path,
     process::{self, Child, Stdio},
-    sync::atomic::{AtomicBool, AtomicU64, Ordering},
+    sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering},
     thread,
     time::{Duration, Instant},
 };
@@ -26,7 +26,7 @@ use crate::{execute, text};
 pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
 
 /// A server's process. Dropping it is `kill -9`.
-struct Process(Child);
+pub(crate) struct Process(Child);
 
 impl Drop for Process {
     fn drop(&mut self) {
@@ -48,16 +48,22 @@ fn program() -> process::Command {
 }
 
 /// Returns free addresses. On Linux they are on an IP address of this process, so no other one takes them after a kill.
-fn addresses() -> [String; 3] {
+pub(crate) fn addresses() -> [String; 3] {
+    // Each test gets another IP address, because the tests run at the same time.
+    static NEXT_HOST: AtomicU8 = AtomicU8::new(1);
+    let host = NEXT_HOST.fetch_add(1, Ordering::Relaxed);
     let [.., high, low] = process::id().to_be_bytes();
-    let ip =
-        if cfg!(target_os = "linux") { Ipv4Addr::new(127, high | 0x80, low, 1) } else { Ipv4Addr::LOCALHOST };
+    let ip = if cfg!(target_os = "linux") {
+        Ipv4Addr::new(127, high | 0x80, low, host)
+    } else {
+        Ipv4Addr::LOCALHOST
+    };
     [(); 3]
         .map(|()| TcpListener::bind((ip, 0)).unwrap())
         .map(|listener| listener.local_addr().unwrap().to_string())
 }
 
-fn start(data: &Path, addresses: &[String], at: usize) -> Process {
+pub(crate) fn start(data: &Path, addresses: &[String], at: usize) -> Process {
     start_with(data, at, &["--listen", &addresses[at], "--cluster", &addresses.join(",")])
 }
 

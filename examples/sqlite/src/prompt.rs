@@ -1,0 +1,63 @@
+//! The prompt: reads SQL, sends it to the servers, and prints the rows.
+
+use std::{
+    error::Error,
+    io::{IsTerminal as _, stdin},
+};
+
+use quorate::{
+    Client,
+    typed::{CallError, OnDisk},
+};
+use sqlite_example::{Command, Database, Value};
+
+use crate::input::Input;
+
+/// Runs until the input ends. Piped input stops at the first error, because the rest may depend on that SQL.
+pub(crate) fn run(client: &Client<OnDisk<Database>>) -> Result<(), Box<dyn Error>> {
+    let is_terminal = stdin().is_terminal();
+    if is_terminal {
+        eprintln!("End each statement with `;`. `.migrate NAME SQL` runs SQL only once. Leave with Ctrl-D.");
+        eprint!("sql> ");
+    }
+    let mut input = Input::default();
+    for (number, line) in (1_u64..).zip(stdin().lines()) {
+        let commands = input.push_line(&line?);
+        match execute(client, &commands) {
+            Ok(()) => {}
+            Err(error) if is_terminal => eprintln!("error: {error}"),
+            Err(error) => return Err(format!("line {number}: {error}").into()),
+        }
+        if is_terminal {
+            eprint!("{}> ", if input.is_empty() { "sql" } else { "..." });
+        }
+    }
+    if !input.is_empty() {
+        return Err("the last SQL is incomplete, and was not run: is a `;` or a `COMMIT;` missing?".into());
+    }
+    Ok(())
+}
+
+fn execute(client: &Client<OnDisk<Database>>, commands: &[Command]) -> Result<(), Box<dyn Error>> {
+    for command in commands {
+        // Only SQLite knows whether a statement writes.
+        let reply = match client.query(command) {
+            Err(CallError::NotReadOnly) => client.call(command)?,
+            reply => reply?,
+        };
+        for row in reply? {
+            println!("{}", row.iter().map(text).collect::<Vec<_>>().join("|"));
+        }
+    }
+    Ok(())
+}
+
+fn text(value: &Value) -> String {
+    match value {
+        Value::Null => "NULL".to_owned(),
+        Value::Integer(number) => number.to_string(),
+        Value::Real(number) => format!("{number:?}"),
+        Value::Text(text) => text.clone(),
+        Value::Blob(bytes) => bytes.iter().map(|byte| format!("{byte:02x}")).collect(),
+    }
+}
