@@ -57,14 +57,37 @@ impl Database {
     }
 
     fn execute(&self, sql: &Sql) -> rusqlite::Result<Reply> {
-        // This sets `last_insert_rowid()` and `changes()` to 0, whatever this connection has done before.
-        self.transaction()?.prepare_cached("REPLACE INTO quorate_metadata VALUES (0, NULL)")?.execute([])?;
-        self.transaction()?.prepare_cached("DELETE FROM quorate_metadata WHERE false")?.execute([])?;
-        let reply = self.writer.run(sql)?.unwrap_or(Ok(Vec::new()));
+        let reply = match self.run(sql) {
+            Err(error) if is_full(&error) && self.is_full_without_disk(sql)? => {
+                Err("a table with AUTOINCREMENT has used up its rowids".to_owned())
+            }
+            result => result?,
+        };
         if reply.is_err() {
             self.transaction()?.execute_batch("ROLLBACK")?;
         }
         Ok(reply)
+    }
+
+    fn run(&self, sql: &Sql) -> rusqlite::Result<Reply> {
+        // This sets `last_insert_rowid()` and `changes()` to 0, whatever this connection has done before.
+        self.transaction()?.prepare_cached("REPLACE INTO quorate_metadata VALUES (0, NULL)")?.execute([])?;
+        self.transaction()?.prepare_cached("DELETE FROM quorate_metadata WHERE false")?.execute([])?;
+        Ok(self.writer.run(sql)?.unwrap_or(Ok(Vec::new())))
+    }
+
+    /// Runs the SQL again without writing to any file, and returns whether SQLite still reports a full disk.
+    ///
+    /// SQLite has the same error for a full disk and for an exhausted `AUTOINCREMENT`. The first happens only
+    /// on this server and must stop it, while the second happens on all servers and must be a reply. The
+    /// stored counters do not tell them apart, because a statement can exhaust one before it is stored.
+    fn is_full_without_disk(&self, sql: &Sql) -> rusqlite::Result<bool> {
+        self.transaction()?
+            .execute_batch("ROLLBACK; PRAGMA cache_spill = OFF; PRAGMA temp_store = MEMORY")?;
+        let result = self.run(sql);
+        self.transaction()?
+            .execute_batch("ROLLBACK; PRAGMA cache_spill = ON; PRAGMA temp_store = DEFAULT")?;
+        Ok(result.is_err_and(|error| is_full(&error)))
     }
 
     /// Copies the WAL into the database's file as far as readers allow, and not at all while a snapshot is being sent.
@@ -79,6 +102,10 @@ impl Database {
         let page: u32 = connection.query_row("PRAGMA page_size", [], |row| row.get(0))?;
         Ok(if copied == frames { 0 } else { 32 + u64::from(frames) * u64::from(24 + page) })
     }
+}
+
+fn is_full(error: &rusqlite::Error) -> bool {
+    error.sqlite_error_code() == Some(ErrorCode::DiskFull)
 }
 
 impl OnDiskStateMachine for Database {

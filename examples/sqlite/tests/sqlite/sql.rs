@@ -1,6 +1,6 @@
 //! What SQL does to one database, which is called as the library calls it.
 
-use std::{fs, sync::Arc};
+use std::{env, fs, process, sync::Arc};
 
 use quorate::{
     Server,
@@ -153,6 +153,59 @@ fn nothing_depends_on_the_connection_or_the_file() {
         ("DELETE FROM \"Quorate_metadata\"", "error: only a query"),
         ("SELECT load_extension('x')", "error: not authorized"),
     ]);
+}
+
+#[test]
+fn an_exhausted_autoincrement_is_an_error_of_the_command() {
+    let exhaust = "INSERT OR IGNORE INTO t VALUES (9223372036854775807, 'a')";
+    check(&[
+        ("CREATE TABLE t (id INTEGER PRIMARY KEY AUTOINCREMENT, x UNIQUE); CREATE TABLE u (x)", ""),
+        ("CREATE TRIGGER g AFTER INSERT ON u BEGIN INSERT INTO t (x) VALUES (new.x); END", ""),
+        ("INSERT INTO t (x) VALUES ('a')", ""),
+        (&format!("{exhaust}, (NULL, 'b')"), "error: AUTOINCREMENT"),
+        (&format!("{exhaust}; INSERT INTO t (x) VALUES ('b')"), "error: AUTOINCREMENT"),
+        (exhaust, ""),
+        ("INSERT INTO t (x) VALUES ('b')", "error: AUTOINCREMENT"),
+        ("INSERT INTO u VALUES ('b')", "error: AUTOINCREMENT"),
+        ("INSERT INTO t VALUES (2, 'b'); SELECT * FROM t", "1 a 2 b"),
+    ]);
+}
+
+/// Runs a test in a process whose temporary directory has room for 1 MiB. This needs the namespaces of Linux.
+fn run_on_small_disk(test: &str) {
+    let directory = TempDir::new().unwrap();
+    let on_small_disk = || {
+        let mut command = process::Command::new("unshare");
+        let script = r#"mount -t tmpfs -o size=1m tmpfs "$TMPDIR" && exec "$0" "$@""#;
+        command.args(["--map-root-user", "--mount", "sh", "-c", script]);
+        command.env("TMPDIR", directory.path()).env("QUORATE_SMALL_DISK", "1");
+        command
+    };
+    if !on_small_disk().arg("true").status().is_ok_and(|status| status.success()) {
+        eprintln!("skipped {test}: `unshare` cannot mount a file system here");
+        return;
+    }
+    assert!(on_small_disk().arg(env::current_exe().unwrap()).arg(test).status().unwrap().success());
+}
+
+#[test]
+fn a_full_disk_stops_the_replica() {
+    if env::var_os("QUORATE_SMALL_DISK").is_none() {
+        return run_on_small_disk("a_full_disk_stops_the_replica");
+    }
+    let numbers = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 100)";
+    let fills_wal = "INSERT INTO u SELECT randomblob(100000) FROM n";
+    let fills_temporary_file = "SELECT count(DISTINCT randomblob(100000)) FROM n";
+    for statement in [fills_wal, fills_temporary_file] {
+        // An exhausted counter must not hide the full disk.
+        let mut replica = check(&[
+            ("CREATE TABLE t (id INTEGER PRIMARY KEY AUTOINCREMENT, x UNIQUE); CREATE TABLE u (x)", ""),
+            ("INSERT OR IGNORE INTO t VALUES (1, 'a'), (9223372036854775807, 'a')", ""),
+            ("INSERT INTO t (x) VALUES ('b')", "error: AUTOINCREMENT"),
+        ]);
+        let error = replica.database.apply(execute(&format!("{numbers} {statement}"))).unwrap_err();
+        assert!(error.to_string().contains("disk is full"), "{statement}: {error}");
+    }
 }
 
 #[test]
