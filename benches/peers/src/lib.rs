@@ -52,4 +52,9 @@ pub const COMPARISONS: &[Entry] = &[
         about: "three servers of a key-value store with their disks and clients, beside etcd",
         compare: end_to_end::compare,
     },
+    Entry {
+        name: "sqlite",
+        about: "three servers of the example sqlite with their disks and a client, beside hiqlite",
+        compare: end_to_end::sqlite::compare,
+    },
 ];

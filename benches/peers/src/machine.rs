@@ -12,7 +12,7 @@ use std::{
 use serde::Serialize;
 
 /// The libraries that take part, as the lock file calls them.
-const PEERS: &[&str] = &["raft", "raft-engine", "openraft"];
+const PEERS: &[&str] = &["raft", "raft-engine", "openraft", "hiqlite"];
 
 /// What a result depends on beside the code that is measured.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
@@ -63,13 +63,13 @@ impl Machine {
     }
 }
 
-/// The version of a library, as this package was built with it; `unknown` if it was not.
+/// The version of a library, as this package was built with it; `unknown` if it was not. Of several versions
+/// it is the latest, because hiqlite brings an older openraft than the one that we compare with.
 #[must_use]
 pub fn version_of(name: &str) -> &'static str {
     let lock: &'static str = include_str!("../Cargo.lock");
-    let begin = format!("name = \"{name}\"");
-    let mut after = lock.lines().skip_while(|line| *line != begin);
-    let version = after.nth(1).and_then(|line| line.strip_prefix("version = "));
+    let begin = format!("name = \"{name}\"\nversion = ");
+    let version = lock.rsplit_once(&begin).and_then(|(_, after)| after.lines().next());
     version.map_or("unknown", |version| version.trim_matches('"'))
 }
 

@@ -11,7 +11,7 @@ use std::{
 use clap::{Parser, Subcommand};
 use peers::{
     COMPARISONS, Entry, Failure, Omitted, Options,
-    end_to_end::{FullLoad, MillionKeys, ServerProcess},
+    end_to_end::{FullLoad, HiqliteProcess, MillionKeys, ServerProcess},
     in_process::IdleNodes,
     log_replication::Workload,
     machine,
@@ -65,6 +65,9 @@ enum Part {
     /// Runs one of the servers of `end_to_end`.
     #[command(hide = true)]
     Server(ServerProcess),
+    /// Runs one of the servers of hiqlite.
+    #[command(hide = true)]
+    Hiqlite(HiqliteProcess),
 }
 
 /// What a file in `target/compare` says.
@@ -75,6 +78,8 @@ struct Record<'a> {
 }
 
 fn main() -> ExitCode {
+    // Without a subscriber, `tracing` would offer each event of the peers to `log`, which costs them time.
+    let _installed = tracing::subscriber::set_global_default(tracing::subscriber::NoSubscriber::new());
     let arguments = Arguments::parse();
     let result = match &arguments.part {
         None => run(&arguments),
@@ -83,6 +88,7 @@ fn main() -> ExitCode {
         Some(Part::Work(workload)) => workload.run(),
         Some(Part::IdleNodes(idle)) => idle.run(),
         Some(Part::Server(server)) => server.run(),
+        Some(Part::Hiqlite(server)) => server.run(),
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,

@@ -1,15 +1,17 @@
-//! The clients of both stores, with the same methods.
+//! The clients of all stores, with the same methods.
 
 use quorate_examples::kv_store::{Command, Reply, Store};
 use tokio::task::JoinSet;
 
-use super::{etcd_api, failure::LoadError, quorate::Batches};
+use super::{etcd_api, failure::LoadError, hiqlite::HiqliteClient, quorate::Batches, sqlite::ExampleClient};
 
 /// A client. Clones share its connections.
 #[derive(Clone)]
 pub(super) enum Client {
     Quorate(quorate::Group<Batches>, quorate::Client<Store>),
     Etcd(etcd_api::Client),
+    Sqlite(ExampleClient),
+    Hiqlite(HiqliteClient),
 }
 
 impl Client {
@@ -19,6 +21,8 @@ impl Client {
                 expect_done(&client.call_async(Command::Put { key, value, expires: None }).await?)
             }
             Self::Etcd(client) => Ok(client.put(key, value).await?),
+            Self::Sqlite(client) => client.put(key, value).await,
+            Self::Hiqlite(client) => client.put(key, value).await,
         }
     }
 
@@ -53,6 +57,8 @@ impl Client {
                 other => Err(LoadError::Unserved(format!("it replies {other:?} to a read"))),
             },
             Self::Etcd(client) => Ok(client.read(key).await?.map(|value| value.len())),
+            Self::Sqlite(client) => Ok(client.read(key).await?.map(|value| value.len())),
+            Self::Hiqlite(client) => Ok(client.read(key).await?.map(|value| value.len())),
         }
     }
 }

@@ -19,11 +19,13 @@ mod etcd_api;
 mod failover;
 mod failure;
 mod full_load;
+mod hiqlite;
 mod load;
 mod million_keys;
 mod network;
 mod quorate;
 mod results;
+pub mod sqlite;
 
 use std::{fmt, thread, time::Duration};
 
@@ -33,7 +35,9 @@ use self::{
     failure::EndToEndError,
     load::{Data, Extent, Load, Operation},
 };
-pub use self::{full_load::FullLoad, million_keys::MillionKeys, quorate::ServerProcess};
+pub use self::{
+    full_load::FullLoad, hiqlite::HiqliteProcess, million_keys::MillionKeys, quorate::ServerProcess,
+};
 use crate::{
     Failure, Options,
     report::{Better, Comparison, Row},
@@ -85,6 +89,9 @@ pub fn compare(options: &Options) -> Result<Comparison, Failure> {
         ];
         match case {
             Case::Load(load) => {
+                for cluster in &mut clusters {
+                    cluster.fill(load.data, if round_trip.is_zero() { 64 } else { 1_024 })?;
+                }
                 let costs = load.measure(&mut clusters, options)?;
                 rows.extend(results::rows(&case.to_string(), &costs));
                 notes.push(format!("{case}: {}", results::note(&costs)));
@@ -151,18 +158,14 @@ impl LoadCase {
         Self { operation, data: Data::SMALL, clients: 1, in_flight, round_trip: Duration::ZERO }
     }
 
-    /// Fills both clusters, and returns what the load costs each of them in each round.
+    /// Returns what the load costs each of the filled clusters in each round.
     fn measure(
         self,
         clusters: &mut [Cluster; 2],
         options: &Options,
     ) -> Result<[Vec<Cost>; 2], EndToEndError> {
         let Self { operation, data, clients, in_flight, round_trip } = self;
-        let is_delayed = !round_trip.is_zero();
-        for cluster in &mut *clusters {
-            cluster.fill(data, if is_delayed { 1_024 } else { 64 })?;
-        }
-        let turn = if is_delayed || data == Data::LARGE { 2 * TURN } else { TURN };
+        let turn = if round_trip.is_zero() && data != Data::LARGE { TURN } else { 2 * TURN };
         let extent = Extent::Time(options.turn(turn));
         in_turns(clusters, options.rounds, |cluster, seed| {
             let cost = cluster.measure(&Load { operation, data, clients, in_flight, extent, seed })?;

@@ -37,11 +37,15 @@ pub(super) struct Quorate {
 /// What this program does when it runs itself: the same as `kv_server` with a secret.
 #[derive(Args)]
 pub struct ServerProcess {
+    #[arg(long)]
     data: PathBuf,
+    #[arg(long)]
     secret_file: PathBuf,
+    #[arg(long)]
     listen: String,
+    #[arg(long)]
     advertise: String,
-    /// The servers of the cluster.
+    #[arg(long, value_delimiter = ',')]
     cluster: Vec<String>,
 }
 
@@ -84,6 +88,26 @@ impl Quorate {
         Ok(Self { program: env::current_exe()?, directory: directory.to_owned(), endpoints, secret })
     }
 
+    /// Returns the command line of a program whose subcommand `server` has the flags of `kv_server`.
+    pub(super) fn command_line_of(&self, program: &Path, server: usize) -> Vec<OsString> {
+        vec![
+            program.into(),
+            "server".into(),
+            format!("--data={}", self.directory.join(format!("n{server}")).display()).into(),
+            format!("--secret-file={}", self.directory.join("secret").display()).into(),
+            format!("--listen={}", self.endpoints[server].listen).into(),
+            format!("--cluster={}", self.addresses().join(",")).into(),
+        ]
+    }
+
+    /// Returns a client that begins with this server.
+    pub(super) fn connect<R: Replicated>(&self, server: usize) -> io::Result<quorate::Client<R>> {
+        let mut addresses = self.addresses();
+        addresses.rotate_left(server);
+        let secret = self.secret.derive(Role::Client).map_err(io::Error::other)?;
+        Ok(quorate::Client::<R>::builder(addresses).secret(secret).connect())
+    }
+
     fn addresses(&self) -> Vec<&str> {
         self.endpoints.iter().map(|endpoint| endpoint.advertise.as_str()).collect()
     }
@@ -95,11 +119,8 @@ impl Store for Quorate {
     }
 
     fn command_line(&self, server: usize) -> Vec<OsString> {
-        let (data, secret) = (self.directory.join(format!("n{server}")), self.directory.join("secret"));
-        let mut line = vec![self.program.clone().into(), "server".into(), data.into(), secret.into()];
-        line.push(self.endpoints[server].listen.clone().into());
-        line.push(self.endpoints[server].advertise.clone().into());
-        line.extend(self.addresses().into_iter().map(Into::into));
+        let mut line = self.command_line_of(&self.program, server);
+        line.push(format!("--advertise={}", self.endpoints[server].advertise).into());
         line
     }
 
@@ -113,10 +134,7 @@ impl Store for Quorate {
     }
 
     fn client(&self, _runtime: &Runtime, server: usize) -> Result<Client, LoadError> {
-        let mut addresses = self.addresses();
-        addresses.rotate_left(server);
-        let secret = self.secret.derive(Role::Client).map_err(io::Error::other)?;
-        let client = quorate::Client::builder(addresses).secret(secret).connect();
+        let client = self.connect::<kv_store::Store>(server)?;
         Ok(Client::Quorate(client.group(Batches::GROUP), client))
     }
 }

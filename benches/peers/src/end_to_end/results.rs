@@ -3,7 +3,7 @@
 use super::cluster::Cost;
 use crate::report::{Better, Row, Spread};
 
-/// Returns the rows for the costs of our store and of etcd in each round: the rate, the latencies and the processor time.
+/// Returns the rows for the costs of both stores in each round: rate, latencies and processor time.
 pub(super) fn rows(case: &str, [ours, theirs]: &[Vec<Cost>; 2]) -> [Row; 4] {
     let row = |what: &str, unit, better, value: &dyn Fn(&Cost) -> f64| Row {
         case: format!("{case}{what}"),
@@ -26,5 +26,5 @@ pub(super) fn note(costs: &[Vec<Cost>; 2]) -> String {
         let client = Spread::of(&costs.iter().map(|cost| cost.client).collect::<Vec<_>>()).median;
         format!("{client:.1} µs, {} elections", costs.iter().map(|cost| cost.elections).sum::<u64>())
     });
-    format!("our client {ours}; that of etcd {theirs}")
+    format!("our client {ours}; that of the peer {theirs}")
 }
