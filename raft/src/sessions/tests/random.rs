@@ -97,7 +97,9 @@ impl World {
             Step::Open { timeout_ms, window } => {
                 let timeout = Duration::from_millis(timeout_ms);
                 let options = SessionOptions { timeout, window };
-                let open = SessionCommand::Open { nonce: self.now_ms, options };
+                // Every eighth request repeats the one before it.
+                let number = self.clients.len() as u64 + 1;
+                let open = SessionCommand::Open { nonce: number - number / 8, options };
                 let SessionResponse::Opened(session) = self.commit(&open)? else { panic!("not opened") };
                 self.clients.push(Client { session, next: 1, outstanding: BTreeSet::new() });
             }
