@@ -54,9 +54,9 @@ pub(crate) fn run(options: &Options, command: &OperationCommand) -> Result<(), F
     };
     wait(options, operation)?;
     if let OperationCommand::Transfer { server, group } = command
-        && let Some(preferred) = preferred_to(&admin, server, group)
+        && is_another_preferred(&admin, server, group) == Some(true)
     {
-        eprintln!("warning: leadership will return to {preferred}, which has a higher priority");
+        eprintln!("warning: leadership will return to a server with a higher priority");
     }
     if !matches!(command, OperationCommand::Promote { .. } | OperationCommand::Demote { .. }) {
         return print(done);
@@ -112,13 +112,13 @@ fn consequences(admin: &Admin, command: &OperationCommand) -> Result<Option<Stri
     }))
 }
 
-/// Returns the voter of a group with the highest priority, if that is higher than the one of `server`.
-fn preferred_to(admin: &Admin, server: &str, group: &str) -> Option<NodeId> {
+/// Returns whether a voter of the group has a higher priority than `server`, if that is known.
+fn is_another_preferred(admin: &Admin, server: &str, group: &str) -> Option<bool> {
     let status = admin.status().ok()?;
     let members = admin.group(group).status().ok()?.members;
     let voters = members.iter().filter(|member| member.role != ReplicaRole::Learner);
     let best = voters.filter_map(|voter| status.servers.get(&voter.id)).max_by_key(|it| it.priority)?;
-    (best.priority > status.servers.get(&find(&status, server)?)?.priority).then_some(best.id)
+    Some(best.priority > status.servers.get(&find(&status, server)?)?.priority)
 }
 
 /// Returns the id of the server with this id or address.

@@ -3,7 +3,7 @@
 //! Elections ignore priorities, so a preferred server that is down or cut off delays none. Instead, a leader
 //! watches the voters with a higher priority than its own, and transfers its leadership (thesis §3.10) to one
 //! that has been healthy and current for a while. That time doubles with each attempt. So a server that keeps
-//! crashing, or that keeps handing over because it is slow, soon gets no further chance.
+//! crashing, or that keeps handing over because it is slow, is soon tried only after minutes of health.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -12,7 +12,7 @@ use crate::{
     admin::{VoterHealth, rpc},
     consensus::NodeId,
     env::Instant,
-    group::GroupId,
+    group::{GroupId, server_of},
     metadata::ServerId,
     replica::Replicas,
     task::{block_on_timeout, join_all, sleep},
@@ -135,12 +135,17 @@ impl PriorityController {
         let progress = self.peers.call(server, rpc::GetProgress(groups), PROBE_TIMEOUT).await.ok()?;
         let status = self.peers.call(server, rpc::GetServerStatus, PROBE_TIMEOUT).await.ok()?;
         let uptime = Duration::from_millis(status.uptime_ms);
+        let connected = status.connected.clone();
+        let reaches = |node| ServerId::of(node) == server || connected.contains(&server_of(node));
         let statuses = [(status.id, status)].into();
         let health = VoterHealth::new(&statuses);
         for (candidate, progress) in candidates.iter_mut().zip(progress) {
             let problem = health.problem(server.node_id(), &self.metadata.name_of(candidate.group));
-            // Only a replica that has its vote reports what is committed.
-            if problem.is_none() && progress.committed.is_some() && progress.applied >= candidate.applied {
+            let Some(replica) = self.replicas.get(candidate.group) else { continue };
+            let voters = replica.node.status().core.membership.voters;
+            // A candidate that cannot win would leave the group without a leader for an election timeout.
+            let can_win = voters.contains(candidate.node) && voters.is_quorum(reaches);
+            if problem.is_none() && can_win && progress.applied >= candidate.applied {
                 candidate.ready_uptime = Some(uptime);
             }
         }
@@ -150,7 +155,7 @@ impl PriorityController {
     /// Makes one attempt in each group, with the best of its candidates that are ready.
     async fn transfer(&self, mut candidates: Vec<Candidate>) {
         candidates.retain(|candidate| candidate.ready_uptime.is_some());
-        // The group decides among equal priorities, so that no server gets all groups.
+        // The group decides among equal priorities, which spreads many groups roughly.
         candidates.sort_by_key(|it| (it.priority, ServerId::of(it.node).0 ^ u64::from(it.group.0)));
         let mut best = BTreeMap::new();
         best.extend(candidates.iter().map(|candidate| (candidate.group, candidate.node)));

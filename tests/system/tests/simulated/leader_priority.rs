@@ -113,3 +113,29 @@ fn named_groups_are_led_and_balanced_by_the_preferred_servers() {
         assert_eq!(counts(), [0, 3, 3]);
     });
 }
+
+#[test]
+fn a_preferred_server_that_reaches_only_the_leader_causes_no_election() {
+    simulate(|| {
+        let machines = [1, 2, 3, 4, 5].map(machine);
+        let addresses = machines.each_ref().map(|machine| format!("{}:7000", machine.host()));
+        let start = |at: usize| {
+            let addresses = addresses.clone();
+            start_on_machine::<Words>(&machines[at], move |it| {
+                it.cluster(addresses).priority((at == 0).into())
+            })
+        };
+        let servers = [0, 1, 2, 3, 4].map(start).map(|start| start.join().unwrap().unwrap());
+        admin(&addresses).group("main").transfer("n2").wait(TIMEOUT).unwrap();
+        for other in &machines[2..] {
+            os().block(machines[0].host(), other.host());
+            os().block(other.host(), machines[0].host());
+        }
+        // A silent connection counts as working until its timeout.
+        sleep(15 * SECOND);
+        admin(&addresses).group("main").transfer("n2").wait(TIMEOUT).unwrap();
+        let before = servers[1].run(term);
+        sleep(30 * SECOND);
+        assert_eq!(servers[1].run(term), before);
+    });
+}
