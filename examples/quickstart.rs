@@ -112,7 +112,7 @@ fn keep_running(servers: &[Server<Queue>]) -> io::Result<()> {
     };
     thread::scope(|scope| {
         for server in servers {
-            drop(scope.spawn(|| work(server)));
+            scope.spawn(|| work(server));
         }
         let read = io::stdin().read_line(&mut String::new());
         is_over.store(true, Ordering::Relaxed);

@@ -78,7 +78,7 @@ fn main() -> maelstrom::Result {
                 let news = vec![(known.source.clone(), number, message)];
                 known.add(news.clone());
                 let news = Request::News { news };
-                for other in node.others().iter() {
+                for other in node.others() {
                     node.send(other, &news);
                 }
             }
@@ -97,7 +97,7 @@ fn main() -> maelstrom::Result {
                 let distance = 1 << (known.rounds % (node.others().len().max(1).ilog2() + 1));
                 let mut ring = node.names().iter().cycle().skip_while(|name| *name != node.name());
                 let lack = Request::Lack { complete: known.complete.clone() };
-                if let Some(other) = &ring.nth(distance) {
+                if let Some(other) = ring.nth(distance) {
                     node.send(other, &lack);
                 }
             }

@@ -16,9 +16,7 @@
 //! Writes are sent to the others in small batches. Each batch is sent again until it is acknowledged. The
 //! example `txn_rw_register` guarantees strict serializability, and needs a majority for it.
 //!
-//! `cargo workbench test -w txn-rw-register --bin target/release/examples/txn_rw_register_available
-//! --node-count 2 --concurrency 2n --rate 1000 --time-limit 20 --consistency-models read-committed
-//! --availability total --nemesis partition`
+//! `cargo workbench test -w txn-rw-register --bin target/release/examples/txn_rw_register_available --node-count 2 --concurrency 2n --rate 1000 --time-limit 20 --consistency-models read-committed --availability total --nemesis partition`
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -91,7 +89,7 @@ fn main() -> maelstrom::Result {
             Request::Share if store.news.is_empty() => {}
             Request::Share => {
                 let writes = Request::Merge { writes: std::mem::take(&mut store.news) };
-                for other in node.others().iter() {
+                for other in node.others() {
                     node.deliver(other, &writes);
                 }
             }

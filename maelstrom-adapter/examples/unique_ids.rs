@@ -14,8 +14,7 @@
 //! continues to count from its last id. An id could only be repeated if the clock goes back while the node is
 //! down.
 //!
-//! `cargo workbench test -w unique-ids --node-count 3 --rate 1000 --time-limit 30 --availability total
-//! --nemesis partition`
+//! `cargo workbench test -w unique-ids --node-count 3 --rate 1000 --time-limit 30 --availability total --nemesis partition`
 
 use std::time::UNIX_EPOCH;
 

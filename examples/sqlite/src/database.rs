@@ -90,8 +90,8 @@ impl Database {
         Ok(result.is_err_and(|error| is_full(&error)))
     }
 
-    /// Copies the WAL into the database's file as far as readers allow, and not at all while a snapshot is being sent.
-    /// Returns the size of the WAL, or 0 if the file contains all of it.
+    /// Copies the WAL into the database's file as far as readers allow, and not at all while a snapshot is
+    /// being sent. Returns the size of the WAL, or 0 if the file contains all of it.
     fn checkpoint(&self) -> rusqlite::Result<u64> {
         let (connection, mode) =
             (&self.writer.connection, if Arc::strong_count(&self.file) == 1 { "PASSIVE" } else { "NOOP" });
@@ -181,7 +181,8 @@ impl OnDiskStateMachine for Database {
         Ok(view.reader()?.run(sql)?)
     }
 
-    /// The schema and all rows with their rowids, but not the layout of the file, which differs between servers.
+    /// The schema and all rows with their rowids, but not the layout of the file, which differs between
+    /// servers.
     fn digest(view: &View) -> Result<Option<Digest>, DatabaseError> {
         let (connection, mut digest) = (&view.reader()?.connection, Digest::default());
         let mut schema = connection.prepare(
@@ -205,8 +206,8 @@ impl OnDiskStateMachine for Database {
         Ok(Some(digest))
     }
 
-    /// The database's own file, and the WAL if a slow reader has held up the checkpoint. Commits only append to the WAL,
-    /// and there is no checkpoint until the snapshot is dropped. So these bytes do not change.
+    /// The database's own file, and the WAL if a slow reader has held up the checkpoint. Commits only append
+    /// to the WAL, and there is no checkpoint until the snapshot is dropped. So these bytes do not change.
     fn snapshot(&self) -> Result<DatabaseSnapshot, DatabaseError> {
         let (wal_bytes, file) = (self.checkpoint()?, Arc::clone(&self.file));
         let mut files = vec![SnapshotFile::new(FILE, file.metadata()?.len(), move |buffer, at| {

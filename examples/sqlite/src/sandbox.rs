@@ -11,8 +11,8 @@
 //! | the greatest possible rowid | Refused: SQLite would choose the next ones at random |
 //! | a statement that does not end | It fails after a number of steps, which is the same on every server |
 //!
-//! All servers must run the same release of SQLite, because another one may visit rows in another order. Whatever
-//! these rules miss is found when the servers compare their digests.
+//! All servers must run the same release of SQLite, because another one may visit rows in another order.
+//! Whatever these rules miss is found when the servers compare their digests.
 
 use std::{
     path::Path,
@@ -33,7 +33,8 @@ use rusqlite::{
 
 use crate::{Reply, Sql, Value};
 
-/// The number of SQLite's instructions, in thousands, after which a command fails. Other commands wait meanwhile.
+/// The number of SQLite's instructions, in thousands, after which a command fails. Other commands wait
+/// meanwhile.
 const COMMAND_STEPS: u32 = 10_000;
 /// The same for a query, which delays no command.
 const QUERY_STEPS: u32 = 1_000_000;
@@ -113,7 +114,8 @@ impl Sandbox {
 
     /// Runs the statements of a client. Returns `None` if one of them writes, and this connection only reads.
     ///
-    /// An error of the SQL is a reply, because it is the same on every server. An error of the machine is not.
+    /// An error of the SQL is a reply, because it is the same on every server. An error of the machine is
+    /// not.
     pub(crate) fn run(&self, sql: &Sql) -> Result<Option<Reply>> {
         // SQLite would run only the text before the zero, which may be half of a statement.
         if sql.text.contains('\0') {
@@ -192,7 +194,8 @@ fn refusal(context: AuthContext<'_>, is_writer: bool) -> Option<&'static str> {
     }
 }
 
-/// Replaces the functions whose results differ between servers. Like `random()`, none of them can be used in an index.
+/// Replaces the functions whose results differ between servers. Like `random()`, none of them can be used in
+/// an index.
 fn replace_functions(connection: &Connection, running: &Shared) -> Result<()> {
     let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_INNOCUOUS;
     let [for_numbers, for_blobs] = [(); 2].map(|()| running.clone());

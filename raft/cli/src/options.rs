@@ -211,7 +211,7 @@ pub(crate) enum OperationCommand {
         #[arg(long, value_name = "NAME", default_value = MAIN_GROUP)]
         group: String,
     },
-    /// Distribute the leaders of the groups evenly among the servers
+    /// Distribute the leaders of the groups evenly among the servers with the highest priority
     BalanceLeaders,
     /// Replace the state of a replica that differs with a copy from a server that you choose
     Rebuild {

@@ -164,7 +164,7 @@ fn plan_placeholders(findings: &mut Findings, groups: &Groups) {
     // An entry that only seems to be damaged must stay. If it is taken for confirmed later, a repair is only
     // more careful.
     if findings.end.is_some() && findings.unreadable.is_empty() {
-        for log in groups.iter().collect::<Vec<_>>() {
+        for log in groups.iter() {
             let state = log.state.read();
             for (&index, _) in state.damaged.iter().filter(|(_, defect)| **defect == Defect::Unconfirmed) {
                 if let (Some((segment, position)), Ok(term)) = (state.place(index), state.term(index))

@@ -175,8 +175,8 @@ impl Admin {
         &self,
         mut is_met: impl FnMut(&ClusterStatus) -> bool,
     ) -> Result<ClusterStatus, AdminError> {
-        // A server that hangs must not use up the time for all checks.
         let begin = Instant::now();
+        // A server that hangs must not use up the time for all checks.
         let checker = self.with_timeout(self.timeout.min(TIMEOUT));
         loop {
             match checker.status() {

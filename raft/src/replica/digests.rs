@@ -34,7 +34,7 @@ const THREADS: usize = 2;
 
 /// After a digest, the server begins no comparison for this many times as long as the digest has taken. So
 /// large states are hashed rarely, and each server that begins comparisons costs a replica at most 0.5 % of
-/// one processor.
+/// one processor, up to [`PAUSE_MAX`].
 const PAUSE_FACTOR: u32 = 200;
 
 /// The pause is no longer than this, so that one digest that has hung does not end all comparisons for days.

@@ -79,7 +79,7 @@ pub(super) struct Account {
     /// The sum of all such accounts, without the amount that is `free` in each.
     total: Arc<AtomicUsize>,
     free: usize,
-    /// Whether a reply did not fit since there last was room.
+    /// Whether a reply did not fit, and no read has found room since.
     has_lost_reply: AtomicBool,
 }
 

@@ -293,7 +293,7 @@ fn create(name: &str) -> GroupChange {
     }
 }
 
-fn report_versions(node: u64) -> MemberChange {
+fn report_program(node: u64) -> MemberChange {
     MemberChange::ReportProgram {
         priority: 3,
         node: ServerId(node),
@@ -324,7 +324,7 @@ fn metadata_commands() -> Vec<MetadataCommand> {
             voters: [1, 2, 3].map(ServerId).into(),
             down: [3].map(ServerId).into(),
         },
-        report_versions(4),
+        report_program(4),
     ];
     let of_groups = [
         create("orders"),
@@ -395,8 +395,8 @@ fn the_metadata_of_a_cluster_come_back_from_snapshots_of_every_version() {
     for change in [
         joins,
         MemberChange::MarkConverged { node: ServerId(3), generation: 0 },
-        report_versions(1),
-        report_versions(2),
+        report_program(1),
+        report_program(2),
     ] {
         cluster.apply(MetadataCommand::Members(change));
     }

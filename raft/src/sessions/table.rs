@@ -248,7 +248,8 @@ impl SessionTable {
     /// Opens a session at `index`. If there is no room for it, another one ends.
     fn open(&mut self, index: LogIndex, nonce: u64, options: SessionOptions) -> SessionId {
         // A client repeats its request if the response is late. It gets a new session, so that two clients
-        // never share one, even if their numbers are not random.
+        // never share one, even if their numbers are not random. If the first request arrives last, the
+        // client finds its session expired, and opens another one.
         let mut latest = self.last_uses.iter().rev().take(REPEAT_DISTANCE);
         if let Some(&(_, unused)) = latest.find(|(used, id)| id.nonce == nonce && id.index == *used) {
             self.close(unused);

@@ -35,7 +35,7 @@ const MIB: usize = 1 << 20;
 /// The number of connections of each kind of client.
 const CONNECTIONS: usize = 4;
 
-/// The modest client may wait for one window of commands, and for one request of each other connection.
+/// The modest client may wait for a narrow window of commands, and for one request of each other connection.
 const MODEST_COMMANDS: usize = 256 + 3 * CONNECTIONS;
 
 /// It may always wait for this time. Reads of others delay it by a second at most, and the machine may be busy.

@@ -1,4 +1,5 @@
-//! Tests of the example: its SQL on one machine, in simulated clusters, and in real processes that are killed.
+//! Tests of the example: its SQL on one machine, in simulated clusters, and in real processes that are
+//! killed.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 

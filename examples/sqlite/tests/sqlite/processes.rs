@@ -47,7 +47,8 @@ fn program() -> process::Command {
     process::Command::new(env!("CARGO_BIN_EXE_sqlite-example"))
 }
 
-/// Returns free addresses. On Linux they are on an IP address of this process, so no other one takes them after a kill.
+/// Returns free addresses. On Linux they are on an IP address of this process, so no other one takes them
+/// after a kill.
 pub(crate) fn addresses() -> [String; 3] {
     // Each test gets another IP address, because the tests run at the same time.
     static NEXT_HOST: AtomicU8 = AtomicU8::new(1);

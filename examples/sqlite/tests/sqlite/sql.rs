@@ -53,8 +53,8 @@ impl Replica {
     }
 }
 
-/// Runs each command on a replica that keeps running, and on one that restarts before it. Both must give the expected
-/// reply, or an error that contains the expected words, and must have the same state afterwards.
+/// Runs each command on a replica that keeps running, and on one that restarts before it. Both must give the
+/// expected reply, or an error that contains the expected words, and must have the same state afterwards.
 fn check(commands: &[(&str, &str)]) -> Replica {
     let (mut running, mut restarted) = (Replica::new(), Replica::new());
     for (command, expected) in commands {

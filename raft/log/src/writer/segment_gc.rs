@@ -80,9 +80,9 @@ impl LogWriter {
                 let base = log.state.read().base();
                 read_after(&reader, base.index)?;
             }
-        }
-        if has_read_errors && self.groups.has_damaged_entries() {
-            return Ok(());
+            if self.groups.has_damaged_entries() {
+                return Ok(());
+            }
         }
         self.next_segment(WriteSize::default())?;
         let segment = self.staged.segment().sequence();

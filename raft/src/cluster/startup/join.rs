@@ -83,7 +83,7 @@ struct Wait {
     pauses: Backoff,
     /// Reports the wait. The conditions of the running server do not exist yet.
     conditions: Conditions,
-    /// The servers whose different lists have been logged.
+    /// The differences from the lists or addresses of other servers that have been logged.
     warned: BTreeSet<String>,
 }
 
@@ -175,7 +175,7 @@ impl Join<'_> {
             }
             // No server can tell whose list is right, so all wait until an operator corrects one.
             if let Err(mismatch) = bootstrap.receive(&address, state) {
-                if wait.warned.insert(address) {
+                if wait.warned.insert(mismatch.to_string()) {
                     warn!(self.logger, "{mismatch}");
                 }
                 self.last_error = Some(mismatch.to_string());

@@ -61,8 +61,8 @@ impl Reporter {
         self.verifier.collect_comparisons(out);
         let disk = self.watchdog.disk_usage();
         let help = "Free space on the disk with the server's data, updated every few seconds";
-        if let Some(free) = &disk.free_bytes {
-            out.gauge("quorate_disk_free_bytes", help, *free);
+        if let Some(free) = disk.free_bytes {
+            out.gauge("quorate_disk_free_bytes", help, free);
         }
         let help = "The size of the log's files, with its snapshots";
         out.gauge("quorate_disk_log_bytes", help, disk.allocated_bytes);

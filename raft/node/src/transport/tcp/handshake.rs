@@ -105,8 +105,8 @@ fn check_node(shared: &Shared, connection: &Connection, call: &Hello) -> Result<
 /// Checks a client that expects the cluster `theirs`, or any cluster if that is 0.
 fn check_client(shared: &Shared, theirs: u64) -> Result<(), ConnectError> {
     let acceptor = shared.client_acceptor().ok_or_else(not_ready)?;
-    // Ask this first. The predecessors could become complete after they were searched.
     let ours = shared.identity.cluster;
+    // Ask this first. The predecessors could become complete after they were searched.
     let knows_predecessors = acceptor.knows_predecessors();
     if theirs == 0 || ours == 0 || shared.predecessors.read().contains(&theirs) {
         return Ok(());
