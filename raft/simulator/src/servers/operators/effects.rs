@@ -7,7 +7,7 @@ use crate::{
     counts::Count,
     disk::Unsynced,
     os::Machine,
-    servers::{history::History, hosts::Hosts, program::STATUS_INTERVAL, scenarios::disaster::Backup},
+    servers::{api, history::History, hosts::Hosts, program::STATUS_INTERVAL, scenarios::disaster::Backup},
 };
 
 /// The guarantee that an operation which was reported as done has had its effect.
@@ -107,7 +107,7 @@ impl Operators {
 }
 
 /// Returns false if a server leads a group, and another server with a replica of it leads two groups fewer.
-/// The main group may count or not.
+/// Only the servers with the highest priority in that group count. The main group may count or not.
 fn are_leaders_balanced(hosts: &Hosts) -> bool {
     let Some(status) = hosts.statuses().next() else { return true };
     let leaders: Vec<_> = (0..=hosts.context.plan.groups.len()).map(|group| hosts.leader_of(group)).collect();
@@ -115,9 +115,11 @@ fn are_leaders_balanced(hosts: &Hosts) -> bool {
         let led = |at: usize| leaders[first..].iter().filter(|leader| **leader == Some(at)).count();
         (1..leaders.len()).filter_map(|group| Some((leaders[group]?, status.group(group)?))).all(
             |(leader, overview)| {
-                let mut replicas =
-                    hosts.wanted().into_iter().filter(|at| overview.servers.contains(&hosts[*at].address()));
-                replicas.all(|at| led(at) + 1 >= led(leader))
+                let mut replicas = hosts.wanted();
+                replicas.retain(|at| overview.servers.contains(&hosts[*at].address()));
+                let priority = |at: &usize| api::priority(&hosts.context.plan, *at);
+                let highest = replicas.iter().map(priority).max();
+                replicas.iter().all(|at| Some(priority(at)) < highest || led(*at) + 1 >= led(leader))
             },
         )
     })
