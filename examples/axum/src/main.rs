@@ -133,8 +133,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     // Waits for the other servers.
     let server = Arc::new(spawn_blocking(|| builder.start(Queue::default())).await??);
 
-let watched = Arc::clone(&server);
-let stopping = Arc::clone(&server);
+    let watched = Arc::clone(&server);
+    let stopping = Arc::clone(&server);
     let listener = TcpListener::bind(http).await?;
     tokio::select! {
         served = axum::serve(listener, routes(server)).into_future() => served?,

@@ -78,11 +78,11 @@ fn run(id: u8, socket: &UdpSocket, cluster: &Cluster) -> Result<usize> {
     let mut storage = MemStorage::with_voters([1, 2, 3].map(NodeId));
     let config = Config::with_random_seed(NodeId(id.into()));
     let mut node = RawNode::new(config, storage.clone(), discard_logger())?;
-let mut state = BTreeSet::new();
-let mut restores = 0;
-let mut buffer = [0; 65_536];
-let began = Instant::now();
-let mut next_tick = Instant::now();
+    let mut state = BTreeSet::new();
+    let mut restores = 0;
+    let mut buffer = [0; 65_536];
+    let began = Instant::now();
+    let mut next_tick = Instant::now();
     socket.set_read_timeout(Some(TICK))?;
     while cluster.have_three.load(Relaxed) < 3 {
         if began.elapsed() > Duration::from_secs(120) {
