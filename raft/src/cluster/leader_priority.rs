@@ -51,7 +51,7 @@ struct Candidate {
 }
 
 /// What a leader remembers about a candidate.
-struct History {
+struct TransferBackoff {
     checked: Instant,
     /// For how long it has been ready in every check, while this server has led.
     ready_for: Duration,
@@ -71,7 +71,7 @@ impl PriorityController {
             let mut candidates = self.check(candidates).await;
             let now = Instant::now();
             candidates.retain(|candidate| {
-                let new = History { checked: now, ready_for: Duration::ZERO, backoff: BACKOFF.0 };
+                let new = TransferBackoff { checked: now, ready_for: Duration::ZERO, backoff: BACKOFF.0 };
                 histories.entry((candidate.group, candidate.node)).or_insert(new).update(candidate, now)
             });
             histories.retain(|_, history| {
@@ -166,7 +166,7 @@ impl PriorityController {
     }
 }
 
-impl History {
+impl TransferBackoff {
     /// Records a check. Returns whether an attempt is due.
     fn update(&mut self, candidate: &Candidate, now: Instant) -> bool {
         self.checked = now;

@@ -344,7 +344,7 @@ impl Permit {
             account.has_lost_reply.store(false, Ordering::Relaxed);
             return others <= 2 * CONNECTION_BYTES_MAX;
         }
-        // After one reply that was too large, the state would probably compute further ones in vain.
+        // If one reply did not fit, the next ones would probably be computed and discarded too.
         others <= GUARANTEED_BYTES && !account.has_lost_reply.load(Ordering::Relaxed)
     }
 

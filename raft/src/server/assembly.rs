@@ -4,7 +4,11 @@ use std::{io, sync::Arc, time::Duration};
 
 use slog::{o, warn};
 
-use super::{Server, builder::Settings, repair::Discard};
+use super::{
+    Server,
+    builder::{ServerConfig, Settings},
+    repair::Discard,
+};
 use crate::{
     client::{ConnectionPool, Group},
     cluster::{
@@ -177,12 +181,10 @@ impl StartingServer {
         repairer: Repairer,
         conditions: &Conditions,
     ) -> io::Result<Arc<Dispatcher>> {
-        let Self {
-            settings: Settings { config, mode, dropped_lines, .. }, directory, address, events, ..
-        } = self;
+        let Self { settings, directory, address, events, .. } = self;
+        let Settings { config, mode, dropped_lines, .. } = settings;
         let Threads { replicas, peers, .. } = threads;
-        let named =
-            &conditions.with_logger(conditions.logger().new(o!("node" => metadata.server.to_string())));
+        let named = &with_server_id(conditions, metadata);
         let verifier = Arc::new(Verifier::new(metadata, replicas, peers));
         let skipper = Arc::new(Skipper::new(metadata, replicas, peers));
         let registrar = Arc::new(Registrar::new(metadata, peers, named));
@@ -205,9 +207,8 @@ impl StartingServer {
 
         let observer = Arc::clone(&reporter);
         watchdog.start(&mut threads.watchdog, &directory, move || observer.refresh_status())?;
-        let scrubber = Scrubber::new(config.scrub_interval, config.scrub_bytes_per_second);
         Repairs::new(metadata, replicas, peers, conditions, repairer, mode.addresses().to_vec())
-            .start(&mut threads.repairs, scrubber)?;
+            .start(&mut threads.repairs, scrubber(&config))?;
 
         let placement = PlacementController::new(metadata, replicas, &verifier, conditions);
         let membership = MembershipController::new(metadata, replicas, peers, named);
@@ -352,6 +353,15 @@ impl StartingServer {
             }
         }
     }
+}
+
+/// Returns the same conditions, with the id of this server in each line that they log.
+fn with_server_id(conditions: &Conditions, metadata: &MetadataStore) -> Conditions {
+    conditions.with_logger(conditions.logger().new(o!("node" => metadata.server.to_string())))
+}
+
+fn scrubber(config: &ServerConfig) -> Scrubber {
+    Scrubber::new(config.scrub_interval, config.scrub_bytes_per_second)
 }
 
 /// Tells the error in the terms of a server's builder.
