@@ -41,7 +41,7 @@ struct Arguments {
 fn main() -> Result<(), Box<dyn Error>> {
     let arguments = Arguments::parse();
     let mut builder =
-        Server::open(arguments.data).listen(arguments.listen).logger(logging::to_stderr(Level::Info));
+        Server::builder(arguments.data).listen(arguments.listen).logger(logging::to_stderr(Level::Info));
     if !arguments.cluster.is_empty() {
         builder = builder.cluster(arguments.cluster);
     }

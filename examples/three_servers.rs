@@ -37,7 +37,7 @@ impl<R: State> ThreeServers<R> {
     /// How a server is started; also again, after it was stopped.
     pub fn builder(&self, number: usize) -> ServerBuilder<R> {
         let address = &self.addresses[number];
-        Server::open(self.data.path().join(number.to_string()))
+        Server::builder(self.data.path().join(number.to_string()))
             .listen(address)
             .cluster(&self.addresses)
             // A server that stops does not transfer its leadership first, so stopping it is like killing it.

@@ -127,7 +127,7 @@ fn create_and_remove_groups(servers: &[Server<Empty>], round: usize) {
 
 fn start_servers(directory: &Path) -> [Server<Empty>; REPLICAS] {
     let open = |name| {
-        let builder = Server::open(directory.join(name)).listen("127.0.0.1:0").timeout(TIMEOUT);
+        let builder = Server::builder(directory.join(name)).listen("127.0.0.1:0").timeout(TIMEOUT);
         // With the default tick, so many elections at once would time out again and again on a busy machine.
         builder.logger(logging::discard()).configure(|config| config.node.tick = Duration::from_millis(200))
     };

@@ -21,7 +21,7 @@ use quorate::{Server, typed::OnDisk};
 use ledger::{Command, Ledger, Posting};
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let server = Server::open("target/ledger").start(OnDisk::new(Ledger::open))?;
+    let server = Server::builder("target/ledger").start(OnDisk::new(Ledger::open))?;
     let posting = Posting { account: "ada".into(), amount: 10, purpose: "for the engine".into() };
     println!("There is {} on Ada's account.", server.call(Command::Post(posting))?);
     // The closure gets a read transaction of the database.

@@ -35,7 +35,7 @@
 //!
 //! fn main() -> Result<(), Box<dyn std::error::Error>> {
 //!     // The same lines on all three machines, except for the address in `listen`.
-//!     let server = Server::open("data")
+//!     let server = Server::builder("data")
 //!         .listen("10.0.0.1:7000")
 //!         .secret_file("cluster.secret")?
 //!         .cluster(["10.0.0.1:7000", "10.0.0.2:7000", "10.0.0.3:7000"])

@@ -27,7 +27,7 @@ async fn send(routes: &Router, request: Builder, body: &'static str) -> (StatusC
 #[tokio::test]
 async fn jobs_are_added_listed_and_taken_over_http() {
     let data = tempfile::tempdir().unwrap();
-    let server = Arc::new(Server::open(data.path()).start(Queue::default()).unwrap());
+    let server = Arc::new(Server::builder(data.path()).start(Queue::default()).unwrap());
     let routes = routes(Arc::clone(&server));
     assert_eq!(ask(&routes, Method::POST, "/jobs", "\"paint the fence\"").await.0, StatusCode::CREATED);
     assert_eq!(
@@ -45,7 +45,7 @@ async fn jobs_are_added_listed_and_taken_over_http() {
 async fn a_repeated_request_gets_the_first_answer_also_after_a_restart() {
     let data = tempfile::tempdir().unwrap();
     for _ in 0..2 {
-        let server = Arc::new(Server::open(data.path()).start(Queue::default()).unwrap());
+        let server = Arc::new(Server::builder(data.path()).start(Queue::default()).unwrap());
         let routes = routes(Arc::clone(&server));
         for (key, job) in [("1", "\"paint\""), ("1", "\"paint\""), ("2", "\"mow\"")] {
             assert_eq!(post_with_key(&routes, key, "/jobs", job).await.0, StatusCode::CREATED);

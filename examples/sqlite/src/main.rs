@@ -90,7 +90,7 @@ fn run_all() -> Result<(), Box<dyn Error>> {
     let mut starting = Vec::new();
     for (number, address) in (1..).zip(CLUSTER) {
         starting.push(thread::spawn(move || {
-            let builder = Server::open(format!("store/sqlite/{number}")).listen(address).cluster(CLUSTER);
+            let builder = Server::builder(format!("store/sqlite/{number}")).listen(address).cluster(CLUSTER);
             builder.start(OnDisk::new(Database::open))
         }));
     }
@@ -107,7 +107,7 @@ fn run_all() -> Result<(), Box<dyn Error>> {
 
 fn run_server(arguments: ServerArguments) -> Result<(), Box<dyn Error>> {
     let mut builder =
-        Server::open(arguments.data).listen(arguments.listen).logger(logging::to_stderr(Level::Info));
+        Server::builder(arguments.data).listen(arguments.listen).logger(logging::to_stderr(Level::Info));
     if !arguments.cluster.is_empty() {
         builder = builder.cluster(arguments.cluster);
     }

@@ -42,7 +42,7 @@ pub(crate) fn run(directory: &Path, json: bool) -> Result<(), Failure> {
     let inspection = inspect(if log.is_dir() { &log } else { directory }).map_err(Failure::of)?;
     if inspection.segments.is_empty() && inspection.snapshots.is_empty() {
         return Err(Failure::Failed(format!(
-            "{} holds no log: name the directory that was given to `Server::open`",
+            "{} holds no log: name the directory that was given to `Server::builder`",
             directory.display()
         )));
     }

@@ -52,7 +52,7 @@ pub(crate) fn run(
 pub(crate) fn next_steps(first: &Path) -> String {
     format!(
         "\n{} is the directory of the first server of a new cluster. What to do next:\n\
-         \x20 1. Start your program with it: `Server::open({first:?})`, with the address and the secret as before.\n\
+         \x20 1. Start your program with it: `Server::builder({first:?})`, with the address and the secret as before.\n\
          \x20 2. Start the other servers with empty directories, and with `.join(ADDRESS)`, where ADDRESS is that of the first one.\n\
          \x20 3. Check the new cluster: `quorate status --server ADDRESS`.",
         first.display()

@@ -121,7 +121,7 @@ fn large_states_are_cut_into_parts_whose_order_is_checked() {
 #[test]
 fn restored_directory_starts_only_if_verified_and_loss_is_accepted() {
     let (directory, bytes) = (tempfile::tempdir().unwrap(), small());
-    let start = || Server::open(directory.path()).logger(discard()).start(());
+    let start = || Server::builder(directory.path()).logger(discard()).start(());
     let mut changed = bytes.clone();
     changed[bytes.windows(5).position(|word| word == b"fence").unwrap()] = b'p';
     let mut twice = bytes.clone();

@@ -20,7 +20,7 @@ use crate::{
     typed::State,
 };
 
-/// Configures a server. [`Server::open`] returns one with defaults that suit most programs, and
+/// Configures a server. [`Server::builder`] returns one with defaults that suit most programs, and
 /// [`start`](Self::start) runs the server.
 #[must_use = "call `start` to run the server"]
 pub struct ServerBuilder<R> {
@@ -293,7 +293,7 @@ impl<R: State> ServerBuilder<R> {
     /// # struct Queue;
     /// # impl quorate::Replicated for Queue { type Command = (); type Reply = (); fn apply(&mut self, (): ()) {} }
     /// # fn main() -> Result<(), quorate::server::ServerError> {
-    /// let server = Server::open("data/1").logger(logging::to_stderr(logging::Level::Info)).start(Queue)?;
+    /// let server = Server::builder("data/1").logger(logging::to_stderr(logging::Level::Info)).start(Queue)?;
     /// # Ok(())
     /// # }
     /// ```

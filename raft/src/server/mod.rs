@@ -88,7 +88,7 @@ impl<R: State> Server<R> {
     /// Returns a builder for a server that keeps its data in `directory`. Call
     /// [`start`](ServerBuilder::start) to run it. For a new server, the directory must be empty, apart from
     /// `lost+found`, or not exist.
-    pub fn open(directory: impl AsRef<Path>) -> ServerBuilder<R> {
+    pub fn builder(directory: impl AsRef<Path>) -> ServerBuilder<R> {
         ServerBuilder::new(directory.as_ref())
     }
 
@@ -126,7 +126,7 @@ impl<R: State> Server<R> {
     /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let addresses = ["10.0.0.1:7000", "10.0.0.2:7000", "10.0.0.3:7000"];
     /// // This server has groups, but no state of its own.
-    /// let server = Server::open("data/1").listen(addresses[0]).secret_file("cluster.secret")?.cluster(addresses).start(())?;
+    /// let server = Server::builder("data/1").listen(addresses[0]).secret_file("cluster.secret")?.cluster(addresses).start(())?;
     /// let orders = server.group("orders").start(Orders::default())?;
     /// orders.call(17)?;
     /// # Ok(())

@@ -261,7 +261,7 @@ pub trait OnDiskStateMachine: Send + Sized + 'static {
 /// # }
 /// use quorate::{Server, typed::OnDisk};
 ///
-/// let server = Server::open("data/1").start(OnDisk::new(Ledger::open))?;
+/// let server = Server::builder("data/1").start(OnDisk::new(Ledger::open))?;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub struct OnDisk<D> {

@@ -11,7 +11,9 @@ use crate::{files, server::Counter};
 const FILES: [&str; 1] = ["backup-1"];
 
 fn server(directory: &std::path::Path) -> ServerBuilder<Counter> {
-    Server::open(directory).logger(logging::discard()).configure(|config| config.disk.segment_bytes = 1 << 20)
+    Server::builder(directory)
+        .logger(logging::discard())
+        .configure(|config| config.disk.segment_bytes = 1 << 20)
 }
 
 #[test]

@@ -23,7 +23,7 @@ impl Replicated for Counter {
 }
 
 fn server(directory: &Path) -> ServerBuilder<Counter> {
-    Server::open(directory).logger(logging::discard()).configure(|config| {
+    Server::builder(directory).logger(logging::discard()).configure(|config| {
         config.disk.segment_bytes = DiskOptions::SEGMENT_BYTES_MIN;
         config.node.compact_after_bytes = 1_000;
     })

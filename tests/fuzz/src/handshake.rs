@@ -72,7 +72,7 @@ impl Handshakes {
 impl Target {
     fn start(secret: Option<Secret>) -> Self {
         let (directory, has_secret) = (tempfile::tempdir().expect("a directory"), secret.is_some());
-        let builder = Server::open(directory.path()).listen("127.0.0.1:0");
+        let builder = Server::builder(directory.path()).listen("127.0.0.1:0");
         let builder = secret.iter().cloned().fold(builder, quorate::ServerBuilder::secret);
         let builder = builder.logger(quorate::logging::discard()).configure(|config| {
             (config.disk.segment_bytes, config.tcp.timeout) = (1 << 20, TIMEOUT);

@@ -66,7 +66,7 @@ impl Port {
         let (directory, started) = (tempfile::tempdir().expect("a directory"), Instant::now());
         let secret = Secret::generate().expect("random numbers");
         let of_client = secret.derive(Role::Client).expect("a weaker secret");
-        let builder = Server::open(directory.path()).listen("127.0.0.1:0").secret(secret);
+        let builder = Server::builder(directory.path()).listen("127.0.0.1:0").secret(secret);
         let builder = builder.logger(quorate::logging::discard()).configure(|config| {
             (config.disk.segment_bytes, config.tcp.timeout) = (1 << 20, TIMEOUT);
         });

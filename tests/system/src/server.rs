@@ -73,7 +73,7 @@ pub struct Arguments {
 /// Fails if the server does not start, or stops by itself.
 pub fn run(arguments: Arguments) -> Result<(), Box<dyn Error>> {
     let requests = requests();
-    let mut builder = Server::open(arguments.data)
+    let mut builder = Server::builder(arguments.data)
         .listen(arguments.listen)
         .cluster(arguments.cluster)
         .logger(logging::to_stderr(if arguments.soak { Level::Info } else { Level::Debug }))

@@ -73,7 +73,7 @@ impl ServerProcess {
     /// Returns the error of the server.
     pub fn run(&self) -> Result<(), Failure> {
         let server =
-            Server::open(&self.data).listen(&self.listen).advertise(&self.advertise).cluster(&self.cluster);
+            Server::builder(&self.data).listen(&self.listen).advertise(&self.advertise).cluster(&self.cluster);
         let server = server.secret_file(&self.secret_file)?.start(kv_store::Store::default())?;
         server.group(Batches::GROUP).start(Batches::default())?;
         Ok(server.run_until_signal()?)

@@ -66,7 +66,7 @@ pub(crate) fn serve(
     cluster: &[String],
     cap: Option<usize>,
 ) -> Result<(), Failure> {
-    let _server = Server::open(directory)
+    let _server = Server::builder(directory)
         .listen(address)
         .cluster(cluster)
         .configure(|config| config.max_client_commands = cap.unwrap_or(config.max_client_commands))

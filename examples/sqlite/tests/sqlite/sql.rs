@@ -249,7 +249,7 @@ fn a_query_changes_nothing_and_a_view_sees_no_later_commit() {
 fn a_backup_contains_what_a_slow_reader_has_kept_in_the_wal() {
     let data = TempDir::new().unwrap();
     let start = |name: &str| {
-        let server = Server::open(data.path().join(name)).start(OnDisk::new(Database::open)).unwrap();
+        let server = Server::builder(data.path().join(name)).start(OnDisk::new(Database::open)).unwrap();
         server.with_timeout(crate::processes::PATIENCE)
     };
     let server = start("first");

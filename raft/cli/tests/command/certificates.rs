@@ -24,7 +24,7 @@ fn cli_authenticates_with_a_certificate() {
     let [server, server_key] = [path(Tls::SERVER), path(&format!("{}.key", Tls::SERVER))];
     let tls = Tls::from_pem_files(path("authority"), server, server_key).unwrap();
     let address = &free_addresses(1)[0];
-    let server = Server::open(path("data")).listen(address).tls(tls).start(()).unwrap();
+    let server = Server::builder(path("data")).listen(address).tls(tls).start(()).unwrap();
 
     let status = |more: &[&str]| {
         let mut command = Command::new(COMMAND);

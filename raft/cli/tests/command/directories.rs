@@ -126,7 +126,7 @@ fn cluster_is_recovered_from_one_of_three_data_directories() {
     assert!(made.code == 0 && made.output.contains("What to do next"), "{made:?}");
 
     let address = &free_addresses(1)[0];
-    let builder = Server::open(&new).listen(address).secret_file(cluster.secret_file()).unwrap();
+    let builder = Server::builder(&new).listen(address).secret_file(cluster.secret_file()).unwrap();
     cluster.servers.push(builder.start(()).unwrap());
     wait_until("it leads a cluster of its own", || cluster.run_against(address, &["status"]).code == 0);
 }
@@ -153,7 +153,7 @@ fn a_new_cluster_begins_with_a_backup() {
     assert!(again.code == 1 && again.errors.contains("is not empty"), "{again:?}");
 
     let address = &free_addresses(1)[0];
-    let builder = Server::open(&new).listen(address).secret_file(cluster.secret_file()).unwrap();
+    let builder = Server::builder(&new).listen(address).secret_file(cluster.secret_file()).unwrap();
     let server = builder.start(()).unwrap();
     server.group("orders").timeout(PATIENCE).start(()).unwrap().call(()).unwrap();
     wait_until("the new cluster is healthy", || cluster.run_against(address, &["status"]).code == 0);

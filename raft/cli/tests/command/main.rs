@@ -66,7 +66,7 @@ impl Cluster {
     }
 
     fn builder(&self, address: &str) -> ServerBuilder<()> {
-        let builder = Server::open(self.directory(address)).listen(address).timeout(PATIENCE);
+        let builder = Server::builder(self.directory(address)).listen(address).timeout(PATIENCE);
         builder.secret_file(self.secret_file()).unwrap().configure(|config| {
             config.tcp.overrides.max_backoff = Duration::from_millis(200);
             config.disk.segment_bytes = 1 << 20;

@@ -27,7 +27,7 @@ fn secrets_are_created_and_derived_and_status_needs_the_admin_role() {
     }
 
     let address = &free_addresses(1)[0];
-    let builder = Server::open(data.path().join("data"))
+    let builder = Server::builder(data.path().join("data"))
         .listen(address)
         .secret_file(data.path().join("cluster"))
         .unwrap();

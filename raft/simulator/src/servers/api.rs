@@ -236,7 +236,7 @@ pub(super) fn run_foreign_server(context: &Context, directory: &str, address: &s
 
 fn builder<S: State>(context: &Context, (host, directory): (usize, &str), address: &str) -> ServerBuilder<S> {
     let nodes = &context.plan.nodes;
-    Server::open(directory).listen(address).priority(priority(&context.plan, host)).insecure().configure(
+    Server::builder(directory).listen(address).priority(priority(&context.plan, host)).insecure().configure(
         |config| {
             (config.raft, config.node) = (nodes.config(NodeId(host as u64 + 1), 0), nodes.options());
             config.tcp.secret = secret(&context.plan, Role::Server);

@@ -26,7 +26,7 @@ fn run_server(
     joins: bool,
 ) -> Option<Result<(u64, u64), ServerError>> {
     let task = machine.start_process("server").spawn("main", move || {
-        let builder = Server::open(directory).listen(format!("{}:7000", ip(0, 1))).insecure();
+        let builder = Server::builder(directory).listen(format!("{}:7000", ip(0, 1))).insecure();
         let builder = if joins {
             builder.join(format!("{}:7001", ip(0, 1))).timeout(Duration::from_secs(1))
         } else {

@@ -49,7 +49,7 @@ pub enum RecoveryError {
     BackupDamaged(PathBuf, String),
     /// The directory does not contain the data of a member of a cluster.
     #[error(
-        "{} is not the directory of a member of a cluster: use the directories that were given to `Server::open`, \
+        "{} is not the directory of a member of a cluster: use the directories that were given to `Server::builder`, \
          and only those of members", .0.display()
     )]
     NoMember(PathBuf),

@@ -29,7 +29,7 @@ fn the_default_logger_writes_to_tracing() {
     log::set_logger(&Records).unwrap();
     log::set_max_level(log::LevelFilter::Info);
     let data = tempfile::tempdir().unwrap();
-    let _server = Server::open(data.path()).start(Words::default()).unwrap();
+    let _server = Server::builder(data.path()).start(Words::default()).unwrap();
     let expected = format!("INFO quorate: starting a new server with its data in {}", data.path().display());
     logging::flush();
     let records = RECORDS.lock().unwrap();

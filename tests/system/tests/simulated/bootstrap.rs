@@ -33,7 +33,7 @@ fn three_servers_create_a_cluster_and_continue_without_their_leader() {
 #[test]
 fn a_server_alone_is_a_cluster_and_keeps_its_state() {
     simulate(|| {
-        let open = || Server::open("/data").configure(|config| config.disk.segment_bytes = 64 << 10);
+        let open = || Server::builder("/data").configure(|config| config.disk.segment_bytes = 64 << 10);
         assert_eq!(start_one(open()).call(add("a")).unwrap(), 1);
         let server = start_one(open());
         assert_eq!(server.call(add("a")).unwrap(), 2);
@@ -66,7 +66,7 @@ fn invalid_member_lists_are_refused_with_advice() {
             ),
             (server().cluster(ON_MACHINES), "does not contain 127.0.0.1:7000"),
             (server().listen("0.0.0.0:7000").cluster(ON_MACHINES), "`advertise`"),
-            (Server::open("/data").join("10.0.0.1:7000"), "`listen`"),
+            (Server::builder("/data").join("10.0.0.1:7000"), "`listen`"),
             (server().take_over(), "`join`"),
         ] {
             assert_contains(&start_error(builder), advice);
@@ -155,7 +155,7 @@ fn a_server_with_another_secret_is_told_at_once() {
 fn a_public_address_without_a_secret_needs_consent() {
     simulate(|| {
         let open = || {
-            let builder = Server::open("/data").listen("0.0.0.0:0").advertise("127.0.0.1:0");
+            let builder = Server::builder("/data").listen("0.0.0.0:0").advertise("127.0.0.1:0");
             builder.configure(|config| config.disk.segment_bytes = 64 << 10)
         };
         let (error, log) = (start_error(open()), Log::default());

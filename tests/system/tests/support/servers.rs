@@ -25,7 +25,7 @@ pub(crate) fn server<S: State>(address: &str) -> ServerBuilder<S> {
 
 /// Returns the builder of a server with any directory.
 pub(crate) fn server_in<S: State>(directory: &Path, address: &str) -> ServerBuilder<S> {
-    let builder = Server::open(directory).listen(address).secret(secret()).logger(log::to_trace());
+    let builder = Server::builder(directory).listen(address).secret(secret()).logger(log::to_trace());
     builder.timeout(timeout()).configure(|config| {
         // Initial members wait a little longer than this before they create a cluster.
         config.tcp.overrides.max_backoff = 200 * MILLISECOND;
@@ -184,5 +184,7 @@ pub(crate) fn lone_server<S: State>() -> ServerBuilder<S> {
 
 /// Returns the builder of a server that does not listen, with any directory.
 pub(crate) fn lone_server_in<S: State>(directory: &Path) -> ServerBuilder<S> {
-    Server::open(directory).logger(log::to_trace()).configure(|config| config.disk.segment_bytes = 64 << 10)
+    Server::builder(directory)
+        .logger(log::to_trace())
+        .configure(|config| config.disk.segment_bytes = 64 << 10)
 }
