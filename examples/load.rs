@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use quorate::typed::CallError;
+use quorate::client::CallError;
 
 use crate::kv_store::{Command, Reply};
 

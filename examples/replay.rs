@@ -2,7 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 
-use quorate::typed::CallError;
+use quorate::client::CallError;
 
 /// Runs `code` from its beginning with the answers that are known so far. Returns its result, or the first
 /// question without an answer. When that answer is known, call this function again.

@@ -3,7 +3,7 @@
 
 use std::{error::Error, panic::resume_unwind, thread, time::Duration};
 
-use quorate::{Server, ServerBuilder, admin::ReplicaRole, server::ServerError, typed::State};
+use quorate::{Server, ServerBuilder, admin::ReplicaRole, server::ServerError, state::State};
 use tempfile::TempDir;
 
 /// Servers that keep the same state, and their data. The data are deleted in the end.

@@ -16,7 +16,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use quorate::{Client, Replicated, typed::CallError};
+use quorate::{Client, Replicated, client::CallError};
 use serde::{Deserialize, Serialize};
 
 /// An id has 41 bits for the time in milliseconds, which is enough for 69 years, 10 bits for the worker's

@@ -13,7 +13,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
 };
 
-use quorate::typed::{DatabaseError, SnapshotFile};
+use quorate::state::{DatabaseError, SnapshotFile};
 use redb::{StorageBackend, backends::FileBackend};
 
 const BLOCK_BYTES: u64 = 4096;

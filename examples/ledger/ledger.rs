@@ -5,7 +5,7 @@ mod file;
 
 use std::path::Path;
 
-use quorate::typed::{self, Commit, DatabaseError, DatabaseSnapshot, Digest, OnDiskStateMachine};
+use quorate::state::{self, Commit, DatabaseError, DatabaseSnapshot, Digest, OnDiskStateMachine};
 use redb::{
     Database, Durability, ReadTransaction, ReadableDatabase as _, ReadableTable as _, TableDefinition,
     WriteTransaction,
@@ -99,7 +99,7 @@ fn execute(transaction: &WriteTransaction, command: &Command) -> Result<i64, Dat
         balances.insert(account.as_str(), balance)?;
         let mut postings = transaction.open_table(POSTINGS)?;
         let number = postings.last()?.map_or(1, |(last, _)| last.value() + 1);
-        postings.insert(number, &*typed::encode(posting)?)?;
+        postings.insert(number, &*state::encode(posting)?)?;
     }
     Ok(balance)
 }

@@ -16,7 +16,7 @@ mod tests;
 
 use std::error::Error;
 
-use quorate::{Server, typed::OnDisk};
+use quorate::{Server, state::OnDisk};
 
 use ledger::{Command, Ledger, Posting};
 

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use quorate::typed::OnDisk;
+use quorate::state::OnDisk;
 use quorate_simulator::{
     Count, Random, Simulation,
     typed::{Done, Step, TypedWorkload, on_disk},

@@ -9,7 +9,7 @@ use std::{
 use quorate::{
     ServerBuilder, recovery,
     server::ServerError,
-    typed::{Commit, DatabaseSnapshot, OnDiskStateMachine as _},
+    state::{Commit, DatabaseSnapshot, OnDiskStateMachine as _},
 };
 
 use super::*;

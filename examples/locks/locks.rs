@@ -8,7 +8,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use quorate::{Replicated, Server, typed::CallError};
+use quorate::{Replicated, Server, client::CallError};
 use serde::{Deserialize, Serialize};
 
 /// A place in the queue for a lock. The first process in the queue holds the lock, so each holder has a

@@ -11,7 +11,7 @@
 
 use std::{collections::BTreeMap, thread, time::Duration};
 
-use quorate::{Replicated, typed::CallError};
+use quorate::{Replicated, client::CallError};
 use quorate_examples::kv_store::{Command, Reply, Store};
 use serde::{Deserialize, Serialize};
 

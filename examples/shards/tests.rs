@@ -11,7 +11,7 @@ use std::{
 };
 
 use linearizability::{Model, Operation, by_key, check};
-use quorate::{Replicated, typed::CallError};
+use quorate::{Replicated, client::CallError};
 use quorate_examples::{
     kv_store::{Command, Reply, Store},
     replay::replay,

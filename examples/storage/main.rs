@@ -13,8 +13,8 @@ use quorate::{
     NodeId, Replicated,
     consensus::{Config, Membership},
     node::{Node, Options},
+    state::{self, Typed},
     transport::MemNetwork,
-    typed::{self, Typed},
 };
 use serde::{Deserialize, Serialize};
 use slog::{Discard, Logger, o};
@@ -47,7 +47,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         let node = Node::start(config, Options::default(), state, storage, transport, logger)?;
 
         let outcome =
-            node.handle().propose(typed::encode(&name.to_owned())?).wait(Duration::from_secs(10))?;
+            node.handle().propose(state::encode(&name.to_owned())?).wait(Duration::from_secs(10))?;
         println!("Run {run}: {:?}", outcome.applied().ok_or("the name was not written")?);
         node.stop()?;
     }

@@ -6,8 +6,8 @@ use quorate::{
     NodeId,
     consensus::{Config, Membership},
     node::{Node, Options},
+    state::{Typed, encode},
     transport::MemNetwork,
-    typed::{Typed, encode},
 };
 use quorate_consensus::conformance;
 use slog::{Discard, Logger, o};

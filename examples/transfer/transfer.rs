@@ -13,7 +13,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate::{Group, Replicated, typed::CallError};
+use quorate::{Group, Replicated, client::CallError};
 use serde::{Deserialize, Serialize};
 
 /// The accounts of one group, and its part in unfinished transfers.

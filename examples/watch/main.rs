@@ -8,7 +8,7 @@ mod watch;
 
 use std::{error::Error, thread, time::Duration};
 
-use quorate::{Client, typed::CallError};
+use quorate::{Client, client::CallError};
 use quorate_examples::three_servers::ThreeServers;
 
 use watch::{Command, News, Store, next_news};

@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use quorate::{Client, Replicated, typed::CallError};
+use quorate::{Client, Replicated, client::CallError};
 use serde::{Deserialize, Serialize};
 
 /// Keys with values, and their latest changes, the oldest first.

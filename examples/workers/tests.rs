@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use quorate::{FencingToken, NodeId, Replicated, typed::CallError};
+use quorate::{FencingToken, NodeId, Replicated, client::CallError};
 use quorate_simulator::{
     Leadership, Random, Simulation,
     plan::{Action, AdminOp, Planned, Target, Via},

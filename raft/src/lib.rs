@@ -65,7 +65,7 @@
 //! # The three types of most programs
 //!
 //! - [`Replicated`] is your state, with its commands and replies. A state in a database implements
-//!   [`typed::OnDiskStateMachine`] instead.
+//!   [`state::OnDiskStateMachine`] instead.
 //! - A [`Server`] stores a replica of that state, and forms a cluster with the others by itself.
 //! - A [`Client`] uses the cluster from another program. It has the same methods for commands and reads.
 //!
@@ -122,8 +122,8 @@ mod replica;
 mod rpc;
 pub mod server;
 mod sessions;
+pub mod state;
 mod task;
-pub mod typed;
 
 use quorate_env::{self as env, group, health, overrides, util};
 #[doc(inline)]

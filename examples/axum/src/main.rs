@@ -17,7 +17,7 @@ use axum::{
     response::{IntoResponse, Response},
     routing::{get, post},
 };
-use quorate::{Replicated, Server, typed::CallError};
+use quorate::{Replicated, Server, client::CallError};
 use serde::{Deserialize, Serialize};
 use tokio::{net::TcpListener, task::spawn_blocking, time::timeout};
 

@@ -10,7 +10,7 @@ use std::{
     },
 };
 
-use quorate::typed::{Commit, DatabaseError, DatabaseSnapshot, Digest, OnDiskStateMachine, SnapshotFile};
+use quorate::state::{Commit, DatabaseError, DatabaseSnapshot, Digest, OnDiskStateMachine, SnapshotFile};
 use rusqlite::{Connection, ErrorCode, OptionalExtension as _};
 
 use crate::{Command, Reply, Sql, Value, sandbox::Sandbox};

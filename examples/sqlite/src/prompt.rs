@@ -5,10 +5,7 @@ use std::{
     io::{IsTerminal as _, stdin},
 };
 
-use quorate::{
-    Client,
-    typed::{CallError, OnDisk},
-};
+use quorate::{Client, client::CallError, state::OnDisk};
 use sqlite_example::{Command, Database, Value};
 
 use crate::input::Input;

@@ -68,8 +68,8 @@ use crate::{
     group::GroupId,
     metadata::ServerId,
     protocol::AdminCommand,
+    state::State,
     task::{block_on, join_all},
-    typed::State,
 };
 pub use crate::{
     group::MAIN_NAME as MAIN_GROUP,

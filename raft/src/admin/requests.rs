@@ -15,7 +15,7 @@ use super::{
 use crate::{
     NodeId,
     backup::{self, CopyError, Manifest, Output},
-    client::{ConnectionPool, GroupRef, Preference, Router, RpcError, value_in},
+    client::{CallError, ConnectionPool, GroupRef, Preference, Router, RpcError, value_in},
     env::{self, Instant, thread},
     group::GroupId,
     metadata::ServerId,
@@ -23,7 +23,6 @@ use crate::{
     protocol::{AdminCommand, AdminRequest, Request, Response},
     recovery::RecoveryError,
     task::{BoxFuture, block_on, block_on_timeout, join_all, timeout},
-    typed::CallError,
     util::{backoff::Backoff, tap::Tap},
 };
 

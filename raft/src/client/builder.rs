@@ -2,7 +2,7 @@
 
 use std::{marker::PhantomData, path::Path, sync::Arc, time::Duration};
 
-use super::{connection::ClusterPin, connection::ConnectionPool};
+use super::connection::{ClusterPin, ConnectionPool};
 use crate::transport::tcp::{Secret, SecretError, TcpOptions};
 
 /// Configures how a [`Client`](super::Client) or an [`Admin`](crate::admin::Admin) connects to its cluster.
@@ -78,7 +78,7 @@ impl<T> ClientBuilder<T> {
     ///
     /// Turn this off in a program whose commands depend on the replies to earlier ones, such as a transaction
     /// across groups. A restored cluster may lack the earlier commands. Calls then fail with
-    /// [`OtherCluster`](crate::typed::CallError::OtherCluster), and the program can begin again with a new
+    /// [`OtherCluster`](crate::client::CallError::OtherCluster), and the program can begin again with a new
     /// client.
     pub fn follow_restores(mut self, follows: bool) -> Self {
         self.follows_restores = follows;

@@ -18,13 +18,14 @@ use super::{
     session::{Call, CloseBarrier, Session},
 };
 use crate::{
+    client::CallError,
     env,
     group::GroupId,
     node::{Consistency, NodeStatus},
     protocol::Reply,
     replica::{ReadOptions, ReplicaSlot},
     sessions::{SessionOptions, SystemCommand},
-    typed::{self, CallError, State},
+    state::{self, State},
 };
 
 /// The default timeout of calls. It is long enough to elect a leader, and for a busy server to apply a
@@ -118,7 +119,7 @@ impl<S: State> Group<S> {
     /// as that answers. So put the nearest server first in the list.
     ///
     /// ```no_run
-    /// # use quorate::{Consistency, Replicated, Server, typed::CallError};
+    /// # use quorate::{Consistency, Replicated, Server, client::CallError};
     /// # fn example<R: Replicated>(server: &Server<R>) -> Result<(), CallError> {
     /// let copy = server.with_consistency(Consistency::Local).read(|state| state.clone())?;
     /// # drop(copy);
@@ -135,12 +136,12 @@ impl<S: State> Group<S> {
     /// weaken the consistency.
     ///
     /// Commands do wait while the state is cloned, so keep a [large state](crate::node::typed#large-states)
-    /// in persistent maps. A state [on disk](crate::typed::OnDiskStateMachine) is always read this way,
+    /// in persistent maps. A state [on disk](crate::state::OnDiskStateMachine) is always read this way,
     /// through its views. A server runs up to 16 such reads at a time, and further ones wait.
     ///
     /// ```no_run
     /// # use std::time::Duration;
-    /// # use quorate::{Replicated, Server, typed::CallError};
+    /// # use quorate::{Replicated, Server, client::CallError};
     /// # fn example<R: Replicated>(server: &Server<R>, yearly_report: fn(&R) -> String) -> Result<(), CallError> {
     /// let reports = server.with_background_reads().with_timeout(Duration::from_secs(60));
     /// let report = reports.read(yearly_report)?;
@@ -181,10 +182,10 @@ impl<S: State> Group<S> {
     /// handle and its clones go to the server in batches, also those of threads that each wait in `call`.
     pub fn call_async(&self, command: impl Borrow<S::Command>) -> Pending<S::Reply> {
         let decode = |reply| match reply {
-            Reply::User(reply) => typed::decode(&reply).map_err(|_| CallError::TypeMismatch),
+            Reply::User(reply) => state::decode(&reply).map_err(|_| CallError::TypeMismatch),
             _ => Err(CallError::TypeMismatch),
         };
-        match typed::encode_to_vec::<S::Command>(command.borrow(), usize::MAX) {
+        match state::encode_to_vec::<S::Command>(command.borrow(), usize::MAX) {
             Ok(command) => self.write(command, decode),
             // Nothing is sent, so this ends like a query that cannot be encoded.
             Err(error) => Reader::start(self, |_| async { Err(error.into()) }),
@@ -202,15 +203,15 @@ impl<S: State> Group<S> {
 
     /// Like [`query`](Self::query), but does not wait.
     pub fn query_async(&self, command: impl Borrow<S::Command>) -> Pending<S::Reply> {
-        let command = typed::encode(command.borrow());
-        Reader::start(self, |reader| async move { Ok(Ok(typed::decode(&reader.query(command?).await?)?)) })
+        let command = state::encode(command.borrow());
+        Reader::start(self, |reader| async move { Ok(Ok(state::decode(&reader.query(command?).await?)?)) })
     }
 
     /// Like [`query`](Self::query), but returns only when the reply differs from `seen`. This way, the
     /// program learns of a change at once, and does not have to poll:
     ///
     /// ```no_run
-    /// # use quorate::{Client, Replicated, typed::CallError};
+    /// # use quorate::{Client, Replicated, client::CallError};
     /// # fn example<R: Replicated>(client: &Client<R>, temperature: &R::Command, show: fn(&R::Reply)) -> Result<(), CallError> {
     /// let mut seen = client.query(temperature)?;
     /// loop {
@@ -241,11 +242,11 @@ impl<S: State> Group<S> {
 
     /// Like [`watch`](Self::watch), but does not wait.
     pub fn watch_async(&self, command: impl Borrow<S::Command>, seen: &S::Reply) -> Pending<S::Reply> {
-        let command = typed::encode(command.borrow());
-        let seen = typed::encode(seen);
+        let command = state::encode(command.borrow());
+        let seen = state::encode(seen);
         Reader::start(
             self,
-            |reader| async move { Ok(Ok(typed::decode(&reader.watch(command?, seen?).await?)?)) },
+            |reader| async move { Ok(Ok(state::decode(&reader.watch(command?, seen?).await?)?)) },
         )
     }
 
@@ -279,7 +280,7 @@ impl<S: State> Group<S> {
     ///
     /// ```no_run
     /// # use std::collections::VecDeque;
-    /// # use quorate::{Replicated, Server, typed::CallError};
+    /// # use quorate::{Replicated, Server, client::CallError};
     /// # #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
     /// # struct Queue(VecDeque<String>);
     /// # impl Replicated for Queue { type Command = (); type Reply = (); fn apply(&mut self, (): ()) {} }

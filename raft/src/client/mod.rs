@@ -5,6 +5,7 @@
 
 mod builder;
 mod connection;
+mod error;
 mod group;
 mod leadership;
 mod pending;
@@ -15,7 +16,9 @@ mod watermark;
 
 use std::{fmt, ops::Deref, sync::Arc, time::Duration};
 
-pub use self::{builder::ClientBuilder, group::Group, leadership::GroupLeadership, pending::Pending};
+pub use self::{
+    builder::ClientBuilder, error::CallError, group::Group, leadership::GroupLeadership, pending::Pending,
+};
 pub(crate) use self::{
     connection::{
         ClusterPin, Connection, ConnectionPool, Download, Forwarder, GroupRef, Preference, Router, RpcError,
@@ -25,7 +28,7 @@ pub(crate) use self::{
 };
 use self::{route::GroupRoute, session::CloseBarrier};
 pub use crate::sessions::SessionUsage;
-use crate::typed::State;
+use crate::state::State;
 
 /// Calls a cluster of [`Server`](crate::Server)s from a program that does not run a server itself. It
 /// dereferences to the [`Group`] of the cluster's main state, which has the methods for commands and reads.

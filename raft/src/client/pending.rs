@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use crate::typed::CallError;
+use crate::client::CallError;
 
 /// The result of a command, a read or an [operation](crate::admin::Operation) that is in progress. The
 /// methods whose names end with `_async` return it.

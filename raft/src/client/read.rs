@@ -22,6 +22,7 @@ use super::{
     session::Route as _,
 };
 use crate::{
+    client::CallError,
     env::{
         sync::{Mutex, MutexGuard, unlocked},
         thread,
@@ -29,8 +30,8 @@ use crate::{
     node::{Consistency, Outcome, RefusalReason, Ticket, internals::Completion},
     protocol::{BATCH_BYTES, Batch, GroupRequest, Read, ReadResult, Response, batch_len, is_batch_due},
     replica::{ReadFailure, ReadOptions, Replica},
+    state::State,
     task::{BoxFuture, block_on_timeout, sleep},
-    typed::{CallError, State},
     util::backoff::Backoff,
 };
 

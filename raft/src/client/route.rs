@@ -15,10 +15,10 @@ use super::{
     watermark::ReadWatermark,
 };
 use crate::{
+    client::CallError,
     node::{RefusalReason, StopReason, Ticket},
     protocol::{Batch, GroupRequest, Replies, Response},
-    replica::{Replica, ReplicaSlot},
-    typed::CallError,
+    replica::{CloseReason, Replica, ReplicaSlot},
     util::is_address,
 };
 
@@ -89,7 +89,10 @@ impl GroupRoute {
     }
 
     fn ended(&self) -> Option<CallError> {
-        self.slot.as_ref()?.ended()
+        Some(match self.slot.as_ref()?.ended()? {
+            CloseReason::Stopped => CallError::STOPPED,
+            CloseReason::GroupRemoved => CallError::GroupRemoved,
+        })
     }
 
     /// Returns the error that says what is wrong with each server. `None` if requests do not go to other

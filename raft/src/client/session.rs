@@ -29,6 +29,7 @@ use std::{
 use bytes::Bytes;
 
 use crate::{
+    client::CallError,
     env::{
         Instant, random_u64,
         sync::{Mutex, MutexGuard, unlocked},
@@ -40,7 +41,6 @@ use crate::{
     protocol::{BATCH_BYTES, Replies, Reply, batch_len, is_batch_due},
     sessions::{SessionCommand, SessionId, SessionOptions, SessionRefusal, SessionResponse},
     task::{block_on_timeout, wake_after},
-    typed::CallError,
     util::{
         backoff::{Backoff, RETRY_PAUSE},
         latch::{Latch, LatchGuard},

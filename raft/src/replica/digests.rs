@@ -18,7 +18,7 @@ use crate::{
     group::GroupId,
     log::internals::checksum,
     protocol::{ReplicaDigest, StateHash},
-    typed::UserState,
+    state::UserState,
     util::{blocking_pool::BlockingPool, millis},
 };
 
@@ -242,7 +242,7 @@ impl Digests {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::typed::state::InMemory;
+    use crate::state::erased::InMemory;
 
     const GROUP: GroupId = GroupId(7);
 

@@ -66,7 +66,7 @@ use crate::{
     error::ServerError,
     group::{GroupId, describe_group},
     node::{Failure, FailureCause, Method, UnknownCommand, internals::panic_message},
-    typed::DatabaseError,
+    state::DatabaseError,
 };
 
 /// A command and a message are cut off after this many bytes in a [`Failure`].

@@ -33,7 +33,7 @@ use crate::{
         FormatError, Reply, SessionCommand, SessionRefusal, SessionResponse, SessionTable, SessionUsage,
         SnapshotHeader, StoredSessions, SystemCommand, SystemState, stamp,
     },
-    typed::{Commit, DatabaseError, UserState},
+    state::{Commit, DatabaseError, UserState},
     util::{codec, list},
 };
 

@@ -28,8 +28,8 @@ use crate::{
     node::{BoxError, Outcome, Refusal, UnknownCommand},
     protocol::Rejection,
     sessions::{Reply, SystemState},
+    state::{DatabaseError, UserState},
     transport::tcp::TcpTransport,
-    typed::{DatabaseError, UserState},
     util::codec,
 };
 

@@ -27,7 +27,7 @@ pub(crate) use self::{
     metadata_cache::MetadataCache,
     reads::{ReadFailure, ReadOptions},
     replicas::{Replicas, Runtime, Suspended},
-    slot::ReplicaSlot,
+    slot::{CloseReason, ReplicaSlot},
     watchers::NextChange,
 };
 use self::{

@@ -22,7 +22,7 @@ use crate::{
     consensus::LogIndex,
     node::{Consistency, Handle, Outcome, RefusalReason, internals::Completion},
     protocol::ReadResult,
-    typed::UserState,
+    state::UserState,
     util::blocking_pool::BlockingPool,
 };
 

@@ -27,8 +27,8 @@ use crate::{
     error::ServerError,
     group::{GroupId, METADATA_NAME},
     node::{Component, Node, StopReason, internals::panic_message},
+    state::{DatabaseError, State, StateDir, UserState},
     transport::tcp::TcpTransport,
-    typed::{CallError, DatabaseError, State, StateDir, UserState},
 };
 
 /// How long [`ReplicaSlot::join`] waits for a start or a stop on another thread.
@@ -48,11 +48,18 @@ pub(crate) struct ReplicaSlot {
     changed: Condvar,
 }
 
+/// Why a group refuses all requests on this server.
+#[derive(Clone, Copy)]
+pub(crate) enum CloseReason {
+    Stopped,
+    GroupRemoved,
+}
+
 #[derive(Default)]
 struct SlotStatus {
     state: SlotState,
-    /// Why the group refuses all requests on this server. No replica starts then, but one may still run.
-    closed: Option<CallError>,
+    /// No replica starts in a closed slot, but one may still run.
+    closed: Option<CloseReason>,
     /// The last replica of the metadata or the main group, which has the status of a stopped server too.
     latest: Option<Arc<Replica>>,
 }
@@ -138,8 +145,8 @@ impl ReplicaSlot {
     }
 
     /// Returns why this group refuses all requests on this server, or `None` while it accepts them.
-    pub(crate) fn ended(&self) -> Option<CallError> {
-        self.status.lock().closed.clone()
+    pub(crate) fn ended(&self) -> Option<CloseReason> {
+        self.status.lock().closed
     }
 
     /// Returns the panic at which the start has failed.
@@ -204,8 +211,8 @@ impl ReplicaSlot {
     }
 
     /// Refuses all further requests for this reason, and tells the replica to stop.
-    pub(super) fn close(&self, reason: CallError) {
-        let is_removed = matches!(reason, CallError::GroupRemoved);
+    pub(super) fn close(&self, reason: CloseReason) {
+        let is_removed = matches!(reason, CloseReason::GroupRemoved);
         self.status.lock().closed.get_or_insert(reason);
         self.changed.notify_all();
         match self.replica() {

@@ -15,7 +15,7 @@ use crate::{
     node::{UnknownCommand, extension::Check},
     protocol::{ReadResult, VersionSupport},
     sessions::{FormatError, SessionCommand, SystemCommand},
-    typed::{self, DatabaseError, Digest, State},
+    state::{self, DatabaseError, Digest, State},
     util::codec,
 };
 
@@ -29,7 +29,7 @@ pub(super) struct StateType {
     /// Returns the version that has introduced an encoded command, as far as this program knows it.
     pub(super) introduced_in: fn(&[u8]) -> u32,
     /// Returns the state's reply to an encoded read-only command. The number is the limit of
-    /// [`typed::encode_within`].
+    /// [`state::encode_within`].
     pub(super) query: fn(&dyn Any, &[u8], usize) -> ReadResult,
     /// Encodes the whole state, with such a limit too.
     pub(super) encode: fn(&dyn Any, usize) -> ReadResult,
@@ -47,7 +47,7 @@ impl StateType {
             id: TypeId::of::<S>(),
             name: type_name::<S>(),
             version: S::VERSION,
-            introduced_in: |command| typed::decode(command).map_or(1, |command| S::introduced_in(&command)),
+            introduced_in: |command| state::decode(command).map_or(1, |command| S::introduced_in(&command)),
             query: query::<S>,
             encode: encode::<S>,
             digest: |view| view.downcast_ref().map_or(Ok(None), S::digest),
@@ -78,11 +78,11 @@ pub(super) fn user_command(command: &Bytes) -> Option<Bytes> {
 }
 
 fn query<S: State>(state: &dyn Any, command: &[u8], max_bytes: usize) -> ReadResult {
-    let (Some(state), Ok(command)) = (state.downcast_ref(), typed::decode_new_command(command)) else {
+    let (Some(state), Ok(command)) = (state.downcast_ref(), state::decode_new_command(command)) else {
         return ReadResult::UnknownCommand;
     };
     match S::query(state, &command)
-        .map(|reply| reply.map(|reply| typed::encode_within::<S::Reply>(reply, max_bytes)))
+        .map(|reply| reply.map(|reply| state::encode_within::<S::Reply>(reply, max_bytes)))
     {
         Ok(Some(Ok(reply))) => ReadResult::Value(reply),
         Ok(Some(Err(error))) => ReadResult::Failed(format!("the reply cannot be sent: {error}")),
@@ -112,14 +112,14 @@ fn check<S: State>(command: &Bytes) -> Result<(), UnknownCommand> {
             VersionSupport { known: S::VERSION, needed }.check().map_err(UnknownCommand::new)
         }
         Some(_) => Ok(()),
-        None => typed::decode_new_command::<S::Command>(command).map(drop).map_err(UnknownCommand::new),
+        None => state::decode_new_command::<S::Command>(command).map(drop).map_err(UnknownCommand::new),
     }
 }
 
 fn show<S: State>(command: &Bytes) -> String {
     let command = user_command(command).unwrap_or_default();
     let json = || {
-        let decoded: S::Command = typed::decode_command(&command).ok()?;
+        let decoded: S::Command = state::decode_command(&command).ok()?;
         // A few more bytes than are shown, so that the text is marked as cut off.
         let mut buffer = [0; TEXT_BYTES + 4];
         let mut rest = &mut buffer[..];

@@ -26,8 +26,8 @@ use crate::{
     protocol::{BATCH_BYTES, Batch, GroupRequest, Read, ReadResult, Reply, Response, reply_size},
     replica::{NextChange, ReadFailure, ReadOptions, Replica, Replicas},
     sessions::SessionResponse,
+    state::EncodingError,
     task::{timeout, until},
-    typed::EncodingError,
 };
 
 /// The maximum number of bytes in a response besides the user's data.

@@ -28,8 +28,8 @@ use crate::{
     repair::{Repairer, Scrubber},
     replica::{GroupConfig, MetadataCache, Replica, ReplicaSlot, Replicas, Runtime},
     rpc::{AdmissionControl, Dispatcher, RpcServer, RpcService},
+    state::State,
     transport::tcp::{Identity, TcpError, TcpTransport},
-    typed::State,
     util::{
         latch::{Latch, LatchGuard},
         resource_errors::is_exhausted,

@@ -16,8 +16,8 @@ use crate::{
     log::DiskOptions,
     logging::{self, default_logger},
     node::Options,
+    state::State,
     transport::tcp::{Secret, SecretError, TcpOptions},
-    typed::State,
 };
 
 /// Configures a server. [`Server::builder`] returns one with defaults that suit most programs, and

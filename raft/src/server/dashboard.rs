@@ -11,7 +11,7 @@ use super::{Server, ServerBuilder, builder::Settings};
 use crate::{
     dashboard::{Dashboard, Pages},
     error::ServerError,
-    typed::State,
+    state::State,
 };
 
 impl<R> ServerBuilder<R> {

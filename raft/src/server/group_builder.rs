@@ -12,8 +12,8 @@ use crate::{
     group::{GroupId, MAIN_NAME, METADATA_NAME},
     metadata::{GroupChange, MetadataCommand},
     node::{StopReason, internals::ThreadRole},
-    replica::{GroupConfig, ReplicaSlot, Replicas},
-    typed::{CallError, State},
+    replica::{CloseReason, GroupConfig, ReplicaSlot, Replicas},
+    state::State,
 };
 
 /// The maximum length of a group's name in bytes.
@@ -130,8 +130,8 @@ impl GroupBuilder {
                 self.replicas.register(ReplicaSlot::new(group, name, self.config.clone(), state(name)))?;
             match slot.ended() {
                 None => Ok(Group::local(slot, &self.pool)),
-                Some(CallError::GroupRemoved) => Err(removed_meanwhile(name)),
-                Some(_) => Err(ServerError::Stopped(StopReason::Requested)),
+                Some(CloseReason::GroupRemoved) => Err(removed_meanwhile(name)),
+                Some(CloseReason::Stopped) => Err(ServerError::Stopped(StopReason::Requested)),
             }
         };
         self.names.iter().zip(groups).map(open).collect()

@@ -63,7 +63,7 @@ use crate::{
     metrics::Metrics,
     node::{StopReason, internals::ThreadRole},
     replica::Replicas,
-    typed::State,
+    state::State,
 };
 pub use crate::{error::ServerError, replica::GroupConfig};
 

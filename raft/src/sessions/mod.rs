@@ -20,7 +20,7 @@
 //! A lost connection does not end a session. The cluster refuses commands of a session that has ended. The
 //! client then opens another session and sends the command again, without an error for its user. There is one
 //! exception: if an earlier attempt may have been applied before the session ended, it is no longer possible
-//! to find out. Then the user gets [`CallError::Unknown`](crate::typed::CallError::Unknown).
+//! to find out. Then the user gets [`CallError::Unknown`](crate::client::CallError::Unknown).
 //!
 //! # Limits
 //! There is a maximum number of sessions, and a maximum of bytes for their stored responses:
@@ -28,7 +28,7 @@
 //! | there is no room for | what happens | what its client may see |
 //! |---|---|---|
 //! | a session | the least recently used session ends | an unknown outcome, only if it was repeating a command |
-//! | a response | the largest response is discarded, but the nodes remember that its command was applied | [`ReplyDiscarded`](crate::typed::CallError::ReplyDiscarded), only if it sends that command again |
+//! | a response | the largest response is discarded, but the nodes remember that its command was applied | [`ReplyDiscarded`](crate::client::CallError::ReplyDiscarded), only if it sends that command again |
 //!
 //! In no case is a command applied twice. The guide (`docs/guide/limits.md`) has the numbers.
 //!
@@ -48,9 +48,8 @@ mod table;
 pub(crate) mod tests;
 
 pub use self::table::SessionUsage;
-pub use command::FormatError;
 pub(crate) use command::stamp;
-pub use command::{SessionCommand, SessionId, SessionOptions};
+pub use command::{FormatError, SessionCommand, SessionId, SessionOptions};
 pub use response::{Reply, SessionRefusal, SessionResponse};
 pub(crate) use system::{SnapshotHeader, SystemCommand, SystemState};
 pub(crate) use table::{SessionTable, StoredSessions};

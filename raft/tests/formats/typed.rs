@@ -6,7 +6,7 @@ use quorate::{
     Replicated,
     consensus::EntryId,
     node::StateMachine,
-    typed::{self, Typed},
+    state::{self, Typed},
 };
 use serde::{Deserialize, Serialize};
 
@@ -57,7 +57,7 @@ fn values_of_every_version_decode_unchanged() {
         assert!(lines.len() > 4, "{file}");
         for (name, bytes) in lines {
             if let Some((_, command)) = commands.iter().find(|(known, _)| *known == name) {
-                assert_eq!(typed::decode::<Command>(&bytes).as_ref(), Ok(command), "{file}: {name}");
+                assert_eq!(state::decode::<Command>(&bytes).as_ref(), Ok(command), "{file}: {name}");
             } else {
                 let mut restored = Typed::<Names>::default();
                 restored.restore(EntryId::ZERO, &mut &bytes[..]).unwrap();
@@ -69,7 +69,7 @@ fn values_of_every_version_decode_unchanged() {
 
 /// Today's bytes are those of the latest version.
 fn check_values() {
-    let encode = |(name, command)| (name, typed::encode(&command).unwrap().to_vec());
+    let encode = |(name, command)| (name, state::encode(&command).unwrap().to_vec());
     let mut today: Vec<_> = commands().into_iter().map(encode).collect();
     let mut state = Vec::new();
     Typed::new(names()).snapshot()(&mut state).unwrap();

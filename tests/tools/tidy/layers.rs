@@ -6,7 +6,7 @@ use super::{
 };
 
 /// The modules in `raft/src`, from the lowest layer to the highest. A module may import only earlier ones.
-const LAYERS: &str = "task sessions typed metadata protocol error data_dir backup recovery repair replica client admin cluster rpc \
+const LAYERS: &str = "task sessions state metadata protocol error data_dir backup recovery repair replica client admin cluster rpc \
     dashboard server internals";
 
 /// Returns the code of a file without comments, and without the tests at its end.

@@ -10,7 +10,7 @@ pub(super) enum LoadError {
     Io(#[from] io::Error),
     /// Our client has given up.
     #[error(transparent)]
-    Call(#[from] quorate::typed::CallError),
+    Call(#[from] quorate::client::CallError),
     /// There is no connection to etcd.
     #[error("etcd cannot be reached: {0}")]
     Channel(#[from] tonic::transport::Error),

@@ -196,14 +196,14 @@ fn measure(
         Case::Bursts | Case::CappedBursts => (Load::Command, Command::Sleep(20)),
     };
     let (is_bursts, cheap) =
-        (matches!(case, Case::Bursts | Case::CappedBursts), quorate::typed::encode(&Command::Sleep(0))?);
+        (matches!(case, Case::Bursts | Case::CappedBursts), quorate::state::encode(&Command::Sleep(0))?);
     // The call returns when the requests of the previous measurement are done. It also opens the session
     // of the modest client.
     let client = cluster.client().with_timeout(BURST_TIME);
     client.call(Command::Get(0))?;
-    let (command, before, begin) = (&quorate::typed::encode(&command)?, cluster.leader()?, Instant::now());
+    let (command, before, begin) = (&quorate::state::encode(&command)?, cluster.leader()?, Instant::now());
     let clients = Clients {
-        address: &before.address,
+        address: before.address.as_deref().ok_or("the leader does not listen")?,
         load,
         command,
         depth,

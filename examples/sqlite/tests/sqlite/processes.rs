@@ -12,12 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use quorate::{
-    Client,
-    admin::Admin,
-    transport::tcp::Secret,
-    typed::{OnDisk, OnDiskStateMachine as _},
-};
+use quorate::{Client, admin::Admin, transport::tcp::Secret, state::{OnDisk, OnDiskStateMachine as _}};
 use quorate_simulator::Random;
 use sqlite_example::{Command, Database, Sql, Value};
 

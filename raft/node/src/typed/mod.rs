@@ -59,7 +59,7 @@
 //! Neither matters for a state of a few tens of megabytes. For a larger state, keep its parts in persistent
 //! maps (crates `rpds` and `imbl`, with their feature `serde`). Their clones share memory with the original.
 //! If even writing the whole state takes too long, keep it in a database, and implement
-//! `quorate::typed::OnDiskStateMachine` instead.
+//! `quorate::state::OnDiskStateMachine` instead.
 //!
 //! # Which types
 //! Commands, replies and states are encoded in [CBOR](https://www.rfc-editor.org/rfc/rfc8949), with the names

@@ -5,11 +5,11 @@ use std::{any::Any, collections::BTreeMap, sync::Arc, time::Duration};
 use quorate::{
     Client, Consistency, Group, GroupId, NodeId, Server, ServerBuilder,
     admin::{Admin, AdminError, GroupStatus, ServerStatus},
-    client::{ClientBuilder, GroupLeadership, SessionUsage},
+    client::{CallError, ClientBuilder, GroupLeadership, SessionUsage},
     node::{NodeStatus, StopReason},
     server::ServerError,
+    state::{OnDisk, State},
     transport::tcp::{Role, Secret},
-    typed::{CallError, OnDisk, State},
 };
 use slog::Logger;
 

@@ -16,8 +16,8 @@ use quorate::{
     },
     log::{DiskLog, DiskOptions, DiskStorage},
     node::{BoxError, Handle, Node, Outcome, StateMachine, StopReason, Ticket},
+    state::{self, OnDiskStateMachine as _},
     transport::{Inbox as _, Transport},
-    typed::{self, OnDiskStateMachine as _},
 };
 
 use super::{
@@ -84,7 +84,7 @@ impl StateMachine for Ledger {
     }
 
     fn snapshot(&self) -> WriteSnapshotFn {
-        let bytes = typed::encode(&self.contents).unwrap_or_default();
+        let bytes = state::encode(&self.contents).unwrap_or_default();
         Box::new(move |output| output.write_all(&bytes))
     }
 
@@ -92,20 +92,20 @@ impl StateMachine for Ledger {
         self.last = last;
         let mut bytes = Vec::new();
         snapshot.read_to_end(&mut bytes)?;
-        self.contents = typed::decode(&bytes)?;
+        self.contents = state::decode(&bytes)?;
         Ok(())
     }
 
     fn end_batch(&mut self) -> Result<(), BoxError> {
         let Some(database) = &mut self.database else { return Ok(()) };
-        database.store(&self.contents, &typed::encode(&self.last)?)
+        database.store(&self.contents, &state::encode(&self.last)?)
     }
 
     fn recover(&mut self) -> Result<Option<EntryId>, BoxError> {
         let Some(database) = &self.database else { return Ok(None) };
         self.contents = database.view()?;
         if let Some(last) = database.metadata(0)? {
-            self.last = typed::decode(&last)?;
+            self.last = state::decode(&last)?;
         }
         Ok(Some(self.last))
     }

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use quorate::{admin::AdminError, typed::CallError};
+use quorate::{admin::AdminError, client::CallError};
 
 use super::{
     Abort, Step, TICK,

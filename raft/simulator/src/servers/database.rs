@@ -19,7 +19,7 @@ use std::{
 use bytes::{Buf as _, Bytes};
 use quorate::{
     log::{File, OpenMode},
-    typed::{self, Commit, DatabaseError, DatabaseSnapshot, Digest, OnDiskStateMachine, SnapshotFile},
+    state::{self, Commit, DatabaseError, DatabaseSnapshot, Digest, OnDiskStateMachine, SnapshotFile},
 };
 use serde::{Deserialize, Serialize};
 
@@ -84,14 +84,14 @@ impl Log {
             && let Some((record, after)) = rest.split_at_checked(usize::try_from(length)?)
             && log.checksum_of(record) == checksum
         {
-            records.push(typed::decode(record)?);
+            records.push(state::decode(record)?);
             (log.end, log.checksum, rest) = (log.end + 16 + length, checksum, after);
         }
         Ok((log, records))
     }
 
     fn append(&mut self, record: &Record) -> Result<(), DatabaseError> {
-        let record = typed::encode(record)?;
+        let record = state::encode(record)?;
         let (length, checksum) = (record.len() as u64, self.checksum_of(&record));
         self.file
             .write_all_at(&[&length.to_le_bytes(), &checksum.to_le_bytes(), &*record].concat(), self.end)?;
@@ -249,14 +249,14 @@ impl<const VERSION: u32> OnDiskStateMachine for Database<VERSION> {
             let read_at = move |buffer: &mut [u8], offset| file.read_exact_at(buffer, offset);
             return Ok(DatabaseSnapshot::Files(vec![SnapshotFile::new(FILE_NAME, self.log.end, read_at)]));
         }
-        let bytes = typed::encode(&(self.contents.clone(), self.contents.blob.padding()))?;
+        let bytes = state::encode(&(self.contents.clone(), self.contents.blob.padding()))?;
         Ok(DatabaseSnapshot::Stream(Box::new(move |output| load::write_slowly(&bytes, output))))
     }
 
     fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), DatabaseError> {
         let mut bytes = Vec::new();
         snapshot.read_to_end(&mut bytes)?;
-        (self.contents, _) = typed::decode::<(Contents, Blob)>(&bytes)?;
+        (self.contents, _) = state::decode::<(Contents, Blob)>(&bytes)?;
         let (positions, blob) = (self.contents.positions.clone(), Some(self.contents.blob.clone()));
         self.transaction = Some(Transaction { positions, blob, rejection: None });
         Ok(())

@@ -9,7 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use quorate::{Replicated, typed::Digest};
+use quorate::{Replicated, state::Digest};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::{

@@ -3,7 +3,7 @@
 use std::{any::Any, io::Read, path::Path, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use quorate::typed::{Commit, DatabaseError, DatabaseSnapshot, Digest, OnDisk, OnDiskStateMachine};
+use quorate::state::{Commit, DatabaseError, DatabaseSnapshot, Digest, OnDisk, OnDiskStateMachine};
 
 use super::erased::{decoded, encoded};
 

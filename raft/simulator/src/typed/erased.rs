@@ -6,7 +6,8 @@ use std::{any::Any, time::Duration};
 use bytes::Bytes;
 use quorate::{
     NodeId, Replicated,
-    typed::{self, CallError, EncodingError, OnDisk, OnDiskStateMachine, State},
+    client::CallError,
+    state::{self, EncodingError, OnDisk, OnDiskStateMachine, State},
 };
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -91,7 +92,7 @@ impl Typed {
                 "the earlier program must keep its state in the same place, and must not have a later version",
             );
         }
-        let decode = |command: &[u8]| typed::decode_command::<S::Command>(command).map(drop);
+        let decode = |command: &[u8]| state::decode_command::<S::Command>(command).map(drop);
         self.0.set_earlier(Earlier { state, version: S::VERSION, decode });
         self
     }
@@ -157,7 +158,7 @@ pub(crate) trait AnyState: Send {
     fn next_deadline(&self) -> Option<Duration>;
     fn begin_version(&mut self, version: u32);
     fn begin_epoch(&mut self, epoch: u64);
-    fn digest(&self) -> Option<typed::Digest>;
+    fn digest(&self) -> Option<state::Digest>;
     fn encode(&self) -> Bytes;
     fn restore(&mut self, snapshot: &Bytes);
     fn as_any(&self) -> &dyn Any;
@@ -181,7 +182,7 @@ pub(crate) trait AnyTypedWorkload {
     fn command_text(&self, command: &Bytes) -> String;
     fn reply_text(&self, reply: &Bytes) -> String;
     /// Returns the digest of a reply as the clients decode it.
-    fn reply_digest(&self, reply: &Bytes) -> Option<typed::Digest>;
+    fn reply_digest(&self, reply: &Bytes) -> Option<state::Digest>;
 }
 
 struct InMemory<R>(R);
@@ -215,7 +216,7 @@ impl<R: Replicated> AnyState for InMemory<R> {
         self.0.begin_epoch(epoch);
     }
 
-    fn digest(&self) -> Option<typed::Digest> {
+    fn digest(&self) -> Option<state::Digest> {
         Replicated::digest(&self.0)
     }
 
@@ -283,7 +284,7 @@ impl<W: TypedWorkload> AnyTypedWorkload for ErasedWorkload<W> {
 
     fn extreme_variant(&self, command: &Bytes, random: &mut Random) -> Option<Bytes> {
         let command: <W::State as State>::Command = decoded(command);
-        typed::encode(&extreme::variant(&command, random)?).ok()
+        state::encode(&extreme::variant(&command, random)?).ok()
     }
 
     fn check(&self, state: &dyn Any) -> Result<(), String> {
@@ -302,8 +303,8 @@ impl<W: TypedWorkload> AnyTypedWorkload for ErasedWorkload<W> {
         text::<<W::State as State>::Command>(command)
     }
 
-    fn reply_digest(&self, reply: &Bytes) -> Option<typed::Digest> {
-        typed::Digest::of(&decoded::<<W::State as State>::Reply>(reply)).ok()
+    fn reply_digest(&self, reply: &Bytes) -> Option<state::Digest> {
+        state::Digest::of(&decoded::<<W::State as State>::Reply>(reply)).ok()
     }
 
     fn reply_text(&self, reply: &Bytes) -> String {
@@ -314,18 +315,18 @@ impl<W: TypedWorkload> AnyTypedWorkload for ErasedWorkload<W> {
 /// Returns the value as JSON, because replicated types do not have to implement `Debug`. If JSON cannot
 /// express it, returns its length.
 fn text<T: Serialize + DeserializeOwned>(bytes: &Bytes) -> String {
-    let json = typed::decode::<T>(bytes).ok().and_then(|value| serde_json::to_string(&value).ok());
+    let json = state::decode::<T>(bytes).ok().and_then(|value| serde_json::to_string(&value).ok());
     json.map_or_else(|| format!("{} bytes", bytes.len()), |json| json.chars().take(TEXT_MAX).collect())
 }
 
 pub(super) fn encoded<T: Serialize + DeserializeOwned>(value: &T) -> Bytes {
-    let encoded = typed::encode(value);
+    let encoded = state::encode(value);
     encoded
         .unwrap_or_else(|error| fail(&format!("a command, a reply or the state cannot be encoded: {error}")))
 }
 
 pub(super) fn decoded<T: DeserializeOwned>(bytes: &Bytes) -> T {
-    let decoded = typed::decode(bytes);
+    let decoded = state::decode(bytes);
     decoded.unwrap_or_else(|error| {
         fail(&format!("a command, a reply or the state does not come back from its bytes: {error}"))
     })

@@ -59,8 +59,8 @@
 //! have released, keep its state type in your tests, and pass its initial state to [`Typed::updated_from`].
 //!
 //! # States on disk
-//! For an [`OnDiskStateMachine`](quorate::typed::OnDiskStateMachine), set [`TypedWorkload::State`] to
-//! [`OnDisk`](quorate::typed::OnDisk), and call [`on_disk()`] instead of [`typed()`].
+//! For an [`OnDiskStateMachine`](quorate::state::OnDiskStateMachine), set [`TypedWorkload::State`] to
+//! [`OnDisk`](quorate::state::OnDisk), and call [`on_disk()`] instead of [`typed()`].
 
 mod database;
 mod erased;
@@ -70,11 +70,7 @@ mod tests;
 
 use std::time::Duration;
 
-use quorate::{
-    FencingToken, NodeId,
-    node::Consistency,
-    typed::{CallError, State},
-};
+use quorate::{FencingToken, NodeId, client::CallError, node::Consistency, state::State};
 
 use super::random::Random;
 pub(crate) use database::{AnyDatabase, AnyView};
@@ -86,7 +82,7 @@ pub use erased::{Typed, on_disk, typed};
 /// A workload must be as deterministic as the state itself. It may use no other random numbers than those of
 /// the [`Random`] that it is given.
 pub trait TypedWorkload: 'static {
-    /// A [`Replicated`](quorate::Replicated) type, or [`OnDisk`](quorate::typed::OnDisk).
+    /// A [`Replicated`](quorate::Replicated) type, or [`OnDisk`](quorate::state::OnDisk).
     type State: State;
 
     /// Returns the initial state of every node.

@@ -11,11 +11,11 @@ use super::{
     router::{Preference, Router},
 };
 use crate::{
+    client::CallError,
     env::sync::Mutex,
     group::GroupId,
     node::{Outcome, RefusalReason, Ticket, internals::Completion},
     protocol::{GroupRequest, PeerRequest, Response},
-    typed::CallError,
 };
 
 /// The maximum number of groups for which a server remembers where they run. It forgets the oldest groups

@@ -11,10 +11,10 @@ use std::sync::Arc;
 
 use super::stream::RpcResult;
 use crate::{
+    client::CallError,
     env::sync::Mutex,
     group::{GroupId, MAIN_NAME},
     protocol::Response,
-    typed::CallError,
 };
 
 /// The name of a group, and what is known about its id.

@@ -21,6 +21,7 @@ use super::{
     stream::{OnResponse, Outgoing, QUEUED_MAX, RpcResult, Stream},
 };
 use crate::{
+    client::CallError,
     env::{
         sync::{Mutex, MutexGuard},
         thread,
@@ -33,7 +34,6 @@ use crate::{
     protocol::{Request, Response},
     task::timeout,
     transport::tcp::{Role, TcpOptions},
-    typed::CallError,
 };
 
 /// A write fails if the server accepts no byte for this time, although it sends pongs.

@@ -35,12 +35,12 @@ use super::{
     stream::{CHECK_INTERVAL, OnResponse, RpcResult},
 };
 use crate::{
+    client::CallError,
     env::{Instant, sync::Mutex},
     group::GroupId,
     node::{Outcome, RefusalReason, Ticket, internals::Completion},
     protocol::{GroupRequest, Read, Request, Response, Topology},
     task::wake_after,
-    typed::CallError,
 };
 
 /// The interval at which a router that is in use asks for the leader and the members of the cluster.

@@ -13,6 +13,7 @@ use std::{
 
 use super::cluster_pin::ClusterPin;
 use crate::{
+    client::CallError,
     consensus::LogIndex,
     env::{
         Instant,
@@ -29,7 +30,6 @@ use crate::{
     },
     protocol::{self, BATCH_MAX, GroupRequest, Replies, Request, Response},
     task::wake_after,
-    typed::CallError,
 };
 
 /// The interval at which a client checks a server that owes responses. Silence is counted in checks and not

@@ -13,7 +13,7 @@ use crate::{
     logging,
     replica::Failures,
     server::format_tests,
-    typed::{State, StateDirs},
+    state::{State, StateDirs},
 };
 
 /// What the replicas of one server share.

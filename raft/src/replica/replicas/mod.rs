@@ -10,8 +10,8 @@ use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 use slog::error;
 
 use super::{
-    Digests, Failures, GroupConfig, MetadataCache, Replica, ReplicaSlot, reads::read_threads, slot::HUNG,
-    versions::Versions,
+    CloseReason, Digests, Failures, GroupConfig, MetadataCache, Replica, ReplicaSlot, reads::read_threads,
+    slot::HUNG, versions::Versions,
 };
 use crate::{
     consensus::{NodeId, StorageError},
@@ -27,8 +27,8 @@ use crate::{
         internals::{Completion, check_settings},
     },
     protocol::Topology,
+    state::StateDirs,
     transport::{Transport as _, tcp::TcpTransport},
-    typed::{CallError, StateDirs},
     util::{blocking_pool::BlockingPool, latch::LatchGuard},
 };
 
@@ -176,7 +176,7 @@ impl Replicas {
         if let Some(metadata) = self.get(GroupId::METADATA) {
             metadata.node.fail(reason.clone());
         }
-        self.main.close(CallError::STOPPED);
+        self.main.close(CloseReason::Stopped);
     }
 
     /// Returns where a group runs, for its clients.
@@ -265,7 +265,7 @@ impl Replicas {
         if !self.metadata.snapshot().groups.was_removed(group) {
             return slot.reconcile(&self.metadata, |spec| self.start(&slot, spec));
         }
-        slot.close(CallError::GroupRemoved);
+        slot.close(CloseReason::GroupRemoved);
         // It no longer matters whether the replica had stopped by itself.
         let _reason = slot.join(true);
         if !slot.is_empty() {
@@ -336,7 +336,7 @@ impl Replicas {
         drop(runtime);
         let slots = self.slots();
         for slot in &slots {
-            slot.close(CallError::STOPPED);
+            slot.close(CloseReason::Stopped);
         }
         let mut failed = Ok(());
         let mut hung = Ok(());

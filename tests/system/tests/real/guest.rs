@@ -9,7 +9,7 @@ use std::{
     thread,
 };
 
-use quorate::{Client, Server, node::RefusalReason, transport::tcp::Secret, typed::CallError};
+use quorate::{Client, Server, client::CallError, node::RefusalReason, transport::tcp::Secret};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::support::*;

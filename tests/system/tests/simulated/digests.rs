@@ -11,7 +11,7 @@ use std::{
 use quorate::{
     Group, NodeId, Replicated, Server,
     admin::{Admin, Comparison},
-    typed::Digest,
+    state::Digest,
 };
 use serde::{Deserialize, Serialize};
 

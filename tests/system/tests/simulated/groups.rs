@@ -3,10 +3,10 @@
 use quorate::{
     Group, GroupId, LeadershipChange, NodeId, Server,
     admin::AdminError,
+    client::CallError,
     consensus::Membership,
     log::{DiskLog, DiskOptions},
     server::ServerError,
-    typed::CallError,
 };
 
 use crate::support::*;

@@ -3,7 +3,7 @@
 use std::{cell::Cell, panic, time::Duration};
 
 use quorate::{
-    Replicated, Server, admin::ConditionKind, node::StopReason, server::ServerError, typed::CallError,
+    Replicated, Server, admin::ConditionKind, client::CallError, node::StopReason, server::ServerError,
 };
 use serde::{Deserialize, Serialize};
 

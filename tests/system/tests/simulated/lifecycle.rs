@@ -8,7 +8,7 @@ use quorate::{
     consensus::Membership,
     logging::Level,
     node::StopReason,
-    typed::{DatabaseError, OnDisk},
+    state::{DatabaseError, OnDisk},
 };
 use quorate_simulator::os::{Link, file_system};
 

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use quorate::{Replicated, Server, internals::env::random_u64, typed::CallError};
+use quorate::{Replicated, Server, client::CallError, internals::env::random_u64};
 use quorate_simulator::{
     Random,
     disk::Unsynced,

@@ -10,8 +10,8 @@ use std::{
 use quorate::{
     Consistency, Group, GroupId, Replicated, Server,
     internals::sessions::SessionCommand,
+    state::{self, Commit, DatabaseError, DatabaseSnapshot, OnDisk, OnDiskStateMachine, State},
     transport::tcp::TcpOptions,
-    typed::{self, Commit, DatabaseError, DatabaseSnapshot, OnDisk, OnDiskStateMachine, State},
 };
 use quorate_simulator::os::{Process, fs};
 use serde::{Deserialize, Serialize};
@@ -188,7 +188,7 @@ fn a_timestamp_that_a_client_has_written_ends_no_session() {
         let addresses = addresses::<2>();
         let _servers = cluster(&addresses);
         let repeated = Repeated::send(&addresses, Some(secret()), GroupId::MAIN, &add("a"));
-        let mut forged = SessionCommand::Plain(typed::encode(&add("b")).unwrap()).encode().to_vec();
+        let mut forged = SessionCommand::Plain(state::encode(&add("b")).unwrap()).encode().to_vec();
         let options = TcpOptions { secret: Some(secret()), ..TcpOptions::default() };
         // One of the two servers forwards the command to the leader. The timestamp has a term, and milliseconds.
         for (address, term) in addresses.chunks(1).zip(100_u64..) {
@@ -210,7 +210,7 @@ impl Stored {
     fn open(directory: &Path) -> Result<Self, DatabaseError> {
         let path = directory.join("tokens");
         let (tokens, metadata) =
-            if exists(&path) { typed::decode(&fs::read(&path)?)? } else { Default::default() };
+            if exists(&path) { state::decode(&fs::read(&path)?)? } else { Default::default() };
         Ok(Self { path, tokens, metadata })
     }
 }
@@ -244,7 +244,7 @@ impl OnDiskStateMachine for Stored {
     }
 
     fn sync(&mut self) -> Result<(), DatabaseError> {
-        write(&self.path, &typed::encode(&(self.tokens.clone(), self.metadata.clone()))?);
+        write(&self.path, &state::encode(&(self.tokens.clone(), self.metadata.clone()))?);
         Ok(())
     }
 
@@ -253,14 +253,14 @@ impl OnDiskStateMachine for Stored {
     }
 
     fn snapshot(&self) -> Result<DatabaseSnapshot, DatabaseError> {
-        let tokens = typed::encode(&self.tokens)?;
+        let tokens = state::encode(&self.tokens)?;
         Ok(DatabaseSnapshot::Stream(Box::new(move |output| output.write_all(&tokens))))
     }
 
     fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), DatabaseError> {
         let mut bytes = Vec::new();
         snapshot.read_to_end(&mut bytes)?;
-        self.tokens = typed::decode(&bytes)?;
+        self.tokens = state::decode(&bytes)?;
         Ok(())
     }
 }

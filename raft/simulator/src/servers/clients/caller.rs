@@ -7,7 +7,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use quorate::{Consistency, internals::env::Instant, typed::CallError};
+use quorate::{Consistency, client::CallError, internals::env::Instant};
 
 use super::workload::describe;
 use crate::{

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate::{node::RefusalReason, typed::CallError};
+use quorate::{client::CallError, node::RefusalReason};
 
 use super::caller::{Before, Caller};
 use crate::{

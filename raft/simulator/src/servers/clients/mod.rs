@@ -14,7 +14,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use quorate::{Consistency, typed::CallError};
+use quorate::{Consistency, client::CallError};
 
 use self::caller::Step;
 use super::{

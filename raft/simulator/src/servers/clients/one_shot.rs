@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use quorate::typed::CallError;
+use quorate::client::CallError;
 
 use super::{caller::Caller, programs, spawn_remote};
 use crate::{

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate::typed::CallError;
+use quorate::client::CallError;
 
 use super::{Client, POLL};
 use crate::{

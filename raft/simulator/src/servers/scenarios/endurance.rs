@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use quorate::{
+    client::CallError,
     node::{RefusalReason, UnknownReason},
-    typed::CallError,
 };
 
 use super::slowness::store;

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use quorate::typed::CallError;
+use quorate::client::CallError;
 
 use crate::{
     counts::Count,

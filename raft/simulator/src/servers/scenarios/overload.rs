@@ -88,7 +88,7 @@ pub(super) fn overload(cluster: &mut ServerCluster, group: usize, target: Target
             },
             group: id.filter(|_| group > 0).unwrap_or(GroupId::MAIN),
             load: [Load::Command, Load::Query, Load::Watch][cluster.random.index(3)],
-            command: quorate::typed::encode(&command).unwrap_or_default(),
+            command: quorate::state::encode(&command).unwrap_or_default(),
             behavior,
         };
         drop(process.spawn("hostile client", move || client.run()));

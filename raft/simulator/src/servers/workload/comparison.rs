@@ -8,7 +8,7 @@ use std::{
 
 use bytes::Bytes;
 use cbor4ii::core::{Value, dec::Decode as _, utils::SliceReader};
-use quorate::typed::Digest;
+use quorate::state::Digest;
 
 use super::{CONTEXT, programs, with};
 use crate::{
@@ -191,7 +191,7 @@ fn text(value: &Value, is_ordered: bool) -> String {
 mod tests {
     use std::collections::{HashMap, HashSet};
 
-    use quorate::typed::encode;
+    use quorate::state::encode;
     use serde::{Deserialize, Serialize};
 
     use super::*;

@@ -22,7 +22,7 @@ use std::{
 use bytes::Bytes;
 use quorate::{
     log::OpenMode,
-    typed::{self, DatabaseError},
+    state::{self, DatabaseError},
 };
 use tempfile::TempDir;
 
@@ -65,7 +65,7 @@ impl Mirror {
     /// Creates the real directory for a `simulated` one.
     pub(super) fn open(simulated: &Path) -> Result<Self, DatabaseError> {
         let image =
-            read(&simulated.join(IMAGE))?.map(|image| typed::decode::<(u64, Files)>(&image)).transpose()?;
+            read(&simulated.join(IMAGE))?.map(|image| state::decode::<(u64, Files)>(&image)).transpose()?;
         let (image, synced) = image.unzip();
         let marker =
             read(&simulated.join(MARKER))?.and_then(|marker| marker.try_into().ok()).map(u64::from_le_bytes);
@@ -97,7 +97,7 @@ impl Mirror {
     pub(super) fn sync(&mut self) -> Result<(), DatabaseError> {
         let (files, new, number) =
             (os::file_system(), self.simulated.join(IMAGE).with_extension("new"), next_number());
-        let image = typed::encode(&(number, self.files()?))?;
+        let image = state::encode(&(number, self.files()?))?;
         // A crash may have left it behind.
         let _unused = files.remove(&new);
         let file = files.open(&new, OpenMode::CreateNew)?;

@@ -13,7 +13,7 @@ pub(super) mod programs;
 use std::{any::Any, cell::RefCell, time::Duration};
 
 use bytes::Bytes;
-use quorate::typed::Digest;
+use quorate::state::Digest;
 use serde::{Deserialize, Serialize};
 
 use self::comparison::Cause;

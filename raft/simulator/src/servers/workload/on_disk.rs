@@ -8,7 +8,7 @@ use std::{io::Read, path::Path, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate::typed::{
+use quorate::state::{
     self, Commit, DatabaseError, DatabaseSnapshot, Digest, OnDiskStateMachine, SnapshotFile,
 };
 use serde::{Deserialize, Serialize};
@@ -68,7 +68,7 @@ impl<const VERSION: u32> UserDatabase<VERSION> {
             records.push(record);
         }
         let records =
-            records.iter().map(|record| typed::decode(record)).collect::<Result<Vec<Record>, _>>()?;
+            records.iter().map(|record| state::decode(record)).collect::<Result<Vec<Record>, _>>()?;
         let record = records.into_iter().max_by_key(|record| record.number).unwrap_or_default();
         Ok(Self { group, user, mirror, record, applied: None, other_cause: Cause::Time })
     }
@@ -90,7 +90,7 @@ impl<const VERSION: u32> UserDatabase<VERSION> {
     fn store(&mut self, key: u32, metadata: Option<Bytes>) -> Result<Option<Bytes>, DatabaseError> {
         self.mirror.mark()?;
         (self.record.number, self.record.metadata) = (self.record.number + 1, metadata);
-        self.user.commit(key, &typed::encode(&self.record)?)
+        self.user.commit(key, &state::encode(&self.record)?)
     }
 }
 
@@ -159,7 +159,7 @@ impl<const VERSION: u32> OnDiskStateMachine for UserDatabase<VERSION> {
     }
 
     fn metadata(&self, key: u32) -> Result<Option<Vec<u8>>, DatabaseError> {
-        let record = self.user.metadata(key)?.map(|record| typed::decode::<Record>(&record)).transpose()?;
+        let record = self.user.metadata(key)?.map(|record| state::decode::<Record>(&record)).transpose()?;
         Ok(record.and_then(|record| record.metadata).map(Vec::from))
     }
 
@@ -193,7 +193,7 @@ impl<const VERSION: u32> OnDiskStateMachine for UserDatabase<VERSION> {
     }
 
     fn snapshot(&self) -> Result<DatabaseSnapshot, DatabaseError> {
-        let record = typed::encode(&self.record)?;
+        let record = state::encode(&self.record)?;
         Ok(match self.user.snapshot()? {
             DatabaseSnapshot::Files(mut files) => {
                 files.push(SnapshotFile::new(record_file(), record.len() as u64, move |buffer, offset| {
@@ -216,7 +216,7 @@ impl<const VERSION: u32> OnDiskStateMachine for UserDatabase<VERSION> {
         let (mut length, mut record) = ([0; 8], Vec::new());
         snapshot.read_exact(&mut length)?;
         snapshot.take(u64::from_le_bytes(length)).read_to_end(&mut record)?;
-        self.record = typed::decode(&record)?;
+        self.record = state::decode(&record)?;
         self.user.restore(snapshot)
     }
 }

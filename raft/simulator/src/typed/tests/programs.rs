@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use quorate::typed::{self, Commit, DatabaseError, DatabaseSnapshot, Digest, OnDisk, OnDiskStateMachine};
+use quorate::state::{self, Commit, DatabaseError, DatabaseSnapshot, Digest, OnDisk, OnDiskStateMachine};
 
 use super::*;
 use crate::{Report, plan::Plan, violation::Violation};
@@ -131,7 +131,7 @@ impl Stored {
     fn open(directory: &Path, forgets_sum: bool) -> Result<Self, DatabaseError> {
         let path = directory.join("sum");
         let (sum, metadata) =
-            fs::read(&path).map_or(Ok(Default::default()), |bytes| typed::decode(&bytes))?;
+            fs::read(&path).map_or(Ok(Default::default()), |bytes| state::decode(&bytes))?;
         Ok(Self { path, sum: if forgets_sum { 0 } else { sum }, metadata })
     }
 }
@@ -148,7 +148,7 @@ impl OnDiskStateMachine for Stored {
 
     fn commit(&mut self, key: u32, metadata: &[u8]) -> Result<Commit<u64>, DatabaseError> {
         self.metadata.insert(key, metadata.to_vec());
-        fs::write(&self.path, typed::encode(&(self.sum, self.metadata.clone()))?)?;
+        fs::write(&self.path, state::encode(&(self.sum, self.metadata.clone()))?)?;
         Ok(Commit::Done)
     }
 

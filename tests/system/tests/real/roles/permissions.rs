@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use quorate::{
     admin::{Admin, AdminError},
+    client::CallError,
     consensus::LogIndex,
     internals::sessions::{SessionCommand, SessionId},
-    typed::CallError,
 };
 
 use super::*;

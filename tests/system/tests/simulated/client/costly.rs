@@ -95,7 +95,7 @@ pub(super) fn connect(address: &str) -> RawClient {
 }
 
 pub(super) fn send(connection: &mut RawClient, load: Load, cost: Cost, count: usize) {
-    connection.send_load(GroupId::MAIN, load, &quorate::typed::encode(&cost).unwrap(), count).unwrap();
+    connection.send_load(GroupId::MAIN, load, &quorate::state::encode(&cost).unwrap(), count).unwrap();
 }
 
 /// Sends `count` equal requests on a new connection to [`ADDRESS`].

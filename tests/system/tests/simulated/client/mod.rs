@@ -16,7 +16,7 @@ mod waiting;
 
 use std::{ops::Range, time::Duration};
 
-use quorate::{Client, Group, Server, ServerBuilder, node::RefusalReason, typed::CallError};
+use quorate::{Client, Group, Server, ServerBuilder, client::CallError, node::RefusalReason};
 
 use crate::support::*;
 

@@ -59,7 +59,7 @@ fn h12_a_server_that_forwards_requests_keeps_its_own_budget() {
         let groups = servers.each_ref().map(|server| state.group(server, "far", &addresses[1]));
         groups[0].call(Cost::Free).unwrap();
         let (mut greedy, cost) =
-            (connect(&addresses[0]), quorate::typed::encode(&Cost::ReplyBytes(MIB / 64)));
+            (connect(&addresses[0]), quorate::state::encode(&Cost::ReplyBytes(MIB / 64)));
         greedy.send_load(groups[0].id().unwrap(), Load::Query, &cost.unwrap(), 256).unwrap();
         sleep(SECOND / 2);
         assert!(metric(&servers[0], "refused") > 0 && metric(&servers[0], "disconnected") == 0);

@@ -72,7 +72,7 @@ fn request(id: u64, message: &[u8]) -> Vec<u8> {
 
 /// Returns a request that adds "a" without a session.
 fn request_to_add() -> Vec<u8> {
-    let command = SessionCommand::Plain(quorate::typed::encode(&add("a")).unwrap());
+    let command = SessionCommand::Plain(quorate::state::encode(&add("a")).unwrap());
     request(0, &proposal(GroupId::MAIN, &command.encode()))
 }
 

@@ -194,7 +194,7 @@ fn a_command_that_is_nested_too_deeply_is_refused() {
         let nested = |depth| (0..depth).fold(deposit(), |order, _| Order::Batch(vec![order]));
 
         // A client with another encoder sends 100 KB of nested batches.
-        let [inner, outer] = [0, 1].map(|depth| quorate::typed::encode(&nested(depth)).unwrap());
+        let [inner, outer] = [0, 1].map(|depth| quorate::state::encode(&nested(depth)).unwrap());
         let level = &outer[1..=outer.len() - inner.len()];
         let command = [&inner[..1], &level.repeat(100_000 / level.len()), &inner[1..]].concat();
         assert_eq!(client.call(nested(63)), Ok(Reply::Done));

@@ -10,8 +10,9 @@ use std::path::Path;
 use quorate::{
     Group, Replicated, Server, ServerBuilder,
     admin::{AdminError, FailureCause, Method, Operation},
+    client::CallError,
     node::{Failure, RefusalReason, UnknownReason},
-    typed::{CallError, State},
+    state::State,
 };
 use serde::{Deserialize, Serialize};
 

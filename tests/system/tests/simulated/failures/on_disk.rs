@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, path::PathBuf};
 use quorate::{
     NodeId,
     admin::ConditionKind::MembershipDelayed,
-    typed::{self, Commit, DatabaseError, DatabaseSnapshot, OnDisk, OnDiskStateMachine},
+    state::{self, Commit, DatabaseError, DatabaseSnapshot, OnDisk, OnDiskStateMachine},
 };
 use quorate_simulator::os::fs;
 
@@ -27,7 +27,7 @@ struct Table<const BATCHES: bool> {
 impl<const BATCHES: bool> Table<BATCHES> {
     fn open(directory: &Path) -> Result<Self, DatabaseError> {
         let path = directory.join("rows");
-        let (rows, metadata) = fs::read(&path).map_or(Ok(Default::default()), |it| typed::decode(&it))?;
+        let (rows, metadata) = fs::read(&path).map_or(Ok(Default::default()), |it| state::decode(&it))?;
         Ok(Self { path, rows, metadata })
     }
 }
@@ -48,7 +48,7 @@ impl<const BATCHES: bool> OnDiskStateMachine for Table<BATCHES> {
             return Err("FOREIGN KEY constraint failed".into());
         }
         self.metadata.insert(key, metadata.to_vec());
-        files::write(&self.path, &typed::encode(&(self.rows.clone(), self.metadata.clone()))?);
+        files::write(&self.path, &state::encode(&(self.rows.clone(), self.metadata.clone()))?);
         Ok(Commit::Done)
     }
 

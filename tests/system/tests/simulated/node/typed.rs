@@ -2,7 +2,7 @@
 
 use quorate::{
     Consistency, Replicated,
-    typed::{EncodingError, Typed, encode},
+    state::{EncodingError, Typed, encode},
 };
 use quorate_simulator::os::channel::unbounded;
 use serde::{Deserialize, Serialize};

@@ -12,7 +12,7 @@ use std::{
 use quorate::{
     Group, GroupId, Replicated as _, Server, ServerBuilder,
     recovery::{Backup, RecoveryPlan},
-    typed::{self, Commit, DatabaseError, DatabaseSnapshot, OnDisk, OnDiskStateMachine},
+    state::{self, Commit, DatabaseError, DatabaseSnapshot, OnDisk, OnDiskStateMachine},
 };
 use quorate_simulator::os::{file_system, fs};
 
@@ -29,7 +29,7 @@ impl Book {
     pub(super) fn open(directory: &Path) -> Result<Self, DatabaseError> {
         let path = directory.join("words");
         Step::Open.wait(&path);
-        let (words, metadata) = fs::read(&path).map_or(Ok(Default::default()), |it| typed::decode(&it))?;
+        let (words, metadata) = fs::read(&path).map_or(Ok(Default::default()), |it| state::decode(&it))?;
         Ok(Self { path, words, metadata })
     }
 }
@@ -55,7 +55,7 @@ impl OnDiskStateMachine for Book {
     }
 
     fn sync(&mut self) -> Result<(), DatabaseError> {
-        files::write(&self.path, &typed::encode(&(self.words.clone(), self.metadata.clone()))?);
+        files::write(&self.path, &state::encode(&(self.words.clone(), self.metadata.clone()))?);
         Ok(())
     }
 
@@ -68,7 +68,7 @@ impl OnDiskStateMachine for Book {
     }
 
     fn snapshot(&self) -> Result<DatabaseSnapshot, DatabaseError> {
-        let words = typed::encode(&self.words)?;
+        let words = state::encode(&self.words)?;
         Ok(DatabaseSnapshot::Stream(Box::new(move |output| output.write_all(&words))))
     }
 
@@ -76,7 +76,7 @@ impl OnDiskStateMachine for Book {
         Step::Restore.wait(&self.path);
         let mut words = Vec::new();
         snapshot.read_to_end(&mut words)?;
-        self.words = typed::decode(&words)?;
+        self.words = state::decode(&words)?;
         // A restore that fails leaves a file behind.
         self.sync()?;
         if self.words.counts.contains_key("illegible") { Err("a word is illegible".into()) } else { Ok(()) }

@@ -1,6 +1,6 @@
 //! Slow reads run in the background, for states on disk and in memory.
 
-use quorate::typed::State;
+use quorate::state::State;
 use quorate_simulator::os;
 
 use super::*;

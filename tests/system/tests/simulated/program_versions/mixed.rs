@@ -2,7 +2,7 @@
 
 use std::marker::PhantomData;
 
-use quorate::{Group, node::RefusalReason::UnknownCommand, typed::CallError};
+use quorate::{Group, client::CallError, node::RefusalReason::UnknownCommand};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::*;

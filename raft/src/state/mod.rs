@@ -4,21 +4,18 @@
 //! [`node::typed`](crate::node::typed) says which types can be encoded, how they may change, and what to do
 //! with a large state.
 
-mod call_error;
+pub(crate) mod erased;
 mod on_disk;
-pub(crate) mod state;
 mod state_dir;
 #[cfg(test)]
 mod tests;
 
 pub use self::{
-    call_error::CallError,
+    erased::State,
     on_disk::{Commit, DatabaseError, DatabaseSnapshot, OnDisk, OnDiskStateMachine, SnapshotFile},
-    state::State,
 };
-#[doc(hidden)]
-pub use self::{
-    state::{Database, UserState},
+pub(crate) use self::{
+    erased::UserState,
     state_dir::{StateDir, StateDirs},
 };
 pub(crate) use crate::node::internals::{decode_new_command, encode_to_vec, encode_within, write_and_verify};

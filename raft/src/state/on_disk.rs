@@ -18,7 +18,7 @@ pub use self::snapshot::{DatabaseSnapshot, SnapshotFile};
 use self::{journal::Journal, snapshot::read_format};
 use super::{
     Digest, StateDir, decode_command,
-    state::{Database, State, UserState, encode_reply},
+    erased::{Database, State, UserState, encode_reply},
     write_and_verify,
 };
 use crate::{
@@ -245,7 +245,7 @@ pub trait OnDiskStateMachine: Send + Sized + 'static {
 ///
 /// ```no_run
 /// # use std::path::Path;
-/// # use quorate::typed::{Commit, DatabaseError, DatabaseSnapshot, OnDiskStateMachine};
+/// # use quorate::state::{Commit, DatabaseError, DatabaseSnapshot, OnDiskStateMachine};
 /// # struct Ledger;
 /// # impl Ledger { fn open(directory: &Path) -> Result<Self, DatabaseError> { Ok(Self) } }
 /// # impl OnDiskStateMachine for Ledger {
@@ -259,7 +259,7 @@ pub trait OnDiskStateMachine: Send + Sized + 'static {
 /// #     fn view(&self) -> Result<(), DatabaseError> { Ok(()) }
 /// #     fn snapshot(&self) -> Result<DatabaseSnapshot, DatabaseError> { Ok(DatabaseSnapshot::Files(Vec::new())) }
 /// # }
-/// use quorate::{Server, typed::OnDisk};
+/// use quorate::{Server, state::OnDisk};
 ///
 /// let server = Server::builder("data/1").start(OnDisk::new(Ledger::open))?;
 /// # Ok::<(), Box<dyn std::error::Error>>(())

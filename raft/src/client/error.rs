@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use super::EncodingError;
 use crate::{
     node::{Outcome, Refusal, RefusalReason, UnknownReason},
     sessions::SessionRefusal,
+    state::EncodingError,
     transport::tcp::Role,
 };
 

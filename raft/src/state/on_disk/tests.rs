@@ -30,7 +30,7 @@ struct Lines {
 impl Lines {
     fn open(directory: &Path) -> Result<Self, DatabaseError> {
         let stored = fs::read(directory.join("metadata")).ok();
-        let metadata = stored.map(|bytes| crate::typed::decode(&bytes)).transpose()?.unwrap_or_default();
+        let metadata = stored.map(|bytes| crate::state::decode(&bytes)).transpose()?.unwrap_or_default();
         Ok(Self { directory: directory.to_owned(), open: Vec::new(), metadata })
     }
 
@@ -66,7 +66,7 @@ impl OnDiskStateMachine for Lines {
     fn sync(&mut self) -> Result<(), DatabaseError> {
         self.write(&self.all())?;
         self.open.clear();
-        Ok(fs::write(self.directory.join("metadata"), crate::typed::encode(&self.metadata)?)?)
+        Ok(fs::write(self.directory.join("metadata"), crate::state::encode(&self.metadata)?)?)
     }
 
     fn view(&self) -> Result<Vec<String>, DatabaseError> {
@@ -101,7 +101,7 @@ fn open(host: &Host, node: u64) -> (ReplicaMachine, u64) {
 }
 
 fn apply(machine: &mut ReplicaMachine, line: &str) {
-    let command = SessionCommand::Plain(crate::typed::encode(&line.to_owned()).unwrap());
+    let command = SessionCommand::Plain(crate::state::encode(&line.to_owned()).unwrap());
     assert!(machine.apply_next(command.encode()).unwrap().is_some());
 }
 

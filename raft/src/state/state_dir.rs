@@ -26,7 +26,7 @@ use crate::{
 
 /// The directory with the states of a server's replicas.
 #[derive(Clone)]
-pub struct StateDirs {
+pub(crate) struct StateDirs {
     pub(super) files: Arc<dyn FileSystem>,
     path: PathBuf,
 }
@@ -50,13 +50,13 @@ pub(super) struct TemporaryDirectory {
 impl StateDirs {
     /// Uses the directory at `path`, which need not exist yet.
     #[must_use]
-    pub fn new(files: Arc<dyn FileSystem>, path: PathBuf) -> Self {
+    pub(crate) fn new(files: Arc<dyn FileSystem>, path: PathBuf) -> Self {
         Self { files, path }
     }
 
     /// Returns the directory for the state of a replica.
     #[must_use]
-    pub fn dir(&self, group: GroupId, node: NodeId) -> StateDir {
+    pub(crate) fn dir(&self, group: GroupId, node: NodeId) -> StateDir {
         let path = self.path.join(format!("{}-{}", group.0, node.0));
         let unfinished = path.with_extension("unfinished");
         StateDir { states: self.clone(), group, path, unfinished }

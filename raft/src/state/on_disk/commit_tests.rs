@@ -16,7 +16,7 @@ use crate::{
     },
     replica::test_support::{Host, ReplicaMachine},
     sessions::{Reply, SessionCommand, SessionId, SessionOptions, SessionResponse, stamp},
-    typed,
+    state,
 };
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -97,7 +97,7 @@ impl<const BATCHES: bool> OnDiskStateMachine for Database<BATCHES> {
     }
 
     fn snapshot(&self) -> Result<DatabaseSnapshot, DatabaseError> {
-        let tables = typed::encode(&self.committed.tables)?;
+        let tables = state::encode(&self.committed.tables)?;
         Ok(DatabaseSnapshot::Stream(Box::new(move |output| output.write_all(&tables))))
     }
 }
@@ -152,7 +152,7 @@ fn open() -> SessionCommand {
 }
 
 fn apply(sequence: u64, first_outstanding: u64, command: Command) -> SessionCommand {
-    let command = typed::encode(&command).unwrap();
+    let command = state::encode(&command).unwrap();
     SessionCommand::Apply { session: SESSION, sequence, first_outstanding, command }
 }
 
@@ -210,7 +210,7 @@ fn retry_after_a_restart_gets_the_reply_of_the_rejected_commit() {
     run::<false>(&host, Committed::default(), &log, on_commit).unwrap();
     let mut machine = recovered::<false>(&host, last.lock().clone(), Arc::new(|_, _| {})).0;
     let again = machine.apply_next(order(Command::Insert(1)).encode()).unwrap();
-    assert_eq!(again, Some(SessionResponse::Applied(Reply::User(typed::encode(&None::<usize>).unwrap()))));
+    assert_eq!(again, Some(SessionResponse::Applied(Reply::User(state::encode(&None::<usize>).unwrap()))));
 }
 
 #[test]

@@ -9,7 +9,7 @@
 //! is missing or has another generation, so old values need not be deleted.
 
 use super::{DatabaseError, OnDiskStateMachine};
-use crate::typed::Commit;
+use crate::state::Commit;
 
 /// The size that the changes may always reach, in bytes.
 const CHANGES_BYTES_MIN: usize = 4 << 10;
