@@ -39,12 +39,12 @@ pub enum ServerError {
     )]
     Removed,
     /// The directory cannot be used.
-    #[error("cannot use the directory {}: {source}; check that the disk works and has free space, and that this process may write there", path.display())]
+    #[error("cannot use the directory {}: {cause}; check that the disk works and has free space, and that this process may write there", path.display())]
     Directory {
         /// The directory.
         path: PathBuf,
         /// The error of the operating system.
-        source: io::Error,
+        cause: io::Error,
     },
     /// A file in the directory is damaged or missing, or belongs to another server.
     #[error("{0}. {TAKE_OVER}")]
@@ -55,21 +55,21 @@ pub enum ServerError {
     NotRepaired(String),
     /// The server cannot listen at its address.
     #[error(
-        "cannot listen at {address}: {source}; check that the address belongs to this machine, and that no other \
+        "cannot listen at {address}: {cause}; check that the address belongs to this machine, and that no other \
          program uses it"
     )]
     Listen {
         /// The address.
         address: String,
         /// The error of the operating system.
-        source: io::Error,
+        cause: io::Error,
     },
     /// The operating system cannot start a thread.
     #[error("cannot start a thread: {0}; raise the limit on threads, or stop other programs")]
-    Thread(#[source] io::Error),
+    Thread(io::Error),
     /// [`run_until_signal`](crate::Server::run_until_signal) cannot catch the signals.
     #[error("cannot catch SIGTERM and SIGINT: {0}; raise the limit on open files (`ulimit -n`)")]
-    Signals(#[source] io::Error),
+    Signals(io::Error),
     /// The secret cannot be used.
     #[error(transparent)]
     Secret(#[from] SecretError),
@@ -78,7 +78,7 @@ pub enum ServerError {
     Network(#[from] TcpError),
     /// The log cannot be opened.
     #[error("{}", describe(.0))]
-    Log(#[from] OpenError),
+    Log(OpenError),
     /// The node does not start.
     #[error(transparent)]
     Node(#[from] StartError),
@@ -88,6 +88,12 @@ pub enum ServerError {
 }
 
 quorate_consensus::debug_as_display!(ServerError);
+
+impl From<OpenError> for ServerError {
+    fn from(error: OpenError) -> Self {
+        Self::Log(error)
+    }
+}
 
 impl VersionSupport {
     /// Fails if the program does not support the version that it needs.

@@ -204,7 +204,11 @@ impl StorageWriter for DiskStorage {
             return Ok(());
         }
         match writer.background.confirm_failure() {
-            Some(failure) => Err(StorageError::Full(io::Error::new(io::ErrorKind::StorageFull, failure))),
+            Some(failure) => Err(StorageError::Full(
+                failure
+                    .descriptor_error()
+                    .unwrap_or_else(|| io::Error::new(io::ErrorKind::StorageFull, failure)),
+            )),
             None => Ok(()),
         }
     }

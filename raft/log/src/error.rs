@@ -8,7 +8,7 @@ use std::{
 use crate::{
     consensus::{NodeId, StorageError},
     group::GroupId,
-    util::resource_errors::{is_damage, is_exhausted},
+    util::resource_errors::{is_damage, is_exhausted, lacks_descriptor},
 };
 
 /// Why a log on disk could not be opened. Opening has changed nothing on disk, unless the error came from a
@@ -56,14 +56,14 @@ pub enum OpenError {
     )]
     Gone(PathBuf),
     /// An operation on a file failed.
-    #[error("cannot {action} {}: {source}", path.display())]
+    #[error("cannot {action} {}: {cause}", path.display())]
     Io {
         /// The operation.
         action: &'static str,
         /// The file or directory.
         path: PathBuf,
         /// The error of the operating system.
-        source: io::Error,
+        cause: io::Error,
     },
     /// The file has a format that this version of the library does not know.
     #[error(
@@ -87,33 +87,39 @@ pub enum OpenError {
         "{0}; check the disk. If the other nodes can do without this one, remove it from the cluster, and add it again \
          with an empty directory and a new id"
     )]
-    Damaged(#[from] Damage),
+    Damaged(Damage),
 }
 
 quorate_consensus::debug_as_display!(OpenError);
 
+impl From<Damage> for OpenError {
+    fn from(error: Damage) -> Self {
+        Self::Damaged(error)
+    }
+}
+
 impl OpenError {
     /// Converts the error of a write to the log in `directory`.
     pub(super) fn from_storage(directory: &Path, error: StorageError) -> Self {
-        let source = if let StorageError::Full(source) | StorageError::Io(source) = error {
-            source
+        let cause = if let StorageError::Full(cause) | StorageError::Io(cause) = error {
+            cause
         } else {
             io::Error::other(error)
         };
-        Self::Io { action: "write to the log in", path: directory.to_owned(), source }
+        Self::Io { action: "write to the log in", path: directory.to_owned(), cause }
     }
 
     /// Returns whether the cause is a lack of disk space, file descriptors or memory, so that a later attempt
     /// may succeed.
     pub(super) fn is_exhausted(&self) -> bool {
-        matches!(self, Self::Io { source, .. } if is_exhausted(source))
+        matches!(self, Self::Io { cause, .. } if is_exhausted(cause))
     }
 
     /// Returns whether this error of a read shows that the data are bad or gone, so that another copy would
     /// help. The segments have the version of this program, so a snapshot with another one is damaged too.
     pub fn is_damage(&self) -> bool {
-        if let Self::Io { source, .. } = self {
-            is_damage(source)
+        if let Self::Io { cause, .. } = self {
+            is_damage(cause)
         } else {
             matches!(self, Self::Damaged(_) | Self::Version { .. })
         }
@@ -125,10 +131,20 @@ impl OpenError {
         if self.is_exhausted() { StorageError::Full(self.into_io()) } else { self.into() }
     }
 
+    /// Returns the cause if it is a lack of file descriptors. No [`io::ErrorKind`] stands for that, so callers
+    /// would not recognize it inside another error.
+    pub(super) fn descriptor_error(&self) -> Option<io::Error> {
+        let Self::Io { cause, .. } = self else { return None };
+        cause.raw_os_error().map(io::Error::from_raw_os_error).filter(lacks_descriptor)
+    }
+
     /// Converts to an [`io::Error`] with a fitting kind.
     pub(super) fn into_io(self) -> io::Error {
+        if let Some(error) = self.descriptor_error() {
+            return error;
+        }
         let kind = match &self {
-            Self::Io { source, .. } => source.kind(),
+            Self::Io { cause, .. } => cause.kind(),
             Self::Gone(_) => io::ErrorKind::NotFound,
             Self::Damaged(_) | Self::Version { .. } => io::ErrorKind::InvalidData,
             Self::InUse(_) | Self::GroupInUse(_) => io::ErrorKind::WouldBlock,
@@ -173,7 +189,7 @@ pub(super) trait IoContext<T> {
 
 impl<T> IoContext<T> for io::Result<T> {
     fn context(self, action: &'static str, path: &Path) -> Result<T, OpenError> {
-        self.map_err(|source| OpenError::Io { action, path: path.to_owned(), source })
+        self.map_err(|cause| OpenError::Io { action, path: path.to_owned(), cause })
     }
 }
 

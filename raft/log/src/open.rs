@@ -72,18 +72,18 @@ impl DiskLog {
         let files = &*options.file_system;
         let directory = &*files.absolute(directory);
         files.create_directories(directory).context("create", directory)?;
-        let lock = files.lock(&directory.join(LOCK)).map_err(|source| {
-            if source.kind() == io::ErrorKind::WouldBlock {
+        let lock = files.lock(&directory.join(LOCK)).map_err(|cause| {
+            if cause.kind() == io::ErrorKind::WouldBlock {
                 return OpenError::InUse(directory.to_owned());
             }
-            OpenError::Io { action: "lock", path: directory.join(LOCK), source }
+            OpenError::Io { action: "lock", path: directory.join(LOCK), cause }
         })?;
         let mut listing = Listing::read(files, directory)?;
         if listing.segments.is_empty() && listing.snapshots.is_empty() {
-            sync_directories_above(files, directory).map_err(|(path, source)| OpenError::Io {
+            sync_directories_above(files, directory).map_err(|(path, cause)| OpenError::Io {
                 action: "flush directory",
                 path,
-                source,
+                cause,
             })?;
             let first = FileName::Segment(FIRST_SEQUENCE).path(directory);
             if listing.unfinished.contains(&unfinished(&first)) {

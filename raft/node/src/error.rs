@@ -102,7 +102,7 @@ pub enum StartError {
     Versioned(u32),
     /// The operating system could not start a thread.
     #[error("cannot start a thread for the node: check the limits of this process ({0})")]
-    Thread(#[source] io::Error),
+    Thread(io::Error),
 }
 
 quorate_consensus::debug_as_display!(StartError);

@@ -120,7 +120,7 @@ impl ApplyingFile {
                 let _removed = files.remove(&path);
                 Vec::new()
             }
-            Err(source) => return Err(ServerError::Directory { path, source }),
+            Err(cause) => return Err(ServerError::Directory { path, cause }),
         };
         let records = (0..).zip(bytes.chunks(RECORD_BYTES)).filter_map(|(position, record)| {
             let (length, value) = atomic_file::check(record)?.split_first()?;

@@ -45,7 +45,7 @@ impl MetaFile {
                 .or(second)
                 .ok_or_else(|| ServerError::Damaged(format!("{} is damaged", path.display())))?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(source) => return Err(ServerError::Directory { path: directory(), source }),
+            Err(cause) => return Err(ServerError::Directory { path: directory(), cause }),
         };
         *self.stored.lock() = Some(value.clone());
         // The checksum is right, so another release has written these bytes.

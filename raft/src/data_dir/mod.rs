@@ -70,7 +70,7 @@ impl DataDir {
     /// Opens the directory, or creates it.
     pub(crate) fn open(files: Arc<dyn FileSystem>, path: &Path) -> Result<Self, ServerError> {
         let path = path.to_owned();
-        let failed = |source| ServerError::Directory { path: path.clone(), source };
+        let failed = |cause| ServerError::Directory { path: path.clone(), cause };
         create(&*files, &path).map_err(failed)?;
         let names = files.list(&path).map_err(failed)?;
         let has_identity = names.contains(&PathBuf::from("identity"));
@@ -116,7 +116,7 @@ impl DataDir {
             // Sync the parent directories before the server makes any promise to the others. Otherwise the
             // whole directory could disappear after a power failure.
             sync_directories_above(&*files, &path)
-                .map_err(|(path, source)| ServerError::Directory { path, source })?;
+                .map_err(|(path, cause)| ServerError::Directory { path, cause })?;
         }
         Ok(Self { files, path, identity, identity_file, _lock: lock })
     }
@@ -146,7 +146,7 @@ impl DataDir {
     /// Stores the next stage. It is durable when this returns.
     pub(crate) fn set_stage(&mut self, stage: Stage) -> Result<(), ServerError> {
         let identity = IdentityFile { stage, ..self.identity.clone() };
-        let failed = |source| ServerError::Directory { path: self.path.clone(), source };
+        let failed = |cause| ServerError::Directory { path: self.path.clone(), cause };
         self.identity_file.write(&identity).map_err(failed)?;
         self.identity = identity;
         Ok(())

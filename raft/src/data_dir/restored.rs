@@ -156,7 +156,7 @@ impl RestoredCluster {
         MetaFile::new(file_system(), self.path.join("identity")).write(&identity).map_err(&failed)?;
         files.remove(&self.path.join(MARKER)).map_err(&failed)?;
         sync_directories_above(files, &self.path)
-            .map_err(|(path, source)| RecoveryError::io("write to", &path)(source))?;
+            .map_err(|(path, cause)| RecoveryError::io("write to", &path)(cause))?;
         Ok(info)
     }
 }
@@ -207,9 +207,9 @@ fn copy(files: &dyn FileSystem, from: &Path, to: &Path) -> io::Result<()> {
         names.iter().try_for_each(|name| copy(files, &from.join(name), &to.join(name)))?;
         return files.sync_directory(to);
     }
-    let source = File::open(from)?;
+    let cause = File::open(from)?;
     let mut copy = File::create(to)?;
-    io::copy(&mut BufReader::with_capacity(PIECE_BYTES, source), &mut copy)?;
+    io::copy(&mut BufReader::with_capacity(PIECE_BYTES, cause), &mut copy)?;
     copy.sync_all()
 }
 

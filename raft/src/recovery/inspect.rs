@@ -162,8 +162,8 @@ impl DataDirReport {
             Err(error) => return Err(error.into()),
         };
         let skips = match Skips::open(files, directory.join("skips")) {
-            Err(ServerError::Directory { path, source }) if !is_damage(&source) => {
-                return Err(RecoveryError::io("read", &path)(source));
+            Err(ServerError::Directory { path, cause }) if !is_damage(&cause) => {
+                return Err(RecoveryError::io("read", &path)(cause));
             }
             opened => opened.ok(),
         };

@@ -307,8 +307,8 @@ impl StartingServer {
         let bind =
             || TcpTransport::bind_with(address, identity, self.settings.config.tcp.clone(), conditions);
         let bound = match bind() {
-            Err(TcpError::Incarnations { path, source })
-                if !is_exhausted(&source) && source.kind() != io::ErrorKind::PermissionDenied =>
+            Err(TcpError::Incarnations { path, cause })
+                if !is_exhausted(&cause) && cause.kind() != io::ErrorKind::PermissionDenied =>
             {
                 warn!(
                     conditions.logger(),
@@ -318,7 +318,7 @@ impl StartingServer {
                 self.directory
                     .shared_files()
                     .remove(&path)
-                    .map_err(|source| ServerError::Directory { path, source })?;
+                    .map_err(|cause| ServerError::Directory { path, cause })?;
                 bind()
             }
             bound => bound,
@@ -366,8 +366,8 @@ fn scrubber(config: &ServerConfig) -> Scrubber {
 
 /// Tells the error in the terms of a server's builder.
 pub(super) fn listen_error(address: &str, error: TcpError) -> ServerError {
-    if let TcpError::Listen(source) = error {
-        return ServerError::Listen { address: address.to_owned(), source };
+    if let TcpError::Listen(cause) = error {
+        return ServerError::Listen { address: address.to_owned(), cause };
     }
     if let TcpError::Unprotected(_) = error {
         return ServerError::Config(format!(

@@ -38,7 +38,7 @@ impl Settings {
     pub(super) fn listen_for_browsers(&self) -> Result<Option<TcpListener>, ServerError> {
         let Some(address) = &self.dashboard else { return Ok(None) };
         let listening = TcpListener::bind(address);
-        listening.map(Some).map_err(|source| ServerError::Listen { address: address.clone(), source })
+        listening.map(Some).map_err(|cause| ServerError::Listen { address: address.clone(), cause })
     }
 }
 

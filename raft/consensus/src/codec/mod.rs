@@ -14,7 +14,7 @@ pub enum WireError {
     /// The bytes are not valid protobuf, or are incomplete.
     #[cfg(feature = "prost")]
     #[error("not a message: {0}")]
-    Malformed(#[from] prost::DecodeError),
+    Malformed(prost::DecodeError),
     /// The type of the message does not exist, or nodes do not send it to each other.
     #[error("messages of type {0} are not sent between nodes")]
     UnknownType(i32),
@@ -41,6 +41,13 @@ pub enum WireError {
 }
 
 crate::debug_as_display!(WireError);
+
+#[cfg(feature = "prost")]
+impl From<prost::DecodeError> for WireError {
+    fn from(error: prost::DecodeError) -> Self {
+        Self::Malformed(error)
+    }
+}
 
 #[cfg(all(test, feature = "prost", feature = "serde"))]
 mod tests;

@@ -168,23 +168,30 @@ pub enum StorageError {
     /// A snapshot could not be saved. The log has not changed, and can still be written.
     #[cfg(feature = "std")]
     #[error("the snapshot was not saved: {0}")]
-    SnapshotNotSaved(#[source] io::Error),
+    SnapshotNotSaved(io::Error),
     /// The disk is full, or the operating system has no file descriptors or memory left. Nothing has changed
     /// and nothing is lost, and the same call can be made again later.
     #[cfg(feature = "std")]
     #[error("there is no room to go on with the log: free some, and the node goes on by itself ({0})")]
-    Full(#[source] io::Error),
+    Full(io::Error),
     /// Reading or writing has failed. The node must stop, because entries that it has acknowledged may be
     /// unreadable.
     #[cfg(feature = "std")]
     #[error("the log cannot be read or written: stop this node and check its disk ({0})")]
-    Io(#[from] io::Error),
+    Io(io::Error),
     /// The same, for an error of another kind, such as that of a database or of flash memory.
     #[error("the log cannot be read or written: stop this node and check its storage ({0})")]
-    Other(#[source] Box<dyn Error + Send + Sync>),
+    Other(Box<dyn Error + Send + Sync>),
 }
 
 crate::debug_as_display!(StorageError);
+
+#[cfg(feature = "std")]
+impl From<io::Error> for StorageError {
+    fn from(error: io::Error) -> Self {
+        Self::Io(error)
+    }
+}
 
 impl StorageError {
     /// Whether this is `Io` or `Other`, after which it is unknown what the storage contains.

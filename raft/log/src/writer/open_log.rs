@@ -108,8 +108,8 @@ impl Drop for WriterGuard<'_> {
     fn drop(&mut self) {
         if thread::panicking() {
             let path = self.0.shared.directory.clone();
-            let source = io::Error::other("the thread has panicked");
-            self.0.shared.fail(OpenError::Io { action: "write the log in", path, source });
+            let cause = io::Error::other("the thread has panicked");
+            self.0.shared.fail(OpenError::Io { action: "write the log in", path, cause });
         }
     }
 }

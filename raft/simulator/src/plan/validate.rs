@@ -67,13 +67,25 @@ pub enum PlanError {
     },
     /// The configuration of the nodes is invalid.
     #[error("nodes: {0}")]
-    Config(#[from] ConfigError),
+    Config(ConfigError),
     /// The options of the runtime are invalid.
     #[error("nodes: {0}")]
-    Options(#[from] OptionsError),
+    Options(OptionsError),
 }
 
 quorate::internals::debug_as_display!(PlanError);
+
+impl From<ConfigError> for PlanError {
+    fn from(error: ConfigError) -> Self {
+        Self::Config(error)
+    }
+}
+
+impl From<OptionsError> for PlanError {
+    fn from(error: OptionsError) -> Self {
+        Self::Options(error)
+    }
+}
 
 impl Plan {
     /// Checks whether the plan can be executed.

@@ -18,14 +18,14 @@ use crate::{
 #[non_exhaustive]
 pub enum RecoveryError {
     /// A file or directory cannot be read or written.
-    #[error("cannot {action} {}: {source}", path.display())]
+    #[error("cannot {action} {}: {cause}", path.display())]
     Io {
         /// The operation.
         action: &'static str,
         /// The file or directory.
         path: PathBuf,
         /// The error of the operating system.
-        source: io::Error,
+        cause: io::Error,
     },
     /// The directory for the new cluster is not empty.
     #[error("{} is not empty: name a directory that is, or that does not exist yet", .0.display())]
@@ -105,6 +105,6 @@ quorate_consensus::debug_as_display!(RecoveryError);
 impl RecoveryError {
     /// Returns the conversion for the errors of an operation on `path`.
     pub(crate) fn io(action: &'static str, path: &Path) -> impl Fn(io::Error) -> Self {
-        move |source| Self::Io { action, path: path.to_owned(), source }
+        move |cause| Self::Io { action, path: path.to_owned(), cause }
     }
 }

@@ -8,7 +8,6 @@
 //! node's disk. The same happens while the stored snapshot is damaged.
 
 use std::{
-    error::Error as _,
     io::{self, BufWriter, Read, Write},
     sync::{Arc, OnceLock},
 };
@@ -99,12 +98,12 @@ pub(crate) struct StorageReads {
 impl<S> StreamingStorage<S> {
     fn checked<T>(&self, read: impl FnOnce() -> Result<T, StorageError>) -> Result<T, StorageError> {
         let result = Component::Storage.call(read);
-        if let Err(error) = &result
-            && error.is_fatal()
-        {
-            let cause = error.source().unwrap_or(error).to_string();
-            self.reads.failure.get_or_init(|| StorageError::Other(cause.into()).into());
-        }
+        let cause = match &result {
+            Err(StorageError::Io(cause)) => cause.to_string(),
+            Err(StorageError::Other(cause)) => cause.to_string(),
+            _ => return result,
+        };
+        self.reads.failure.get_or_init(|| StorageError::Other(cause.into()).into());
         result
     }
 }

@@ -11,7 +11,7 @@ use crate::consensus::NodeId;
 pub enum TcpError {
     /// The options are not valid.
     #[error("these options are not valid: {0}")]
-    Options(#[from] TcpOptionsError),
+    Options(TcpOptionsError),
     /// The identity is not valid.
     #[error("a node's id cannot be 0: number nodes from 1")]
     Identity,
@@ -30,7 +30,7 @@ pub enum TcpError {
         "cannot listen for peers: {0}; check that the address belongs to this machine, and that no other program \
          uses it"
     )]
-    Listen(#[source] io::Error),
+    Listen(io::Error),
     /// Other machines can reach the address, and neither a secret nor TLS protects it.
     #[error(
         "{0} can be reached from other machines, which could pretend to be nodes of the cluster. Give all nodes the \
@@ -40,16 +40,16 @@ pub enum TcpError {
     Unprotected(SocketAddr),
     /// The operating system cannot start a thread.
     #[error("cannot start a thread: {0}; raise the limit on threads, or stop other programs")]
-    Thread(#[source] io::Error),
+    Thread(io::Error),
     /// The directory for snapshots cannot be used.
-    #[error("cannot store arriving snapshots in {}: {source}; create the directory, and allow this process to write \
+    #[error("cannot store arriving snapshots in {}: {cause}; create the directory, and allow this process to write \
         to it",
             path.display())]
     SnapshotDirectory {
         /// The directory.
         path: PathBuf,
         /// The error of the operating system.
-        source: io::Error,
+        cause: io::Error,
     },
     /// The options name no file for the peers' incarnations.
     #[error(
@@ -58,14 +58,20 @@ pub enum TcpError {
     )]
     NoIncarnationsFile,
     /// The file with the peers' incarnations cannot be read.
-    #[error("cannot read the peers' incarnations in {}: {source}; if the file is damaged, restore it, or delete it if \
+    #[error("cannot read the peers' incarnations in {}: {cause}; if the file is damaged, restore it, or delete it if \
              no peer has lost its data", path.display())]
     Incarnations {
         /// The file.
         path: PathBuf,
         /// The error of the operating system.
-        source: io::Error,
+        cause: io::Error,
     },
 }
 
 quorate_consensus::debug_as_display!(TcpError);
+
+impl From<TcpOptionsError> for TcpError {
+    fn from(error: TcpOptionsError) -> Self {
+        Self::Options(error)
+    }
+}

@@ -89,7 +89,7 @@ pub struct Frame {
 pub enum FrameError {
     /// The connection was closed, or reading from it failed.
     #[error("the connection broke: {0}")]
-    Broken(#[from] io::Error),
+    Broken(io::Error),
     /// The frame is larger than the limit.
     #[error(
         "a frame of {bytes} bytes is above the limit of {max}: raise max_message_bytes here, or lower it there"
@@ -112,6 +112,12 @@ pub enum FrameError {
 }
 
 quorate_consensus::debug_as_display!(FrameError);
+
+impl From<io::Error> for FrameError {
+    fn from(error: io::Error) -> Self {
+        Self::Broken(error)
+    }
+}
 
 /// Reads frames from a blocking connection.
 pub struct FrameReader {

@@ -246,9 +246,9 @@ impl TcpTransport {
         inbound::exposure::check(&listen, &options, &logger)?;
         let incarnations = Incarnations::open(options.incarnations.clone())?;
         let spools = options.snapshot_directory.clone();
-        let spools = Spools::open(spools).map_err(|source| TcpError::SnapshotDirectory {
+        let spools = Spools::open(spools).map_err(|cause| TcpError::SnapshotDirectory {
             path: options.snapshot_directory.clone().unwrap_or_default(),
-            source,
+            cause,
         })?;
         let (poller, poller_thread) = poller::create().map_err(TcpError::Thread)?;
         let listener = inbound::listener::bind(&listen).map_err(TcpError::Listen)?;

@@ -26,7 +26,7 @@ pub(super) trait Credentials: Sized {
     /// What the other side of a connection has presented in its handshake.
     type Proof;
 
-    fn unreadable(path: &Path, source: io::Error) -> Self::Error;
+    fn unreadable(path: &Path, cause: io::Error) -> Self::Error;
 
     /// Parses the contents of the files at `paths`.
     fn parse(paths: &[PathBuf], contents: &[Vec<u8>]) -> Result<Self, Self::Error>;
@@ -196,7 +196,7 @@ impl<C: Credentials> Reloadable<C> {
 }
 
 fn read<C: Credentials>(paths: &[PathBuf]) -> Result<Vec<Vec<u8>>, C::Error> {
-    paths.iter().map(|path| fs::read(path).map_err(|source| C::unreadable(path, source))).collect()
+    paths.iter().map(|path| fs::read(path).map_err(|cause| C::unreadable(path, cause))).collect()
 }
 
 impl Expiry {
@@ -230,8 +230,8 @@ mod tests {
         type Error = io::Error;
         type Proof = ();
 
-        fn unreadable(_: &Path, source: io::Error) -> io::Error {
-            source
+        fn unreadable(_: &Path, cause: io::Error) -> io::Error {
+            cause
         }
 
         fn parse(_: &[PathBuf], _: &[Vec<u8>]) -> io::Result<Self> {

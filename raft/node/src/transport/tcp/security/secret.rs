@@ -59,12 +59,12 @@ pub(super) struct SecretList {
 #[non_exhaustive]
 pub enum SecretError {
     /// The file cannot be read.
-    #[error("cannot read the secret in {}: {source}; check the path and who may read it", path.display())]
+    #[error("cannot read the secret in {}: {cause}; check the path and who may read it", path.display())]
     Unreadable {
         /// The file.
         path: PathBuf,
         /// The error of the operating system.
-        source: io::Error,
+        cause: io::Error,
     },
     /// The secret is empty, or so short that it could be guessed.
     #[error(
@@ -128,7 +128,7 @@ impl Secret {
     pub fn from_file(path: impl AsRef<Path>) -> Result<Self, SecretError> {
         let path = path.as_ref();
         let list = Arc::new(Reloadable::<SecretList>::from_files(vec![path.to_owned()])?);
-        let is_open = fs::can_others_read(path).map_err(|source| SecretList::unreadable(path, source))?;
+        let is_open = fs::can_others_read(path).map_err(|cause| SecretList::unreadable(path, cause))?;
         Ok(Self { list, readable_by_others: is_open.then(|| path.to_owned()) })
     }
 
@@ -230,8 +230,8 @@ impl Credentials for SecretList {
     /// The servers' public key in the secret with which the connection was made.
     type Proof = Key;
 
-    fn unreadable(path: &Path, source: io::Error) -> SecretError {
-        SecretError::Unreadable { path: path.to_owned(), source }
+    fn unreadable(path: &Path, cause: io::Error) -> SecretError {
+        SecretError::Unreadable { path: path.to_owned(), cause }
     }
 
     fn parse(paths: &[PathBuf], contents: &[Vec<u8>]) -> Result<Self, SecretError> {

@@ -69,12 +69,12 @@ pub(super) struct PeerChain {
 #[non_exhaustive]
 pub enum TlsError {
     /// A file cannot be read.
-    #[error("cannot read {path}: {source}; check the path and who may read it")]
+    #[error("cannot read {path}: {cause}; check the path and who may read it")]
     Unreadable {
         /// The file.
         path: String,
         /// The error of the operating system.
-        source: io::Error,
+        cause: io::Error,
     },
     /// The data is not valid PEM, or contains something else.
     #[error("the PEM data for the {what} is not valid: {reason}")]
@@ -235,8 +235,8 @@ impl Credentials for Certificates {
     type Error = TlsError;
     type Proof = PeerChain;
 
-    fn unreadable(path: &Path, source: io::Error) -> TlsError {
-        TlsError::Unreadable { path: path.display().to_string(), source }
+    fn unreadable(path: &Path, cause: io::Error) -> TlsError {
+        TlsError::Unreadable { path: path.display().to_string(), cause }
     }
 
     fn parse(_paths: &[PathBuf], contents: &[Vec<u8>]) -> Result<Self, TlsError> {

@@ -32,9 +32,7 @@ impl Incarnations {
     /// Reads the file, if it exists.
     pub(crate) fn open(file: Option<PathBuf>) -> Result<Self, TcpError> {
         let known = match &file {
-            Some(path) => {
-                read(path).map_err(|source| TcpError::Incarnations { path: path.clone(), source })?
-            }
+            Some(path) => read(path).map_err(|cause| TcpError::Incarnations { path: path.clone(), cause })?,
             None => BTreeMap::new(),
         };
         Ok(Self { known: Mutex::new(known), file: file.map(fs::absolute) })
@@ -59,10 +57,10 @@ impl Incarnations {
                 });
                 // If the incarnation could not be written to disk, a restart would forget it. So do not rely
                 // on it now either.
-                written.map_err(|source| {
+                written.map_err(|cause| {
                     known.remove(&node);
                     ConnectionRefusal::IncarnationNotSaved.error(format!(
-                        "the incarnation of {node} cannot be stored: {source}; check the disk of this node"
+                        "the incarnation of {node} cannot be stored: {cause}; check the disk of this node"
                     ))
                 })
             }
