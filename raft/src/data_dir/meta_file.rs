@@ -43,19 +43,13 @@ impl MetaFile {
         let value = match copies(&*self.files, path) {
             Ok([first, second]) => first
                 .or(second)
-                .ok_or_else(|| ServerError::Damaged(format!("{} is damaged", path.display())))?,
+                .ok_or_else(|| ServerError::Damaged { path: path.clone(), problem: "is damaged" })?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(cause) => return Err(ServerError::Directory { path: directory(), cause }),
         };
         *self.stored.lock() = Some(value.clone());
         // The checksum is right, so another release has written these bytes.
-        let newer = || {
-            format!(
-                "a later version of this program has written to {}: run that version",
-                directory().display()
-            )
-        };
-        codec::decode(&value).map(Some).map_err(|_| ServerError::ProgramTooOld(newer()))
+        codec::decode(&value).map(Some).map_err(|_| ServerError::UnknownFormat(directory()))
     }
 
     /// Replaces the file. The new value is durable when this returns.

@@ -75,27 +75,18 @@ impl DataDir {
         let names = files.list(&path).map_err(failed)?;
         let has_identity = names.contains(&PathBuf::from("identity"));
         if !has_identity && names.contains(&PathBuf::from("log")) {
-            return Err(ServerError::Damaged(format!(
-                "{} holds a log, but no file `identity`: check the path, and restore that file if you can",
-                path.display()
-            )));
+            let problem =
+                "holds a log, but no file `identity`: check the path, and restore that file if you can";
+            return Err(ServerError::Damaged { path, problem });
         }
         let foreign = names.iter().find(|name| !BEFORE_IDENTITY.iter().any(|own| name.ends_with(own)));
         if !has_identity && let Some(name) = foreign {
-            return Err(ServerError::Config(format!(
-                "{} contains `{}`, but not the data of a server: check the path. A new server needs an \
-                 empty directory",
-                path.display(),
-                name.display()
-            )));
+            return Err(ServerError::DirectoryNotEmpty { path, entry: name.clone() });
         }
         files.create_directories(&path.join("arriving")).map_err(failed)?;
         let lock = files.lock(&path.join("lock")).map_err(|error| {
             if error.kind() == io::ErrorKind::WouldBlock {
-                ServerError::Config(format!(
-                    "another process uses the directory {}: each server needs one of its own",
-                    path.display()
-                ))
+                ServerError::DirectoryInUse(path.clone())
             } else {
                 failed(error)
             }
@@ -157,10 +148,10 @@ impl DataDir {
         let Stage::Member { info, log } = self.identity.stage.clone() else { return Ok(()) };
         match log {
             None => self.set_stage(Stage::Member { info, log: Some(opened) }),
-            Some(log) if log != opened => Err(ServerError::Damaged(format!(
-                "the log in {} is not the one that this server had: its data are lost",
-                self.join("log").display()
-            ))),
+            Some(log) if log != opened => Err(ServerError::Damaged {
+                path: self.join("log"),
+                problem: "is not the log that this server had: its data are lost",
+            }),
             Some(_) => Ok(()),
         }
     }
@@ -190,7 +181,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let open = || DataDir::open(crate::env::file_system(), &directory.path().join("1"));
         let mut first = open().unwrap();
-        assert!(matches!(open(), Err(ServerError::Config(_))));
+        assert!(matches!(open(), Err(ServerError::DirectoryInUse(_))));
         first.set_stage(Stage::Removed).unwrap();
         let identity = first.identity().clone();
         drop(first);
@@ -219,12 +210,12 @@ mod tests {
             }
             (damaged[at], damaged[half + at]) = (!bytes[at], !bytes[at]);
             fs::write(&identity, damaged).unwrap();
-            assert!(matches!(open(), Err(ServerError::Damaged(_))), "byte {at}");
+            assert!(matches!(open(), Err(ServerError::Damaged { .. })), "byte {at}");
         }
         fs::write(&identity, meta_file::contents(&[2, 1, 2, 3])).unwrap();
-        assert!(matches!(open(), Err(ServerError::ProgramTooOld(_))));
+        assert!(matches!(open(), Err(ServerError::UnknownFormat(_))));
         fs::remove_file(&identity).unwrap();
         fs::create_dir(directory.path().join("log")).unwrap();
-        assert!(matches!(open(), Err(ServerError::Damaged(_))));
+        assert!(matches!(open(), Err(ServerError::Damaged { .. })));
     }
 }

@@ -158,7 +158,9 @@ impl DataDirReport {
             Ok(None) => {
                 (None, None, Some(format!("the file `identity` in {} is missing", directory.display())))
             }
-            Err(ServerError::Damaged(damage)) => (None, None, Some(damage)),
+            Err(ServerError::Damaged { path, problem }) => {
+                (None, None, Some(format!("{} {problem}", path.display())))
+            }
             Err(error) => return Err(error.into()),
         };
         let skips = match Skips::open(files, directory.join("skips")) {

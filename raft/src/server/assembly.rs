@@ -370,10 +370,11 @@ pub(super) fn listen_error(address: &str, error: TcpError) -> ServerError {
         return ServerError::Listen { address: address.to_owned(), cause };
     }
     if let TcpError::Unprotected(_) = error {
-        return ServerError::Config(format!(
+        let reason = format!(
             "other machines can reach {address}, and could pose as servers: give all servers the same secret with \
              `secret_file`, or use `tls`. If only your own programs can reach this network, call `insecure`"
-        ));
+        );
+        return ServerError::InvalidSetting { setting: "secret_file", reason };
     }
     error.into()
 }

@@ -119,8 +119,7 @@ impl GroupBuilder {
     pub fn start_all<R: State>(self, mut state: impl FnMut(&str) -> R) -> Result<Vec<Group<R>>, ServerError> {
         if ThreadRole::is_any() {
             // This waits for the metadata, which may need this thread.
-            let reason = "a closure or a method of a state cannot start a group: return first, and start it afterwards";
-            return Err(ServerError::Config(reason.to_owned()));
+            return Err(ServerError::WouldDeadlock);
         }
         // Otherwise the group would be created, and then wait for this replica.
         self.replicas.check_config(&self.config)?;
@@ -130,7 +129,7 @@ impl GroupBuilder {
                 self.replicas.register(ReplicaSlot::new(group, name, self.config.clone(), state(name)))?;
             match slot.ended() {
                 None => Ok(Group::local(slot, &self.pool)),
-                Some(CloseReason::GroupRemoved) => Err(removed_meanwhile(name)),
+                Some(CloseReason::GroupRemoved) => Err(ServerError::GroupRemoved { group: name.clone() }),
                 Some(CloseReason::Stopped) => Err(ServerError::Stopped(StopReason::Requested)),
             }
         };
@@ -141,20 +140,19 @@ impl GroupBuilder {
     fn find_or_create(&self, state_type: &str) -> Result<Vec<GroupId>, ServerError> {
         let names = &self.names;
         names.iter().try_for_each(|name| check_name(name))?;
-        let name = names.first().map_or("", String::as_str);
+        let group = names[0].clone();
         self.create_missing(state_type).map_err(|error| match (error, self.replicas.stop_reason()) {
-            (AdminError::Refused(reason), _) => {
-                ServerError::Refused(format!("the group {name} cannot be created: {reason}"))
-            }
+            (AdminError::Refused(reason), _) => ServerError::GroupRefused { group, reason },
             (_, Some(reason)) => ServerError::Stopped(reason),
-            (_, None) => ServerError::TimedOut(format!(
-                "cannot find out whether the group {name} exists: check that this server and a majority of the servers are \
-                 running, then try again"
-            )),
+            (_, None) => ServerError::GroupTimedOut { group },
         })?;
         names
             .iter()
-            .map(|name| self.metadata.group_named(name).ok_or_else(|| removed_meanwhile(name)))
+            .map(|name| {
+                self.metadata
+                    .group_named(name)
+                    .ok_or_else(|| ServerError::GroupRemoved { group: name.clone() })
+            })
             .collect()
     }
 
@@ -189,7 +187,7 @@ impl GroupBuilder {
 }
 
 fn check_name(name: &str) -> Result<(), ServerError> {
-    Err(ServerError::Config(match name.len() {
+    let reason = match name.len() {
         _ if ["", MAIN_NAME, METADATA_NAME].contains(&name) => {
             format!(
                 "a group cannot have the name {name:?}: pass another one to `Server::group`, the same on all servers"
@@ -201,11 +199,6 @@ fn check_name(name: &str) -> Result<(), ServerError> {
             )
         }
         _ => return Ok(()),
-    }))
-}
-
-fn removed_meanwhile(name: &str) -> ServerError {
-    ServerError::Refused(format!(
-        "the group {name} was removed while it was started: start it again to have a new one"
-    ))
+    };
+    Err(ServerError::InvalidSetting { setting: "group", reason })
 }

@@ -65,7 +65,10 @@ use crate::{
     replica::Replicas,
     state::State,
 };
-pub use crate::{error::ServerError, replica::GroupConfig};
+pub use crate::{
+    error::{JoinError, ServerError},
+    replica::GroupConfig,
+};
 
 const CANNOT_WAIT: &str = "a closure or a method of a state cannot wait for the end of a server";
 

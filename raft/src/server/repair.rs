@@ -71,10 +71,7 @@ impl StartingServer {
             // A log that has failed takes no repair until it is opened again.
             log.damaged_groups().map_err(|error| ServerError::Stopped(error.into()))?;
             if peers.is_empty() || self.settings.timeout.is_some_and(|timeout| since.elapsed() >= timeout) {
-                return Err(ServerError::NotRepaired(format!(
-                    "the log in {} is damaged: {reason}",
-                    self.directory.join("log").display()
-                )));
+                return Err(ServerError::NotRepaired { path: self.directory.join("log"), reason });
             }
             raise!(
                 repairer.conditions,

@@ -46,7 +46,9 @@ impl Settings {
     /// Returns this server's place in its cluster. A new server creates or joins a cluster first.
     fn own_info(&mut self, directory: &mut DataDir, address: &mut String) -> Result<MemberInfo, ServerError> {
         match directory.identity().stage.clone() {
-            Stage::Member { info, .. } if address.is_empty() && info.addresses.len() > 1 => wrong(NO_ADDRESS),
+            Stage::Member { info, .. } if address.is_empty() && info.addresses.len() > 1 => {
+                wrong("listen", NO_ADDRESS)
+            }
             Stage::Member { info, .. } => Ok(info),
             Stage::Removed => Err(ServerError::Removed),
             Stage::New | Stage::Prepared(_) => {
@@ -108,14 +110,16 @@ impl Settings {
     fn own_address(&self) -> Result<String, ServerError> {
         match self.advertise.as_ref().or(self.listen.as_ref()) {
             None if matches!(self.mode, BootstrapMode::Alone) => Ok(String::new()),
-            None => wrong(NO_ADDRESS),
-            Some(address) if address.starts_with("0.0.0.0:") || address.starts_with("[::]:") => {
-                wrong(format!(
+            None => wrong("listen", NO_ADDRESS),
+            Some(address) if address.starts_with("0.0.0.0:") || address.starts_with("[::]:") => wrong(
+                "advertise",
+                format!(
                     "other servers cannot connect to {address}: use `advertise` to set the address at which they reach this server"
-                ))
-            }
+                ),
+            ),
             Some(address) if !is_address(address) => {
-                wrong(format!("{address} is not an address with a port: write it as host:port"))
+                let setting = if self.advertise.is_some() { "advertise" } else { "listen" };
+                wrong(setting, format!("{address} is not an address with a port: write it as host:port"))
             }
             Some(address) => Ok(address.clone()),
         }
@@ -129,12 +133,16 @@ impl Settings {
     ) -> Result<MemberInfo, ServerError> {
         if self.takes_over && matches!(self.mode, BootstrapMode::Alone) {
             return wrong(
+                "join",
                 "`take_over` needs a cluster: name one of its servers with `join`; without that, this server would create a \
                  new and empty cluster",
             );
         }
         if self.is_learner && matches!(self.mode, BootstrapMode::Alone) {
-            return wrong("a learner cannot create a cluster: name a server of an existing one with `join`");
+            return wrong(
+                "join",
+                "a learner cannot create a cluster: name a server of an existing one with `join`",
+            );
         }
         let service = Arc::new(Mutex::new(JoinService::default()));
         let shared = Arc::clone(&service);
@@ -176,20 +184,24 @@ fn initial_addresses(addresses: &[String], own: &str) -> Result<BTreeSet<String>
     let mut initial = BTreeSet::new();
     for address in addresses {
         if !initial.insert(address.clone()) {
-            return wrong(format!(
-                "the list of the cluster's servers names {address} twice: name each of them once"
-            ));
+            return wrong(
+                "cluster",
+                format!("the list of the cluster's servers names {address} twice: name each of them once"),
+            );
         }
     }
     if !initial.contains(own) {
-        return wrong(format!(
-            "the list of the cluster's servers does not contain {own}, the address of this server: add it, or use \
+        return wrong(
+            "cluster",
+            format!(
+                "the list of the cluster's servers does not contain {own}, the address of this server: add it, or use \
              `advertise` to set the address that this server has in the list"
-        ));
+            ),
+        );
     }
     Ok(initial)
 }
 
-fn wrong<T>(reason: impl Into<String>) -> Result<T, ServerError> {
-    Err(ServerError::Config(reason.into()))
+fn wrong<T>(setting: &'static str, reason: impl Into<String>) -> Result<T, ServerError> {
+    Err(ServerError::InvalidSetting { setting, reason: reason.into() })
 }

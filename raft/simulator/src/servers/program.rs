@@ -173,7 +173,12 @@ impl Program {
                     context.report(group, is_new);
                     self.add_group(context, group, (incarnation, handle), output);
                 }
-                Err(ServerError::TimedOut(_) | ServerError::Stopped(_) | ServerError::Refused(_)) => {}
+                Err(
+                    ServerError::GroupTimedOut { .. }
+                    | ServerError::Stopped(_)
+                    | ServerError::GroupRefused { .. }
+                    | ServerError::GroupRemoved { .. },
+                ) => {}
                 Err(error) => return Err(error),
             }
         }

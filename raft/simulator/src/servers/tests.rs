@@ -87,7 +87,7 @@ fn a_power_failure_during_a_recovery_leaves_nothing_that_looks_like_a_server() {
         match run_server(machine, "/new", true).unwrap() {
             Ok((_, commands)) => assert_eq!(commands, 2),
             // There is nothing yet, or a log that does not belong to any server.
-            Err(ServerError::TimedOut(_) | ServerError::Damaged(_)) => assert!(!is_done),
+            Err(ServerError::TimedOut { .. } | ServerError::Damaged { .. }) => assert!(!is_done),
             Err(error) => panic!("{error}"),
         }
         !is_done

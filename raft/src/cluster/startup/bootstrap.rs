@@ -33,11 +33,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    error::ServerError,
+    error::JoinError,
     metadata::{InitialMember, InitialMembers},
     protocol::BootstrapState,
     util::list,
 };
+
+/// The server at this address does not agree with this one's list.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ListMismatch {
+    #[error("{} has another list of the cluster's servers ({}): start all of them with the same list", .0, list(.1))]
+    OtherList(String, BTreeSet<String>),
+    #[error("the server at {0} uses the address {1} itself: use the same address in the list")]
+    OtherAddress(String, String),
+}
 
 /// The next step of a server.
 #[derive(PartialEq, Eq, Debug)]
@@ -91,15 +100,10 @@ impl Bootstrap {
         own: InitialMember,
         addresses: BTreeSet<String>,
         prepared: Option<InitialMembers>,
-    ) -> Result<Self, ServerError> {
+    ) -> Result<Self, JoinError> {
         let is_same = |members: &InitialMembers| members.addresses().eq(&addresses);
         if let Some(members) = prepared.as_ref().filter(|members| !is_same(members)) {
-            return Err(ServerError::Refused(format!(
-                "this server has already begun to create a cluster of {}: start it with that list. If it has another address \
-                 now, and the cluster exists, empty its directory and start it with `join`; if the cluster does not exist \
-                 yet, empty the directories of all of them",
-                list(members.addresses())
-            )));
+            return Err(JoinError::ListChanged { earlier: members.addresses().cloned().collect() });
         }
         let proposed = BTreeMap::from([(own.address.clone(), own.clone())]);
         Ok(Self { own, addresses, proposed, prepared, ..Self::default() })
@@ -142,8 +146,8 @@ impl Bootstrap {
     /// Processes the answer of the server at `address`, which is one of the initial members.
     ///
     /// # Errors
-    /// [`ServerError`] if these servers cannot create a cluster together.
-    pub(super) fn receive(&mut self, address: &str, state: BootstrapState) -> Result<(), ServerError> {
+    /// [`ListMismatch`] if these servers cannot create a cluster together.
+    pub(super) fn receive(&mut self, address: &str, state: BootstrapState) -> Result<(), ListMismatch> {
         if let BootstrapState::Proposed { has_given_up: true, .. }
         | BootstrapState::Prepared { has_given_up: true, .. }
         | BootstrapState::Joining = state
@@ -180,18 +184,12 @@ impl Bootstrap {
         address: &str,
         member: InitialMember,
         addresses: &BTreeSet<String>,
-    ) -> Result<(), ServerError> {
+    ) -> Result<(), ListMismatch> {
         if *addresses != self.addresses {
-            return Err(ServerError::Refused(format!(
-                "{address} has another list of the cluster's servers ({}): start all of them with the same list",
-                list(addresses)
-            )));
+            return Err(ListMismatch::OtherList(address.to_owned(), addresses.clone()));
         }
         if member.address != address {
-            return Err(ServerError::Refused(format!(
-                "the server at {address} uses the address {} itself: use the same address in the list",
-                member.address
-            )));
+            return Err(ListMismatch::OtherAddress(address.to_owned(), member.address));
         }
         let expected = self.prepared.as_ref().and_then(|members| members.at(address));
         if expected.is_some_and(|prepared| prepared.dir_id != member.dir_id) {
@@ -230,7 +228,7 @@ impl Bootstrap {
     }
 
     /// Returns the reason why the cluster cannot be created, if all servers have given up.
-    pub(super) fn failure(&self) -> Option<ServerError> {
+    pub(super) fn failure(&self) -> Option<JoinError> {
         let is_certain = !self.is_created
             && self.foreign.is_none()
             && self.others().all(|other| self.given_up_too.contains(other));
@@ -238,17 +236,10 @@ impl Bootstrap {
             return None;
         }
         let (address, conflict) = self.given_up_on.clone()?;
-        Some(ServerError::Refused(match conflict {
-            Conflict::Emptied => format!(
-                "the cluster with {address} cannot be created, because the directory of a server was emptied meanwhile: stop \
-                 all initial members, empty their directories, and start them again"
-            ),
-            Conflict::Joins => {
-                format!(
-                    "{address} is waiting to join an existing cluster: start all initial members with the same list"
-                )
-            }
-        }))
+        Some(match conflict {
+            Conflict::Emptied => JoinError::MemberEmptied { address },
+            Conflict::Joins => JoinError::MemberJoins { address },
+        })
     }
 
     /// Returns the next step.

@@ -11,7 +11,7 @@ use crate::{
     cluster::{PAUSE, RESPONSE_TIMEOUT},
     data_dir::{DataDir, Stage},
     env::{self, Instant, sync::Mutex, thread},
-    error::ServerError,
+    error::{JoinError, ServerError},
     group::GroupId,
     health::{Conditions, Kind, raise},
     metadata::{InitialMember, MemberInfo, NewMember},
@@ -121,10 +121,7 @@ impl Join<'_> {
                     return self.join(&bootstrap.others().cloned().collect::<Vec<_>>());
                 }
                 Step::Join(address) => {
-                    return Err(ServerError::Refused(format!(
-                        "{address} belongs to a cluster already, and the directory of this server is new: start it with `join`. If \
-                         it was a member, and its data are lost, add `take_over`, so that it replaces its old self under a new id"
-                    )));
+                    return Err(JoinError::ClusterExists { address }.into());
                 }
                 Step::Prepare(members) if addresses.len() == 1 || wait.since.elapsed() >= listen_time => {
                     self.directory.set_stage(Stage::Prepared(members.clone()))?;
@@ -140,7 +137,7 @@ impl Join<'_> {
                     if let Some(error) = bootstrap.failure()
                         && had_given_up
                     {
-                        return Err(error);
+                        return Err(error.into());
                     }
                     if bootstrap.step() == Step::Ask {
                         let absent = list(bootstrap.pending());
@@ -169,9 +166,7 @@ impl Join<'_> {
         received.append(&mut self.service.lock().received);
         for (address, state, clock_ms) in received.into_iter().filter(|(from, ..)| pending.contains(from)) {
             if let Err(apart) = check_clocks(clock_ms) {
-                return Err(ServerError::Refused(format!(
-                    "the clocks of this machine and of the one at {address} are {apart:.0?} apart: set both by NTP, then start again"
-                )));
+                return Err(JoinError::ClockSkew { address, apart }.into());
             }
             // No server can tell whose list is right, so all wait until an operator corrects one.
             if let Err(mismatch) = bootstrap.receive(&address, state) {
@@ -194,11 +189,7 @@ impl Join<'_> {
         match self.port.and_then(TcpTransport::claimed_by) {
             // If it is the cluster that is being created, its other servers have already started.
             Some(cluster) if bootstrap.prepared_cluster() != Some(cluster) => {
-                Err(ServerError::Refused(format!(
-                    "a server of the cluster {cluster:016x} regards this server as a member, but the directory of this server is \
-                 new: it seems that its data are lost. Start it with `join` and `take_over`. If you want to give up that \
-                 cluster instead, stop all its servers first"
-                )))
+                Err(JoinError::DataLost { cluster }.into())
             }
             _ => Ok(()),
         }
@@ -232,9 +223,9 @@ impl Join<'_> {
         VersionSupport { known: self.known, needed }.check()?;
         let request = rpc::Join(self.own.clone());
         match self.call(address, &request.into())? {
-            Some(Response::Failed(reason)) => Err(ServerError::Refused(format!(
-                "{address} does not let this server join the cluster: {reason}"
-            ))),
+            Some(Response::Failed(reason)) => {
+                Err(JoinError::Refused { address: address.to_owned(), reason }.into())
+            }
             Some(Response::Removed) => Err(ServerError::Removed),
             response => Ok(response.and_then(|response| rpc::Join::decode(response).ok())),
         }
@@ -254,9 +245,7 @@ impl Join<'_> {
     fn pause(&mut self, wait: &mut Wait, what: &str) -> Result<(), ServerError> {
         let error = self.last_error.take().map(|error| format!(" ({error})")).unwrap_or_default();
         if self.timeout.is_some_and(|timeout| wait.since.elapsed() >= timeout) {
-            return Err(ServerError::TimedOut(format!(
-                "the server did not start in time: it has waited for {what}{error}"
-            )));
+            return Err(ServerError::TimedOut { waited_for: format!("{what}{error}") });
         }
         raise!(wait.conditions, Kind::WaitingForServers, "still waiting for {what}{error}");
         thread::sleep(wait.pauses.next());
@@ -271,7 +260,7 @@ impl Join<'_> {
         match block_on(self.pool.to(address).call(request, RESPONSE_TIMEOUT)) {
             Ok(response) => Ok(Some(response)),
             Err(RpcError::Unreachable(error)) if error.is_permanent() => {
-                Err(ServerError::Refused(format!("cannot communicate with {address}: {error}")))
+                Err(JoinError::Handshake { address: address.to_owned(), reason: error.to_string() }.into())
             }
             Err(error) => {
                 // The server may not have been started yet. In that case even its name may not resolve.

@@ -218,10 +218,11 @@ impl Replicas {
         let ReplicaSlot { group, ref name, state_type, .. } = *new;
         let slot = Arc::clone(self.slots.write().entry(group).or_insert(Arc::clone(&new)));
         if slot.state_type.id != state_type.id {
-            return Err(ServerError::Config(format!(
-                "the group {name} runs with a state of the type {}, not {}: give each group a name of its own",
-                slot.state_type.name, state_type.name
-            )));
+            return Err(ServerError::TypeMismatch {
+                group: name.clone(),
+                running: slot.state_type.name,
+                requested: state_type.name,
+            });
         }
         // An earlier start may take long, and the handles do not need to wait for it.
         let is_new = Arc::ptr_eq(&slot, &new);
@@ -235,8 +236,8 @@ impl Replicas {
         if is_new && slot.is_empty() {
             self.slots.write().remove(&group);
         }
-        if let ServerError::ProgramTooOld(reason) = &mut error {
-            *reason = format!("the group {name} does not start: {reason}");
+        if let ServerError::ProgramTooOld { group, .. } = &mut error {
+            *group = Some(name.clone());
         }
         Err(error)
     }

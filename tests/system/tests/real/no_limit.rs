@@ -61,5 +61,5 @@ fn a_server_works_with_an_endless_tick() {
 
     let initial_member = open("two", &absent).cluster([&address, &absent]);
     let error = initial_member.timeout(Duration::ZERO).start(Words::default()).map(drop).unwrap_err();
-    assert!(matches!(error, ServerError::TimedOut(_)), "{error}");
+    assert!(matches!(error, ServerError::TimedOut { .. }), "{error}");
 }

@@ -2,7 +2,11 @@
 
 use std::{cell::Cell, collections::BTreeSet, time::Duration};
 
-use quorate::{Consistency, Group, NodeId, Server, server::ServerError, transport::tcp::Secret};
+use quorate::{
+    Consistency, Group, NodeId, Server,
+    server::{JoinError, ServerError},
+    transport::tcp::Secret,
+};
 use quorate_simulator::{
     disk::{SimulatedFileSystem, Unsynced},
     os::{Machine, Task, net::TcpListener},
@@ -215,7 +219,7 @@ fn initial_members_are_told_to_start_again_only_if_no_cluster_exists() {
         machines[2].replace_disk(SimulatedFileSystem::new(7));
         let ends = machines.each_ref().map(|machine| start_member(machine, &ON_MACHINES)).map(cluster_id);
         let was_told = ends.iter().any(
-            |end| matches!(end, Err(ServerError::Refused(text)) if text.contains("empty their directories")),
+            |end| matches!(end, Err(ServerError::Join(error @ JoinError::MemberEmptied { .. })) if error.to_string().contains("empty their directories")),
         );
         assert_eq!(ends.iter().flatten().collect::<BTreeSet<_>>().len(), usize::from(!was_told), "{ends:?}");
         seen[usize::from(was_told)].set(true);

@@ -204,7 +204,10 @@ fn invalid_groups_are_refused_with_a_reason() {
             [("orders", "Words, not ()"), ("", "cannot have the name"), (&too_long, "201 bytes")]
         {
             let error = server.group(name).start(()).unwrap_err();
-            assert!(matches!(&error, ServerError::Config(text) if text.contains(why)), "{error}");
+            assert!(
+                matches!(&error, ServerError::InvalidSetting { setting: "group", reason } if reason.contains(why)),
+                "{error}"
+            );
         }
         let error = server.group("payments").on(["10.0.0.9:7000"]).start(()).unwrap_err();
         assert_contains(&error, "no server 10.0.0.9:7000 belongs to the cluster; its servers are n1 at");

@@ -42,7 +42,7 @@ fn a_closure_does_not_wait_for_the_whole_server() {
             (started, inner.admin().backup("/backup").wait(Duration::MAX), waited.is_err())
         });
         let (started, backup, has_panicked) = results.unwrap();
-        assert!(matches!(started, Some(ServerError::Config(text)) if text.contains("cannot start a group")));
+        assert!(matches!(started, Some(ServerError::WouldDeadlock)));
         assert!(has_panicked);
         assert!(backup.unwrap_err().to_string().contains("return first"));
     });

@@ -168,7 +168,7 @@ impl Repairs {
                 && host.status().is_none()
                 && !matches!(host.directory, Directory::Of(_))
         };
-        matches!(exit, Exit::NotStarted(ServerError::NotRepaired(_)))
+        matches!(exit, Exit::NotStarted(ServerError::NotRepaired { .. }))
             && !self.is_loss_intended
             && self.context.now() >= self.copies_incomplete_at + REPAIR_MAX
             && hosts.leader_of(0).is_none()

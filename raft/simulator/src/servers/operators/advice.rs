@@ -75,7 +75,7 @@ impl Exit {
 
 /// Returns whether the error says that files of the directory are damaged or missing.
 const fn reports_damage(error: &ServerError) -> bool {
-    matches!(error, ServerError::Damaged(_) | ServerError::Log(OpenError::Damaged(_)))
+    matches!(error, ServerError::Damaged { .. } | ServerError::Log(OpenError::Damaged(_)))
 }
 
 impl Operators {
@@ -116,8 +116,8 @@ impl Operators {
             Exit::NotStarted(ServerError::Removed) | Exit::Stopped(StopReason::Removed) => {
                 self.on_removed(hosts, at)
             }
-            Exit::NotStarted(ServerError::ProgramTooOld(_))
-            | Exit::GroupNotStarted(ServerError::ProgramTooOld(_))
+            Exit::NotStarted(ServerError::ProgramTooOld { .. })
+            | Exit::GroupNotStarted(ServerError::ProgramTooOld { .. })
             | Exit::Stopped(StopReason::UnknownCommand { .. } | StopReason::Restore(_))
                 if text.contains("supports it only up to version") =>
             {
@@ -125,14 +125,15 @@ impl Operators {
                 host.options.is_latest = true;
                 self.context.lock().earlier_programs.contains(&host.machine.host())
             }
-            Exit::NotStarted(ServerError::Refused(_)) => self.on_refusal(hosts, at, &text),
+            Exit::NotStarted(ServerError::Join(_)) => self.on_refusal(hosts, at, &text),
             Exit::NotStarted(error)
-                if matches!(error, ServerError::TimedOut(_)) || text.contains("servers does not contain") =>
+                if matches!(error, ServerError::TimedOut { .. })
+                    || text.contains("servers does not contain") =>
             {
                 correct_addresses(hosts, at);
                 true
             }
-            Exit::NotStarted(ServerError::NotRepaired(_)) => {
+            Exit::NotStarted(ServerError::NotRepaired { .. }) => {
                 self.context.lock().damage_warnings.insert(host.machine.host());
                 // The error says which servers must be started, or could not be reached.
                 correct_addresses(hosts, at);

@@ -95,7 +95,9 @@ fn a_read_replica_stays_one_when_replaced_and_recovery_does_not_count_it() {
     simulate(|| {
         let [first, second, third] = &addresses();
         let error = server(first).learner().start(Words::default()).unwrap_err();
-        assert!(matches!(error, ServerError::Config(text) if text.contains("a learner cannot create")));
+        assert!(
+            matches!(error, ServerError::InvalidSetting { setting: "join", reason } if reason.contains("a learner cannot create"))
+        );
         let voter = start_one(server(first));
         let wait_for = |node| {
             wait_until("the new server has taken the place", || {

@@ -110,6 +110,6 @@ fn an_old_program_does_not_start_with_a_snapshot_of_a_later_version() {
         drop(server);
 
         let error = lone_server().start(version_1::Points::default()).unwrap_err();
-        assert!(matches!(error, ServerError::ProgramTooOld(_)), "{error}");
+        assert!(matches!(error, ServerError::ProgramTooOld { .. }), "{error}");
     });
 }
