@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use super::{
     format::record::{Frame, Record},
-    log_state::{Defects, LogState},
+    log_state::{Defects, Inconsistency, LogState},
     segment::Segment,
 };
 use crate::{
@@ -157,14 +157,14 @@ impl Groups {
     /// Applies a durable write, whose entries begin at `offset` in `segment`.
     ///
     /// # Errors
-    /// Returns a description of the problem if the write does not fit the current state.
+    /// [`Inconsistency`] if the write does not fit the current state.
     pub(super) fn apply(
         &mut self,
         record: &Record,
         segment: &Arc<Segment>,
         mut offset: u64,
         defects: &Defects,
-    ) -> Result<(), String> {
+    ) -> Result<(), Inconsistency> {
         for frame in &record.frames {
             match frame {
                 Frame::Group(frame) => {

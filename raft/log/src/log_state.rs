@@ -22,6 +22,17 @@ use crate::consensus::{EntryId, HardState, LogIndex, StorageError, Term};
 /// The entries of a write that cannot be read, by their offsets.
 pub(super) type Defects = BTreeMap<u64, Defect>;
 
+/// Why a frame does not fit the frames before it.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Inconsistency {
+    #[error("entry {0} replaces a committed one")]
+    ReplacesCommitted(EntryId),
+    #[error("entry {id} follows entry {last}")]
+    NotContiguous { id: EntryId, last: EntryId },
+    #[error("the log should begin after {base}, but ends at {last}")]
+    BaseBeyondEnd { base: EntryId, last: EntryId },
+}
+
 /// The durable state of a group. The default is the state before the group's first frame is replayed.
 #[derive(Default)]
 pub(super) struct LogState {
@@ -68,14 +79,14 @@ impl LogState {
     /// Applies a frame of this group, whose entries begin at `offset` in `segment`.
     ///
     /// # Errors
-    /// Returns a description of the problem if the frame does not fit the current state.
+    /// [`Inconsistency`] if the frame does not fit the current state.
     pub(super) fn apply(
         &mut self,
         frame: &GroupFrame,
         segment: &Arc<Segment>,
         offset: u64,
         defects: &Defects,
-    ) -> Result<(), String> {
+    ) -> Result<(), Inconsistency> {
         let mut replaced = None;
         match &frame.change {
             Change::Install(start) => {
@@ -111,12 +122,12 @@ impl LogState {
     }
 
     /// Removes the entries that `first` replaces.
-    fn make_room(&mut self, first: EntryId) -> Result<(), String> {
+    fn make_room(&mut self, first: EntryId) -> Result<(), Inconsistency> {
         if !self.is_base_known {
             self.begin_before(first.index);
         }
         if first.index <= self.hard_state.commit.min(self.last_id().index) {
-            return Err(format!("entry {first} replaces a committed one"));
+            return Err(Inconsistency::ReplacesCommitted(first));
         }
         self.truncate(first.index);
         Ok(())
@@ -128,10 +139,10 @@ impl LogState {
         segment: &Arc<Segment>,
         position: Position,
         defect: Option<Defect>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Inconsistency> {
         let last = self.last_id();
         if id.index.0.checked_sub(1) != Some(last.index.0) || id.index.0 == u64::MAX || id.term < last.term {
-            return Err(format!("entry {id} follows entry {last}"));
+            return Err(Inconsistency::NotContiguous { id, last });
         }
         if self.terms.back().is_none_or(|run| run.term != id.term) {
             self.terms.push_back(id);
@@ -180,14 +191,14 @@ impl LogState {
         self.damaged.split_off(&first);
     }
 
-    fn compact(&mut self, base: EntryId) -> Result<(), String> {
+    fn compact(&mut self, base: EntryId) -> Result<(), Inconsistency> {
         if !self.is_base_known || base.index < self.base.index {
             // This happens only during a replay: the segments with these entries have been deleted, because
             // of a later compaction.
             return Ok(());
         }
         if base.index > self.last_id().index {
-            return Err(format!("the log should begin after {base}, but ends at {}", self.last_id()));
+            return Err(Inconsistency::BaseBeyondEnd { base, last: self.last_id() });
         }
         self.base = base;
         while self.extents.front().is_some_and(|extent| extent.end() <= base.index.next().0) {

@@ -60,7 +60,7 @@ impl Backups {
     }
 
     /// Copies all groups that are available, after it has waited for the others.
-    fn take_cut(&self) -> Result<(Sources, Cut), String> {
+    fn take_cut(&self) -> Result<(Sources, Cut), CutError> {
         let begin = Instant::now();
         let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1, env::random_u64());
         loop {
@@ -71,13 +71,7 @@ impl Backups {
             let (problem, paused) = match sources.awaited() {
                 Some((group, refusal)) if group == GroupId::METADATA || waited < TIMEOUT => {
                     let cause = self.explain(group, refusal, &self.peers.collect_status(PROBE_TIMEOUT));
-                    (
-                        format!(
-                            "no server has a current state of {}: {cause}",
-                            self.metadata.describe(group)
-                        ),
-                        Duration::ZERO,
-                    )
+                    (CutError::NoSource { group: self.metadata.describe(group), cause }, Duration::ZERO)
                 }
                 _ => {
                     let pause = Instant::now();
@@ -138,6 +132,29 @@ struct Sources {
     /// The groups that no server can copy now, each with the best reason. That is `Stopped` if no replica has
     /// answered.
     unavailable: BTreeMap<GroupId, RefusalReason>,
+}
+
+/// Why the groups were not copied at one instant.
+#[derive(Debug, thiserror::Error)]
+enum CutError {
+    #[error("no server has a current state of {group}: {cause}")]
+    NoSource { group: String, cause: String },
+    #[error("the metadata have no leader")]
+    NoLeader,
+    #[error("it has no replica")]
+    NoReplica,
+    #[error("a group was created")]
+    GroupCreated,
+    #[error("{0} is new")]
+    GroupNew(String),
+    #[error(
+        "{0} has not paused its commands. Check that all servers can reach each other, and are not overloaded"
+    )]
+    NotPaused(String),
+    #[error("{group} cannot be copied: {problem}")]
+    NotCopied { group: String, problem: String },
+    #[error(transparent)]
+    Download(#[from] io::Error),
 }
 
 /// The copies of the states. Those on other servers wait there until they are downloaded.
@@ -221,7 +238,7 @@ impl Backups {
 
     /// Makes one attempt to copy the groups that have a source, and those that were created since these were
     /// found.
-    fn cut(&self, sources: &mut Sources, servers: &BTreeSet<ServerId>) -> Result<Cut, String> {
+    fn cut(&self, sources: &mut Sources, servers: &BTreeSet<ServerId>) -> Result<Cut, CutError> {
         let is_listed_exactly = |sources: &Sources| {
             self.all_groups().iter().eq(sources.found.keys()) && sources.unavailable.is_empty()
         };
@@ -229,7 +246,7 @@ impl Backups {
             // The main group alone needs no pause. After the copy, the metadata are current, and show whether
             // it is still alone.
             let (cut, _) = self.copy_states(sources)?;
-            return is_listed_exactly(sources).then_some(cut).ok_or_else(|| "a group was created".to_owned());
+            return if is_listed_exactly(sources) { Ok(cut) } else { Err(CutError::GroupCreated) };
         }
         let committed = block_on(self.pause_servers(servers, PAUSE_MAX));
         let copied = block_on(self.update_sources(sources, servers, &committed))
@@ -238,10 +255,7 @@ impl Backups {
         let (cut, indexes) = copied?;
         match indexes.into_iter().find(|(group, index)| committed.get(group) != Some(index)) {
             None => Ok(cut),
-            Some((group, _)) => Err(format!(
-                "{} has not paused its commands. Check that all servers can reach each other, and are not overloaded",
-                self.metadata.describe(group)
-            )),
+            Some((group, _)) => Err(CutError::NotPaused(self.metadata.describe(group))),
         }
     }
 
@@ -263,9 +277,9 @@ impl Backups {
         sources: &mut Sources,
         servers: &BTreeSet<ServerId>,
         committed: &BTreeMap<GroupId, u64>,
-    ) -> Result<(), String> {
+    ) -> Result<(), CutError> {
         if timeout(PAUSE_MAX, self.metadata.sync()).await != Some(true) {
-            return Err("the metadata have no leader".to_owned());
+            return Err(CutError::NoLeader);
         }
         let mut groups = self.all_groups();
         sources.found.retain(|group, _| groups.remove(group));
@@ -280,10 +294,10 @@ impl Backups {
         groups.retain(|group| !has_no_entry(group));
         let new = self.find_sources(&groups, servers).await;
         sources.found.extend(new.found);
-        new.unavailable
-            .keys()
-            .next()
-            .map_or(Ok(()), |group| Err(format!("{} is new", self.metadata.describe(*group))))
+        match new.unavailable.keys().next() {
+            Some(group) => Err(CutError::GroupNew(self.metadata.describe(*group))),
+            None => Ok(()),
+        }
     }
 
     /// Says why a group refuses requests. A replica that hangs cannot tell, so its refusal would blame the
@@ -307,20 +321,19 @@ impl Backups {
     }
 
     /// Has all sources copy their states at the same time. Also returns the last index in each copy.
-    fn copy_states(&self, sources: &Sources) -> Result<(Cut, BTreeMap<GroupId, u64>), String> {
+    fn copy_states(&self, sources: &Sources) -> Result<(Cut, BTreeMap<GroupId, u64>), CutError> {
         let own = self.metadata.server;
         let others: BTreeSet<_> = sources.found.values().copied().filter(|server| *server != own).collect();
         let begin = |server: &ServerId| {
             self.peers.connection_to(*server).download(&PeerRequest::Export(sources.on(*server)).into())
         };
-        let mut remote =
-            others.iter().map(begin).collect::<Result<Vec<_>, _>>().map_err(|error| error.to_string())?;
+        let mut remote = others.iter().map(begin).collect::<io::Result<Vec<_>>>()?;
         let local = block_on(self.export(&sources.on(own)))?;
         let mut indexes: BTreeMap<_, _> = local.indexes().collect();
         for (server, download) in others.into_iter().zip(&mut remote) {
             for group in sources.on(server) {
                 let mut index = [0; 8];
-                download.read_exact(&mut index).map_err(|error| error.to_string())?;
+                download.read_exact(&mut index)?;
                 indexes.insert(group, u64::from_le_bytes(index));
             }
         }
@@ -377,9 +390,9 @@ impl Backups {
     }
 
     /// Copies the states of these groups. Each contains every command that was acknowledged before this call.
-    async fn export(&self, groups: &[GroupId]) -> Result<Exports, String> {
+    async fn export(&self, groups: &[GroupId]) -> Result<Exports, CutError> {
         let begin = |group: &GroupId| Some((*group, self.replicas.get(*group)?.node.export()));
-        let tickets: Vec<_> = groups.iter().map(begin).collect::<Option<_>>().ok_or("it has no replica")?;
+        let tickets: Vec<_> = groups.iter().map(begin).collect::<Option<_>>().ok_or(CutError::NoReplica)?;
         let mut end = sleep(TIMEOUT);
         let mut exports = Vec::new();
         for (group, ticket) in tickets {
@@ -396,7 +409,7 @@ impl Backups {
                 Some(Outcome::Unknown(reason)) => reason.to_string(),
                 None => "its state machine does not answer".to_owned(),
             };
-            return Err(format!("{} cannot be copied: {problem}", self.metadata.describe(group)));
+            return Err(CutError::NotCopied { group: self.metadata.describe(group), problem });
         }
         Ok(Exports(exports))
     }

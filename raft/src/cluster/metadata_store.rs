@@ -57,7 +57,7 @@ impl MetadataStore {
     pub(super) async fn propose(
         &self,
         commands: &[MetadataCommand],
-    ) -> Outcome<Result<Vec<MetadataReply>, String>> {
+    ) -> Outcome<Result<Vec<MetadataReply>, UndecodableReply>> {
         let ticket = self.replica.node.propose_all(commands.iter().map(MetadataCommand::encode));
         ticket.await.map(decode_replies)
     }
@@ -73,7 +73,7 @@ impl MetadataStore {
         let replies = self.retry(limit, |rest| {
             block_on(timeout(rest.min(RESPONSE_TIMEOUT), self.propose(commands)))?.applied().map(Ok)
         })?;
-        let replies = replies.map_err(AdminError::Refused)?;
+        let replies = replies.or_else(|error| refused(error.to_string()))?;
         for reply in &replies {
             if let MetadataReply::Groups(reply) = reply {
                 self.check_reply(*reply)?;
@@ -210,13 +210,17 @@ impl Deref for MetadataStore {
     }
 }
 
-fn decode_replies(responses: Vec<SessionResponse>) -> Result<Vec<MetadataReply>, String> {
+#[derive(PartialEq, Eq, Debug, thiserror::Error)]
+#[error("a reply of the metadata cannot be decoded: check the status before you try again")]
+pub(super) struct UndecodableReply;
+
+fn decode_replies(responses: Vec<SessionResponse>) -> Result<Vec<MetadataReply>, UndecodableReply> {
     let decode = |response| match response {
         SessionResponse::Applied(Reply::User(reply)) => codec::decode(&reply).ok(),
         _ => None,
     };
     let replies: Option<_> = responses.into_iter().map(decode).collect();
-    Ok(replies.ok_or("a reply of the metadata cannot be decoded: check the status before you try again")?)
+    replies.ok_or(UndecodableReply)
 }
 
 /// Parses the id of a server, such as `n3`. No address looks like that, because it has no port.

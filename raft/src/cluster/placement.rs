@@ -9,6 +9,7 @@ use std::{
 
 use super::{MetadataStore, Verifier, reconciler::tick};
 use crate::{
+    consensus::StorageError,
     env::Instant,
     error::ServerError,
     group::GroupId,
@@ -23,7 +24,18 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// A start or a stop counts as hung if it has taken this long, and holds up a later change of its group.
 const HANG_TIMEOUT: Duration = Duration::from_secs(10);
 
-const HANGS: &str = "its state machine hangs or is slow, and its data stay until that has ended";
+/// Why a replica was not started or deleted.
+#[derive(Debug, thiserror::Error)]
+enum ReconcileError {
+    #[error("its state machine hangs or is slow, and its data stay until that has ended")]
+    Hangs,
+    #[error("it cannot start a thread")]
+    NoThread,
+    #[error(transparent)]
+    Start(#[from] ServerError),
+    #[error(transparent)]
+    Delete(#[from] StorageError),
+}
 
 /// Makes the replicas on this server match the placement table.
 pub(crate) struct PlacementController {
@@ -63,7 +75,7 @@ impl PlacementController {
         let mut has_deleted = true;
         let mut failed = BTreeSet::new();
         let mut retried = Instant::now();
-        let mut running = BTreeMap::<GroupId, (Ticket<Result<bool, String>>, Instant)>::new();
+        let mut running = BTreeMap::<GroupId, (Ticket<Result<bool, ReconcileError>>, Instant)>::new();
         loop {
             running.retain(|group, (ticket, begun)| {
                 let outcome = ticket.try_take();
@@ -78,8 +90,8 @@ impl PlacementController {
                     }
                     Some(Outcome::Applied(Err(reason))) => reason,
                     Some(_) if self.replicas.is_stopping() => return false,
-                    Some(_) => "it cannot start a thread",
-                    None if due.contains(group) && begun.elapsed() >= HANG_TIMEOUT => HANGS,
+                    Some(_) => &ReconcileError::NoThread,
+                    None if due.contains(group) && begun.elapsed() >= HANG_TIMEOUT => &ReconcileError::Hangs,
                     None => return true,
                 };
                 failed.insert(*group);
@@ -117,16 +129,16 @@ impl PlacementController {
 }
 
 /// Returns whether the replica has left this server, or why this must be tried again.
-fn reconcile_group(replicas: &Replicas, group: GroupId) -> Result<bool, String> {
+fn reconcile_group(replicas: &Replicas, group: GroupId) -> Result<bool, ReconcileError> {
     replicas.learn_skips(group);
     match replicas.reconcile(group) {
-        Ok(()) => replicas.delete_departed(group).map_err(|error| error.to_string()),
+        Ok(()) => Ok(replicas.delete_departed(group)?),
         // The replica has failed, which the watchdog reports.
         Err(ServerError::Stopped(panic @ StopReason::Panicked { .. })) => {
             replicas.on_start_failed(group, &panic);
             Ok(false)
         }
-        Err(ServerError::Stopped(StopReason::Hung(_))) => Err(HANGS.to_owned()),
-        Err(error) => Err(error.to_string()),
+        Err(ServerError::Stopped(StopReason::Hung(_))) => Err(ReconcileError::Hangs),
+        Err(error) => Err(error.into()),
     }
 }

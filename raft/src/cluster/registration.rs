@@ -90,7 +90,8 @@ impl Registrar {
         self.check_registration(&new_member).await?;
         let outcome =
             self.metadata.propose(&[MetadataCommand::Members(MemberChange::Register(new_member))]).await;
-        match self.metadata.result_of(outcome)?.map_err(Rejection::Failed)?[..] {
+        let replies = self.metadata.result_of(outcome)?;
+        match replies.map_err(|error| Rejection::Failed(error.to_string()))?[..] {
             [MetadataReply::Members(MemberReply::Registered { node })] => Ok(self.member_info(node)),
             [MetadataReply::Members(MemberReply::AddressTaken { by })] => Err(Rejection::Failed(format!(
                 "{by} is already listed at its address. If {by} is this server, and its data are lost, start it with \

@@ -157,8 +157,18 @@ impl Upgrader {
     }
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the group needs version {needed} of its state, and the program on {server} supports it only up to version {known}: start a later program there, which must start this group too"
+)]
+pub(super) struct UnsupportedVersion {
+    server: ServerId,
+    needed: u32,
+    known: u32,
+}
+
 /// Checks whether a group can get a replica on `server`. The program there must support the version of the
-/// state that the replicas of the `members` need. If not, returns what to do.
+/// state that the replicas of the `members` need.
 ///
 /// A server that does not respond is not refused, because it may only be down for a moment.
 pub(super) async fn check_version(
@@ -166,17 +176,14 @@ pub(super) async fn check_version(
     group: GroupId,
     members: &[NodeId],
     server: ServerId,
-) -> Result<(), String> {
+) -> Result<(), UnsupportedVersion> {
     let mut needed = 1;
     for member in members {
         let support = versions_on(peers, ServerId::of(*member), &[group]).await;
         needed = needed.max(support.map_or(1, |support| support[0].needed));
     }
     match versions_on(peers, server, &[group]).await.map(|support| support[0].known) {
-        Some(known) if known < needed => Err(format!(
-            "the group needs version {needed} of its state, and the program on {server} supports it only up to \
-                version {known}: start a later program there, which must start this group too"
-        )),
+        Some(known) if known < needed => Err(UnsupportedVersion { server, needed, known }),
         _ => Ok(()),
     }
 }

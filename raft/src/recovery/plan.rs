@@ -85,11 +85,12 @@ impl RecoveryPlan {
         let own = Survivors::of(GroupId::METADATA, &reports, &ClusterMetadata::default());
         // The metadata begin with the initial members, which each server knows. So their loss need not cost
         // the main group.
-        let log = own.merge().or_else(|reason| {
+        let log = own.merge().or_else(|| {
             let from = reports.iter().position(|report| report.groups.contains_key(&GroupId::MAIN));
             let initial = |from| MergedLog::initial(from, &own.replicas, server.initial_members.membership());
-            from.map(initial).ok_or(RecoveryError::MetadataLost(reason))
-        })?;
+            from.map(initial)
+        });
+        let log = log.ok_or_else(|| RecoveryError::MetadataLost(own.describe_loss()))?;
         let [metadata, latest] =
             [log.last.index.0, u64::MAX].map(|index| log.metadata(Some(&server.initial_members), index));
         let mut groups = vec![own.plan(log, &metadata)];
@@ -97,8 +98,8 @@ impl RecoveryPlan {
         for (group, _) in metadata.groups.groups() {
             let survivors = Survivors::of(group, &reports, &metadata);
             match survivors.merge() {
-                Ok(log) => groups.push(survivors.plan(log, &metadata)),
-                Err(reason) => lost.push((metadata.name_of(group), reason)),
+                Some(log) => groups.push(survivors.plan(log, &metadata)),
+                None => lost.push((metadata.name_of(group), survivors.describe_loss())),
             }
         }
         let held = reports.iter().flat_map(|report| report.groups.keys().copied());
@@ -225,19 +226,22 @@ impl<'a> Survivors<'a> {
         Self { group, reports, replicas: replicas.collect() }
     }
 
-    /// Returns the log with which the group continues, or why there is none.
-    fn merge(&self) -> Result<MergedLog, String> {
-        MergedLog::of(self.group, &self.replicas).ok_or_else(|| {
-            let with_data = self.replicas.iter().filter(|(_, held)| held.last().is_some());
-            let places: Vec<_> =
-                with_data.map(|(from, _)| self.reports[*from].directory.display().to_string()).collect();
-            if places.is_empty() {
-                "no directory contains any of its data".to_owned()
-            } else {
-                let places = places.join(", ");
-                format!("its snapshot or the beginning of its log is damaged in {places}")
-            }
-        })
+    /// Returns the log with which the group continues, if there is one.
+    fn merge(&self) -> Option<MergedLog> {
+        MergedLog::of(self.group, &self.replicas)
+    }
+
+    /// Says why there is no such log.
+    fn describe_loss(&self) -> String {
+        let with_data = self.replicas.iter().filter(|(_, held)| held.last().is_some());
+        let places: Vec<_> =
+            with_data.map(|(from, _)| self.reports[*from].directory.display().to_string()).collect();
+        if places.is_empty() {
+            "no directory contains any of its data".to_owned()
+        } else {
+            let places = places.join(", ");
+            format!("its snapshot or the beginning of its log is damaged in {places}")
+        }
     }
 
     fn plan(&self, log: MergedLog, metadata: &ClusterMetadata) -> GroupPlan {

@@ -224,7 +224,7 @@ impl Replay {
             self.is_closed = record.frames == [Frame::Close];
             is_sealed = record.frames == [Frame::Seal];
             if let Err(what) = self.groups.apply(record, segment, *entries, defects) {
-                self.split(segment.sequence(), Damage::new(&segment.path, *entries, what));
+                self.split(segment.sequence(), Damage::new(&segment.path, *entries, what.to_string()));
             }
         }
         if is_sealed {

@@ -39,17 +39,17 @@ impl Download {
         Ok(Self { address: address.to_owned(), frames, socket, chunk: Bytes::new(), is_complete: false })
     }
 
-    fn receive(&mut self) -> Result<(), String> {
-        let frame = self.frames.read_next().map_err(|error| error.to_string())?;
+    fn receive(&mut self) -> io::Result<()> {
+        let frame = self.frames.read_next().map_err(io::Error::other)?;
         match protocol::decode(&frame.body).and_then(|(_, response)| response) {
             _ if frame.kind == Kind::Pong => {}
             Some(Response::Chunk(bytes)) => self.chunk = bytes,
             Some(Response::Done) => self.is_complete = true,
-            Some(Response::Failed(reason)) => return Err(reason),
+            Some(Response::Failed(reason)) => return Err(io::Error::other(reason)),
             Some(Response::Refused { reason: RefusalReason::Busy, .. }) => {
-                return Err("it already serves the maximum number of downloads".to_owned());
+                return Err(io::Error::other("it already serves the maximum number of downloads"));
             }
-            _ => return Err("it is starting or stopping".to_owned()),
+            _ => return Err(io::Error::other("it is starting or stopping")),
         }
         Ok(())
     }

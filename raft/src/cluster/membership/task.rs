@@ -14,11 +14,15 @@ use super::{
 };
 use crate::{
     admin::rpc,
-    cluster::{MetadataStore, PROBE_TIMEOUT, Peers, RESPONSE_TIMEOUT, upgrade::check_version},
+    cluster::{
+        MetadataStore, PROBE_TIMEOUT, Peers, RESPONSE_TIMEOUT,
+        metadata_store::UndecodableReply,
+        upgrade::{UnsupportedVersion, check_version},
+    },
     consensus::{LogIndex, Membership, NodeId, StateRole, Status},
     group::GroupId,
     metadata::{ClusterMetadata, GroupChange, Member, MemberChange, MemberState, MetadataCommand, ServerId},
-    node::Outcome,
+    node::{Outcome, RequestError},
     replica::{GroupConfig, Replica},
     task::{any, sleep, timeout},
     util::backoff::Backoff,
@@ -88,6 +92,27 @@ pub(super) fn is_metadata_converging(metadata: &ClusterMetadata, membership: &Me
         || !done_changes(metadata, GroupId::METADATA, membership).is_empty()
 }
 
+/// Why the members of a group cannot be changed now.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Blocker {
+    #[error("the metadata have no leader")]
+    NoMetadataLeader,
+    #[error("a majority of the replicas does not answer")]
+    NoMajority,
+    #[error("{0} does not answer, or does not run the group")]
+    NotRunning(ServerId),
+    #[error("its state has failed, so {0} may not get a copy of it")]
+    StateFailed(ServerId),
+    #[error(transparent)]
+    Version(#[from] UnsupportedVersion),
+    #[error(transparent)]
+    Request(#[from] RequestError),
+    #[error(transparent)]
+    Reply(#[from] UndecodableReply),
+    #[error("{}", .0.iter().map(Self::to_string).collect::<Vec<_>>().join("; "))]
+    Several(Vec<Self>),
+}
+
 /// Changes the membership of the group that `replica` leads.
 pub(super) struct MembershipTask<'a> {
     metadata: &'a MetadataStore,
@@ -117,7 +142,7 @@ impl<'a> MembershipTask<'a> {
 
     /// Takes steps until there is nothing more to do for this leader. Returns the reason if it cannot go on
     /// now.
-    pub(super) async fn run(mut self) -> Result<(), String> {
+    pub(super) async fn run(mut self) -> Result<(), Blocker> {
         let mut pauses = Backoff::new(PAUSE.0, PAUSE.1, self.replica.id().0);
         loop {
             let Some((status, desired, done)) = self.read_current().await? else { return Ok(()) };
@@ -136,7 +161,7 @@ impl<'a> MembershipTask<'a> {
                     pauses.reset();
                 }
                 Step::Wait => sleep(pauses.next()).await,
-                Step::Blocked => return Err(problems.join("; ")),
+                Step::Blocked => return Err(Blocker::Several(problems)),
                 Step::Done => return Ok(()),
             }
         }
@@ -147,7 +172,7 @@ impl<'a> MembershipTask<'a> {
     ///
     /// The metadata are read after this replica became the leader, and before a majority confirms that it
     /// still is. So no later leader works with older metadata, and no earlier one can commit another change.
-    async fn read_current(&self) -> Result<Option<(Status, DesiredMembers, Vec<MetadataCommand>)>, String> {
+    async fn read_current(&self) -> Result<Option<(Status, DesiredMembers, Vec<MetadataCommand>)>, Blocker> {
         let node = &self.replica.node;
         let group = self.replica.group;
         let before = node.status().core;
@@ -155,7 +180,7 @@ impl<'a> MembershipTask<'a> {
             return Ok(None);
         }
         if !self.metadata.sync().await {
-            return Err("the metadata have no leader".to_owned());
+            return Err(Blocker::NoMetadataLeader);
         }
         let found = {
             let metadata = self.metadata.snapshot();
@@ -174,7 +199,7 @@ impl<'a> MembershipTask<'a> {
 
     /// Asks the replicas whether they are running, until it is clear what to do. Also returns what is wrong
     /// with them.
-    async fn plan(&mut self, desired: &DesiredMembers, status: &Status) -> (Step, Vec<String>) {
+    async fn plan(&mut self, desired: &DesiredMembers, status: &Status) -> (Step, Vec<Blocker>) {
         let membership = &status.membership;
         let mut observed = Observed::default();
         let mut problems = Vec::new();
@@ -225,11 +250,7 @@ impl<'a> MembershipTask<'a> {
         let lacking = desired
             .wanted()
             .filter(|node| observed.running.contains(node) && !membership.voters.contains(*node));
-        problems.extend(
-            lacking.map(|node| {
-                format!("its state has failed, so {} may not get a copy of it", ServerId::of(node))
-            }),
-        );
+        problems.extend(lacking.map(|node| Blocker::StateFailed(ServerId::of(node))));
         match desired.without_waiting(membership, &observed).next_step(membership, &observed) {
             step @ Step::Change { .. } => (step, problems),
             Step::Wait | Step::Blocked | Step::Done => (Step::Blocked, problems),
@@ -244,10 +265,10 @@ impl<'a> MembershipTask<'a> {
         membership: &Membership,
         has_log: bool,
         catch_up: &mut CatchUp,
-    ) -> Result<(NodeId, bool), String> {
+    ) -> Result<(NodeId, bool), Blocker> {
         let group = self.replica.group;
         if !self.peers.is_running(group, ServerId::of(node)).await {
-            return Err(format!("{} does not answer, or does not run the group", ServerId::of(node)));
+            return Err(Blocker::NotRunning(ServerId::of(node)));
         }
         // The placement table has chosen the server without knowing its program.
         if !membership.voters.contains(node) && self.replica.state_version() > 1 {
@@ -271,7 +292,7 @@ impl<'a> MembershipTask<'a> {
     }
 
     /// Changes the membership, and waits until that is settled.
-    async fn change(&self, from: &Membership, voters: &[NodeId], learners: &[NodeId]) -> Result<(), String> {
+    async fn change(&self, from: &Membership, voters: &[NodeId], learners: &[NodeId]) -> Result<(), Blocker> {
         debug_assert!(!voters.is_empty() && !learners.iter().any(|learner| voters.contains(learner)));
         debug_assert!(voters.iter().all(|voter| from.contains(*voter)), "a voter is first a learner");
         result_of(Some(self.replica.node.replace_membership(from, voters, learners).await)).map(drop)
@@ -279,19 +300,16 @@ impl<'a> MembershipTask<'a> {
 
     /// Records in the metadata what the group has achieved, as soon as any majority of its voters knows the
     /// membership.
-    async fn record(&self, membership: &Membership, commands: &[MetadataCommand]) -> Result<(), String> {
+    async fn record(&self, membership: &Membership, commands: &[MetadataCommand]) -> Result<(), Blocker> {
         let voters = membership.voters.incoming.nodes();
         let settled = self.replica.node.replace_membership(membership, voters, &membership.learners);
         result_of(timeout(RESPONSE_TIMEOUT, settled).await)?;
-        result_of(timeout(RESPONSE_TIMEOUT, self.metadata.propose(commands)).await)?.map(drop)
+        result_of(timeout(RESPONSE_TIMEOUT, self.metadata.propose(commands)).await)??;
+        Ok(())
     }
 }
 
-/// Describes why a request has failed. `None` stands for a timeout.
-fn result_of<T>(outcome: Option<Outcome<T>>) -> Result<T, String> {
-    match outcome.ok_or("a majority of the replicas does not answer")? {
-        Outcome::Applied(result) => Ok(result),
-        Outcome::Refused(refusal) => Err(refusal.to_string()),
-        Outcome::Unknown(reason) => Err(reason.to_string()),
-    }
+/// Returns the result of a request. `None` stands for a timeout.
+fn result_of<T>(outcome: Option<Outcome<T>>) -> Result<T, Blocker> {
+    Ok(outcome.ok_or(Blocker::NoMajority)?.into_result()?)
 }

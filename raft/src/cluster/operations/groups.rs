@@ -50,7 +50,8 @@ impl Operations {
         }
         let placement = || self.metadata.snapshot().groups.group(group).cloned();
         let members = placement().map(|placement| placement.members).unwrap_or_default();
-        block_on(check_version(&self.peers, group, &members, new)).map_err(AdminError::Refused)?;
+        block_on(check_version(&self.peers, group, &members, new))
+            .or_else(|error| refused(error.to_string()))?;
         self.metadata.commit_one(MetadataCommand::Groups(GroupChange::Replace { group, old, new }))?;
         self.wait_for(blocked_on, || match placement() {
             Some(placement) if placement.has_voter_on(new) => Ok(move_blocker(&placement)),

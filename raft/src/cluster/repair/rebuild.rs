@@ -29,6 +29,23 @@ use crate::{
 /// A rebuild fails if the chosen replica does not catch up with the wrong one within this time.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// Why a replica cannot be rebuilt from the chosen one.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum RebuildError {
+    #[error("{0} has no replica of the group, so choose another server")]
+    NoReplica(ServerId),
+    #[error("{0} gives no copy, because it does not answer, or does not run the group")]
+    NotRunning(ServerId),
+    #[error("{0} gives no copy, because its state has failed: choose a server whose state is right")]
+    StateFailed(ServerId),
+    #[error("the group would have no majority meanwhile: start its other servers first")]
+    NoMajority,
+    #[error("the group has no leader, or this replica does not apply its log")]
+    Behind,
+    #[error("it cannot make a snapshot: see its log")]
+    NoSnapshot,
+}
+
 /// Rebuilds replicas.
 pub(crate) struct Rebuilder {
     metadata: Arc<MetadataStore>,
@@ -105,7 +122,7 @@ impl Rebuilder {
         };
         let replica = if group == GroupId::METADATA { None } else { self.replicas.running(group) };
         let replica = replica.ok_or_else(|| failed("it does not run there"))?;
-        self.check_rebuild(&replica, from).map_err(|reason| failed(&reason))?;
+        self.check_rebuild(&replica, from).map_err(|reason| failed(&reason.to_string()))?;
         blocked_on.set(format!("{server} receives the state of {from}"));
         let not_running = || failed("it does not run there, or does not start again: see the log");
         let suspended = self.replicas.suspend(group).ok_or_else(not_running)?;
@@ -121,30 +138,22 @@ impl Rebuilder {
 
     /// Checks that the source runs, and that the group keeps its majority while `replica` does not vote. A
     /// group with only two voters has to wait in any case.
-    fn check_rebuild(&self, replica: &Replica, from: ServerId) -> Result<(), String> {
+    fn check_rebuild(&self, replica: &Replica, from: ServerId) -> Result<(), RebuildError> {
         let membership = replica.node.status().core.membership;
         if !membership.members().any(|node| ServerId::of(node) == from) {
-            return Err(format!("{from} has no replica of the group, so choose another server"));
+            return Err(RebuildError::NoReplica(from));
         }
         let request = rpc::GetReplicaStatus(replica.group);
         let running =
             block_on(self.peers.call_all(membership.members().map(ServerId::of), request, PROBE_TIMEOUT));
-        let source = running.get(&from).ok_or_else(|| {
-            format!("{from} gives no copy, because it does not answer, or does not run the group")
-        })?;
+        let source = running.get(&from).ok_or(RebuildError::NotRunning(from))?;
         if source.failure.is_some() {
-            return Err(format!(
-                "{from} gives no copy, because its state has failed: choose a server whose state is right"
-            ));
+            return Err(RebuildError::StateFailed(from));
         }
         let is_running = |node| node != replica.id() && running.contains_key(&ServerId::of(node));
         let voters = &membership.voters;
         let is_needed = voters.nodes().count() > 2 && !voters.is_quorum(is_running);
-        if is_needed {
-            Err("the group would have no majority meanwhile: start its other servers first".to_owned())
-        } else {
-            Ok(())
-        }
+        if is_needed { Err(RebuildError::NoMajority) } else { Ok(()) }
     }
 
     /// Stores the state of the server `from` as the snapshot of a replica that has stopped.
@@ -167,10 +176,10 @@ impl Rebuilder {
 
 /// Has a replica that was chosen as the right one store its state, when that contains the entries up to
 /// `at_least`. Otherwise it would apply its log again after a restart, perhaps with another result.
-pub(super) fn store_state(replica: &Replica, at_least: LogIndex) -> Result<(), String> {
+pub(super) fn store_state(replica: &Replica, at_least: LogIndex) -> Result<(), RebuildError> {
     let node = &replica.node;
     let caught_up = retry(replica, CATCH_UP_TIMEOUT, |_| (node.last_applied() >= at_least).then_some(Ok(())));
-    caught_up.map_err(|_| "the group has no leader, or this replica does not apply its log")?;
+    caught_up.map_err(|_| RebuildError::Behind)?;
     let last = node.last_applied();
     let failed_before = node.status().counters.snapshots_failed;
     let mut is_first = true;
@@ -185,5 +194,5 @@ pub(super) fn store_state(replica: &Replica, at_least: LogIndex) -> Result<(), S
         (block_on(node.discard_log(last, std::mem::take(&mut is_first))) == Outcome::Applied(true))
             .then_some(Ok(()))
     });
-    stored.map_err(|_| "it cannot make a snapshot: see its log".to_owned())
+    stored.map_err(|_| RebuildError::NoSnapshot)
 }
