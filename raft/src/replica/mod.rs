@@ -36,7 +36,7 @@ use self::{
     versions::Versions,
 };
 use crate::{
-    consensus::{NodeId, StateRole},
+    consensus::{LogIndex, NodeId, StateRole},
     env::sync::Mutex,
     group::GroupId,
     node::{Consistency, Handle, Outcome, RefusalReason, Ticket, internals::Outcomes},
@@ -123,8 +123,12 @@ impl Replica {
 
     /// Waits until the replica has applied what it knows to be committed. This needs no leader.
     pub(crate) fn local_barrier(&self) -> Ticket<()> {
-        let commit = self.node.status().core.hard_state.commit;
-        self.node.query_at(ReplicaQuery(Box::new(|_, _| {})), Consistency::AtLeast(commit))
+        self.barrier_at(self.node.status().core.hard_state.commit)
+    }
+
+    /// Waits until the replica has applied the entry at `index`.
+    pub(crate) fn barrier_at(&self, index: LogIndex) -> Ticket<()> {
+        self.node.query_at(ReplicaQuery(Box::new(|_, _| {})), Consistency::AtLeast(index))
     }
 
     /// Reads the state until `check` returns `Some`. The first read has this consistency, and it is repeated

@@ -287,12 +287,11 @@ impl<S> Handle<S> {
         self.request(|completion| Request::Pause(time, completion))
     }
 
-    /// Returns whether the stored snapshot contains the entries up to `last`. The first call (`is_first`) has
-    /// the node make such a snapshot, and remove these entries from its log. Later calls only poll for the
-    /// result.
-    pub fn discard_log(&self, last: LogIndex, is_first: bool) -> Ticket<bool> {
+    /// Like [`snapshot`](Self::snapshot), for the entries up to `last`, which leave the log even if followers
+    /// lack them.
+    pub fn discard_log(&self, last: LogIndex) -> Ticket<LogIndex> {
         let (completion, ticket) = self.ticket();
-        self.shared.to_loop.control(Control::DiscardLog { last, is_first, completion });
+        self.shared.to_loop.control(Control::DiscardLog(last, completion));
         ticket
     }
 

@@ -74,11 +74,7 @@ pub(crate) enum Control {
     /// The shared log has to keep old files only because of this node.
     CompactionNeeded,
     /// See [`Handle::discard_log`](crate::Handle::discard_log).
-    DiscardLog {
-        last: LogIndex,
-        is_first: bool,
-        completion: Completion<bool>,
-    },
+    DiscardLog(LogIndex, Completion<LogIndex>),
     /// A signal from the server's failure detector.
     Quiesce(QuiesceSignal),
     /// Transfer leadership if this node is the leader, and then stop.

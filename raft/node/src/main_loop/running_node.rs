@@ -164,8 +164,9 @@ impl RunningNode {
                 raw.on_entries_fetched();
             }
             Control::CompactionNeeded => snapshots.compaction.force_snapshot(),
-            Control::DiscardLog { last, is_first, completion } => {
-                completion.complete(Outcome::Applied(snapshots.compaction.discard_through(last, is_first)));
+            Control::DiscardLog(last, completion) => {
+                snapshots.compaction.discard_through(last);
+                snapshots.requests.push((last, completion));
             }
             Control::Quiesce(signal) => self.quiescence.on_signal(signal),
             Control::TransferAndStop => {

@@ -149,7 +149,8 @@ impl Repairs {
         };
         if replica.node.last_applied() >= index {
             self.snapshotting.insert(group);
-            block_on(timeout(PROBE_TIMEOUT, replica.node.discard_log(index, true)));
+            // The next round sees whether the damage is gone.
+            drop(replica.node.discard_log(index));
             return "it is making a snapshot to replace them".to_owned();
         }
         // The leader sends no snapshot, because this log matches its own.

@@ -20,7 +20,7 @@ use crate::{
     group::GroupId,
     health::Conditions,
     metadata::ServerId,
-    node::{Export, Outcome},
+    node::Export,
     protocol::{AdminCommand, AdminRequest, Response},
     replica::{Replica, Replicas, Suspended},
     task::{block_on, timeout},
@@ -178,12 +178,14 @@ impl Rebuilder {
 /// `at_least`. Otherwise it would apply its log again after a restart, perhaps with another result.
 pub(super) fn store_state(replica: &Replica, at_least: LogIndex) -> Result<(), RebuildError> {
     let node = &replica.node;
-    let caught_up = retry(replica, CATCH_UP_TIMEOUT, |_| (node.last_applied() >= at_least).then_some(Ok(())));
+    // Each request waits for its result. It is repeated only if the node refuses it, because it is busy or slow.
+    let caught_up = retry(replica, CATCH_UP_TIMEOUT, |rest| {
+        block_on(timeout(rest, replica.barrier_at(at_least)))?.applied().map(Ok)
+    });
     caught_up.map_err(|_| RebuildError::Behind)?;
-    let last = node.last_applied();
+    let last = node.last_applied().max(at_least);
     let failed_before = node.status().counters.snapshots_failed;
-    let mut is_first = true;
-    let stored = retry(replica, OPERATION_TIMEOUT, |_| {
+    let stored = retry(replica, OPERATION_TIMEOUT, |rest| {
         let status = node.status();
         if status.failure.is_some()
             || status.stopped.is_some()
@@ -191,8 +193,7 @@ pub(super) fn store_state(replica: &Replica, at_least: LogIndex) -> Result<(), R
         {
             return Some(Err(AdminError::Aborted));
         }
-        (block_on(node.discard_log(last, std::mem::take(&mut is_first))) == Outcome::Applied(true))
-            .then_some(Ok(()))
+        block_on(timeout(rest, node.discard_log(last)))?.applied().map(|_| Ok(()))
     });
     stored.map_err(|_| RebuildError::NoSnapshot)
 }

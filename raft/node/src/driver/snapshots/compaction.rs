@@ -201,13 +201,10 @@ impl Compaction {
     }
 
     /// Has the entries up to `last` removed from the log with the next snapshot, even if followers lack them.
-    /// Returns whether the stored snapshot contains them. If not, the first call for this `last` (`is_first`)
-    /// makes a snapshot due at once, even if the node makes none otherwise. Later calls only poll for the
-    /// result.
-    pub(crate) fn discard_through(&mut self, last: LogIndex, is_first: bool) -> bool {
+    /// That is due at once unless the stored one contains them, even if the node makes none otherwise.
+    pub(crate) fn discard_through(&mut self, last: LogIndex) {
         self.discarded = self.discarded.max(last);
-        self.is_urgent |= is_first && self.snapshot_index < last;
-        self.snapshot_index >= last
+        self.is_urgent |= self.snapshot_index < last;
     }
 
     /// Returns how many entries stay in the log before the latest snapshot, which ends at `last`: the usual
@@ -355,7 +352,7 @@ mod tests {
     #[test]
     fn a_node_that_makes_no_snapshots_still_makes_the_one_that_discards_entries() {
         let mut compaction = compaction(usize::MAX, LogIndex(0));
-        assert!(!compaction.discard_through(LogIndex(5), true));
+        compaction.discard_through(LogIndex(5));
         compaction.force_snapshot();
         assert!(compaction.apply(5, 0));
     }
