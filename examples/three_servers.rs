@@ -54,7 +54,7 @@ impl<R: State> ThreeServers<R> {
             if let Some(leader) = self.servers.iter().position(leads) {
                 let leader = self.servers.remove(leader);
                 leader.stop()?;
-                return Ok(leader.server_status().address);
+                return Ok(leader.server_status().address.ok_or("the leader does not listen")?);
             }
             // They are electing one.
             thread::sleep(Duration::from_millis(20));

@@ -133,7 +133,7 @@ fn start_servers(directory: &Path) -> [Server<Empty>; REPLICAS] {
     };
     let first = open("1").start(Empty).unwrap();
     let [second, third] =
-        ["2", "3"].map(|name| open(name).join(first.server_status().address).start(Empty).unwrap());
+        ["2", "3"].map(|name| open(name).join(first.server_status().address.unwrap()).start(Empty).unwrap());
     // Otherwise the result would vary with the moment at which the joins end.
     for server in ["n2", "n3"] {
         first.admin().promote(server).wait(TIMEOUT).unwrap();

@@ -66,7 +66,7 @@ fn a_server_that_joins_gets_the_ledger() {
     for _ in 1..=100 {
         post(&initial_member, 1);
     }
-    let address = initial_member.addresses()[0].1.clone();
+    let address = initial_member.addresses()[0].1.clone().unwrap();
     let joined = start(two.join(address)).unwrap();
     assert_eq!(joined.call(Command::Balance("ada".into())).unwrap(), 100);
     assert_eq!(joined.read(|ledger| ledger.balance("ada").unwrap()).unwrap(), 100);

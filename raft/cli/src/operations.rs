@@ -126,7 +126,7 @@ fn find(status: &ClusterStatus, server: &str) -> Option<NodeId> {
     status
         .addresses
         .iter()
-        .find(|(id, address)| *address == server || id.to_string() == server)
+        .find(|(id, address)| address.as_deref() == Some(server) || id.to_string() == server)
         .map(|it| *it.0)
 }
 

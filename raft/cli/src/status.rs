@@ -27,7 +27,7 @@ fn print_status(status: &ClusterStatus) -> Result<(), Failure> {
         if addresses.len() == 1 { "1 server".to_owned() } else { format!("{} servers", addresses.len()) };
     let leader = leader.and_then(|leader| servers.get(&leader));
     let led = leader.map_or("no leader".to_owned(), |it| {
-        format!("led by {} at {} (term {})", it.id, it.address, it.main.term)
+        format!("led by {} at {} (term {})", it.id, it.address.as_deref().unwrap_or("-"), it.main.term)
     });
     print(format_args!("cluster {id:016x}: {count}, {led}\n{health}\n"))?;
 
@@ -72,7 +72,7 @@ fn row(status: &ClusterStatus, id: NodeId, leader: Option<&ServerStatus>) -> [St
         member.and_then(|it| if it.role == ReplicaRole::Leader { Some("leading") } else { it.state() });
     [
         id.to_string(),
-        server.map_or(&status.addresses[&id], |server| &server.address).clone(),
+        server.map_or(&status.addresses[&id], |server| &server.address).as_deref().unwrap_or("-").to_owned(),
         server.map_or("no answer".to_owned(), role),
         reported(|server| number(server.main.applied)),
         or_unknown(status.health.behind.get(&id).copied().map(number)),

@@ -118,9 +118,9 @@ impl Admin {
                 return Comparison::of(name, u64::MAX, &replicas);
             }
             let response =
-                self.call(best.server, &status.addresses[&best.server], &rpc::AddDigest(group).into()).await;
+                self.call(best.server, status.asked_at(best.server), &rpc::AddDigest(group).into()).await;
             if let Ok(index) = response.and_then(rpc::AddDigest::decode) {
-                return self.compare(group, name, index, replicas, &status.addresses).await;
+                return self.compare(group, name, index, replicas, &status.answering()).await;
             }
             sleep(pauses.next()).await;
         }

@@ -48,8 +48,10 @@ impl Health {
         };
         let (fault_tolerance, _, weakest_group) =
             voters.quorums().map(tolerance).min().unwrap_or((None, false, MAIN_GROUP.to_owned()));
-        let no_answer =
-            |(server, error)| format!("no answer from {server} at {}: {error}", status.addresses[server]);
+        let no_answer = |(server, error)| match &status.addresses[server] {
+            Some(address) => format!("no answer from {server} at {address}: {error}"),
+            None => format!("no answer from {server}: {error}"),
+        };
         let mut problems: Vec<_> = status.unreachable.iter().map(no_answer).collect();
         problems.extend(
             [Severity::Critical, Severity::Warning]

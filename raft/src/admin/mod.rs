@@ -12,7 +12,7 @@
 //!
 //! let status = admin.status()?;
 //! for server in status.servers.values() {
-//!     println!("{} at {} is a {}", server.id, server.address, server.main.role);
+//!     println!("{} is a {}", server.id, server.main.role);
 //! }
 //! println!("{}", status.health); // The cluster can take 1 more failure
 //!

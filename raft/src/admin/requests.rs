@@ -106,16 +106,16 @@ impl Admin {
         let mut answers = BTreeMap::new();
         if let Link::Local(local) = &self.link {
             let own = rpc::GetServerStatus::decode(Arc::clone(local).serve(request.clone()).await);
-            answers.insert(own.as_ref().map(|own| own.address.clone()).unwrap_or_default(), own);
+            answers.insert(own.as_ref().ok().and_then(|own| own.address.clone()).unwrap_or_default(), own);
         }
         loop {
             let listed: Vec<_> = answers.values().flatten().flat_map(|it| it.addresses.clone()).collect();
             let is_missing =
-                |(id, _): &(NodeId, String)| answers.values().flatten().all(|status| status.id != *id);
+                |(id, _): &(NodeId, _)| answers.values().flatten().all(|status| status.id != *id);
             let candidates = if listed.is_empty() {
                 vec![self.reported.lock().clone(), self.pool.seeds(), self.pool.members()]
             } else {
-                vec![listed.into_iter().filter(is_missing).map(|(_, address)| address).collect()]
+                vec![listed.into_iter().filter(is_missing).filter_map(|(_, address)| address).collect()]
             };
             let is_new = |address: &String| !address.is_empty() && !answers.contains_key(address);
             let mut rounds =
@@ -136,7 +136,7 @@ impl Admin {
         }
         let status = ClusterStatus::of(answers);
         if let Link::Remote(_) = self.link {
-            let addresses = Vec::from_iter(status.addresses.values().cloned());
+            let addresses = Vec::from_iter(status.addresses.values().flatten().cloned());
             self.reported.lock().clone_from(&addresses);
             self.pool.learn(addresses, false);
         }
@@ -252,7 +252,7 @@ impl Admin {
             // Prefer a follower, and ask a server that is not ready last, because it would make this program
             // wait.
             servers.sort_by_key(|it| (it.readiness_failures().count(), it.main.role == ReplicaRole::Leader));
-            servers.iter().map(|server| addresses[&server.id].clone()).collect()
+            servers.iter().filter_map(|server| addresses[&server.id].clone()).collect()
         } else {
             // If a server fails from which this one copies a group, everything is copied once more.
             vec![String::new(); 2]

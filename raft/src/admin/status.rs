@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{Comparison, Condition, ConditionKind, Failure, Health, MemberStatus, ReplicaRole, Severity};
 use crate::{
-    NodeId, client::RpcError, group::GroupId, node::Totals, protocol::ReplicaDigest, util::hexadecimal,
+    NodeId, client::RpcError, group::GroupId, metadata::known_address, node::Totals, protocol::ReplicaDigest,
+    util::hexadecimal,
 };
 
 /// What the servers of a cluster have answered at one moment. [`Admin::status`](super::Admin::status) returns
@@ -24,8 +25,8 @@ pub struct ClusterStatus {
     /// term is lower.
     pub leader: Option<NodeId>,
     /// The address of every server that any of them lists. For one that has answered, it is the address that
-    /// was asked. It is empty if another server has taken it.
-    pub addresses: BTreeMap<NodeId, String>,
+    /// was asked. It is `None` if another server has taken it.
+    pub addresses: BTreeMap<NodeId, Option<String>>,
     /// The servers that have answered.
     pub servers: BTreeMap<NodeId, ServerStatus>,
     /// Why each of the others has not.
@@ -43,8 +44,8 @@ pub struct ServerStatus {
     pub cluster: u64,
     /// The id of the server.
     pub id: NodeId,
-    /// The address at which other servers and clients reach this server.
-    pub address: String,
+    /// The address at which other servers and clients reach this server, or `None` if it does not listen.
+    pub address: Option<String>,
     /// The version of this library on the server.
     pub library_version: String,
     /// The time of the machine's clock, in milliseconds since 1970.
@@ -56,7 +57,7 @@ pub struct ServerStatus {
     /// Its replica of the main group.
     pub main: ReplicaStatus,
     /// The servers of the cluster as far as this one knows, including those that are joining or leaving.
-    pub addresses: BTreeMap<NodeId, String>,
+    pub addresses: BTreeMap<NodeId, Option<String>>,
     /// The [read replicas](crate::ServerBuilder::learner) that have joined. Other learners are still joining,
     /// or are being promoted or removed.
     pub read_replicas: Vec<NodeId>,
@@ -199,9 +200,9 @@ impl ClusterStatus {
         let listed = answers.values().flatten().flat_map(|server| server.addresses.clone());
         let mut status = Self { addresses: listed.collect(), ..Self::default() };
         for (server, address) in &status.addresses {
-            let error =
-                answers.get(address).and_then(|answer| answer.as_ref().err()).map(RpcError::to_string);
-            let other = if address.is_empty() || answers.contains_key(address) {
+            let answer = address.as_ref().and_then(|address| answers.get(address));
+            let error = answer.and_then(|answer| answer.as_ref().err()).map(RpcError::to_string);
+            let other = if address.is_none() || answer.is_some() {
                 "another server has its address, and no new one is known"
             } else {
                 "it has not been asked yet"
@@ -212,7 +213,7 @@ impl ClusterStatus {
             answers.into_iter().filter_map(|(address, answer)| Some((address, answer.ok()?)))
         {
             status.unreachable.remove(&server.id);
-            status.addresses.insert(server.id, address);
+            status.addresses.insert(server.id, known_address(address));
             status.servers.insert(server.id, server);
         }
         let leaders = status.servers.values().filter(|server| server.main.role == ReplicaRole::Leader);
@@ -223,7 +224,12 @@ impl ClusterStatus {
 
     /// Returns the addresses of the servers that have answered.
     pub(super) fn answering(&self) -> BTreeMap<NodeId, String> {
-        self.servers.keys().map(|server| (*server, self.addresses[server].clone())).collect()
+        self.servers.keys().map(|server| (*server, self.asked_at(*server).to_owned())).collect()
+    }
+
+    /// Returns where a server was asked. The one in this process is called directly, and may have no address.
+    pub(super) fn asked_at(&self, server: NodeId) -> &str {
+        self.addresses[&server].as_deref().unwrap_or_default()
     }
 }
 

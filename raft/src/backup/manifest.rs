@@ -24,7 +24,7 @@ pub struct Manifest {
     /// When the states were copied, in milliseconds since 1970.
     pub clock_ms: u64,
     /// The address of each server, by node id.
-    pub servers: BTreeMap<NodeId, String>,
+    pub servers: BTreeMap<NodeId, Option<String>>,
     /// The version of this library that wrote the backup.
     pub library_version: String,
     /// The groups, ordered by id. The first one has the metadata.
@@ -77,7 +77,10 @@ impl fmt::Display for Manifest {
         let time = humantime::format_rfc3339_seconds(time);
         write!(f, "cluster {cluster:016x}, backed up at {time} by version {library_version}")?;
         for (node, address) in servers {
-            write!(f, "\n  {node} at {address}")?;
+            write!(f, "\n  {node}")?;
+            if let Some(address) = address {
+                write!(f, " at {address}")?;
+            }
         }
         let saved = groups.iter().filter(|group| group.error.is_none());
         for GroupManifest { name, index, term, state_version, bytes, .. } in saved {

@@ -47,6 +47,11 @@ pub(crate) struct Member {
     pub(crate) priority: u32,
 }
 
+/// Converts an address of the table, where it is empty if there is none, for the public API.
+pub(crate) fn known_address(address: String) -> Option<String> {
+    if address.is_empty() { None } else { Some(address) }
+}
+
 /// The relation of a server to the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) enum MemberState {

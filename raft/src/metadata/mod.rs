@@ -16,7 +16,7 @@ mod server_id;
 pub(crate) use self::{
     cluster::{ClusterMetadata, ForceNewCluster, MetadataCommand, MetadataReply},
     initial_members::{InitialMember, InitialMembers, MemberInfo},
-    members::{Member, MemberChange, MemberReply, MemberState, MemberTable, NewMember},
+    members::{Member, MemberChange, MemberReply, MemberState, MemberTable, NewMember, known_address},
     placement::{GroupChange, GroupReply, Placement, Skip},
     server_id::ServerId,
 };

@@ -24,6 +24,7 @@ use crate::{
     group::{GroupId, describe_group},
     metadata::{
         ClusterMetadata, InitialMembers, MemberInfo, MemberTable, MetadataCommand, MetadataReply, ServerId,
+        known_address,
     },
     node::{BoxError, Outcome, Refusal, UnknownCommand},
     protocol::Rejection,
@@ -332,8 +333,11 @@ impl MetadataCache {
     }
 
     /// Returns the [latest addresses](Self::latest_addresses) for a status or a manifest.
-    pub(crate) fn public_addresses(&self) -> BTreeMap<NodeId, String> {
-        self.latest_addresses().into_iter().map(|(server, address)| (server.node_id(), address)).collect()
+    pub(crate) fn public_addresses(&self) -> BTreeMap<NodeId, Option<String>> {
+        self.latest_addresses()
+            .into_iter()
+            .map(|(server, address)| (server.node_id(), known_address(address)))
+            .collect()
     }
 
     /// Returns the best address of a server. The address is empty if none is known.

@@ -23,7 +23,7 @@ use crate::{
     health::Conditions,
     log::{DiskLog, internals::OnDamage},
     logging,
-    metadata::MemberInfo,
+    metadata::{MemberInfo, known_address},
     node::{Component, Host, StopReason, internals::Completion},
     repair::{Repairer, Scrubber},
     replica::{GroupConfig, MetadataCache, Replica, ReplicaSlot, Replicas, Runtime},
@@ -254,7 +254,7 @@ impl StartingServer {
         let options = self.settings.config.disk.clone();
         let log = DiskLog::open_with(&path, options, OnDamage::Repair, conditions.clone())?;
         self.directory.check_log(log.incarnation())?;
-        self.settings.config.tcp.address = Some(self.address.clone()).filter(|address| !address.is_empty());
+        self.settings.config.tcp.address = known_address(self.address.clone());
         let transport =
             self.settings.listen.as_ref().map(|listen| self.listen(listen, conditions)).transpose()?;
         if let Some(transport) = &transport

@@ -60,6 +60,7 @@ use crate::{
     env::{sync::Mutex, thread},
     group::GroupId,
     logging,
+    metadata::known_address,
     metrics::Metrics,
     node::{StopReason, internals::ThreadRole},
     replica::Replicas,
@@ -141,13 +142,13 @@ impl<R: State> Server<R> {
 
     /// Returns the ids and addresses of the cluster's servers, as far as this server knows them. A server
     /// that has moved is listed with its new address when the cluster has committed that. The address is
-    /// empty if another server has taken it.
+    /// `None` if the server does not listen, or if another server has taken it.
     #[must_use]
-    pub fn addresses(&self) -> Vec<(NodeId, String)> {
+    pub fn addresses(&self) -> Vec<(NodeId, Option<String>)> {
         self.metadata
             .listed_addresses()
             .into_iter()
-            .map(|(server, address)| (server.node_id(), address))
+            .map(|(server, address)| (server.node_id(), known_address(address)))
             .collect()
     }
 

@@ -78,7 +78,7 @@ impl Target {
             (config.disk.segment_bytes, config.tcp.timeout) = (1 << 20, TIMEOUT);
         });
         let server = builder.start(()).expect("a server");
-        let address = server.server_status().address;
+        let address = server.server_status().address.expect("it listens");
         let client = Client::builder([&address]).timeout(TIMEOUT);
         let bystander = secret.into_iter().fold(client, |client, secret| client.secret(secret)).connect();
         Self { bystander, server, address, has_secret, _directory: directory }

@@ -74,7 +74,7 @@ impl Port {
         let group = server.group("g").start(Recorder::default()).expect("a group");
         group.with_timeout(TIMEOUT).call(None).expect("the group applies commands");
         server.call(None).expect("the server applies commands");
-        let address = server.server_status().address;
+        let address = server.server_status().address.expect("it listens");
         let bystander = Client::builder([&address]).secret(of_client.clone()).timeout(TIMEOUT).connect();
         let credential = TcpOptions { secret: Some(of_client), timeout: TIMEOUT, ..TcpOptions::default() };
         let protected = protected(&server);

@@ -348,11 +348,12 @@ impl<S: AnyLedger> AnyServer for TypedServer<S> {
     }
 
     fn addresses(&self) -> Vec<(NodeId, String)> {
-        self.server.addresses()
+        let addresses = self.server.addresses().into_iter();
+        addresses.map(|(node, address)| (node, address.unwrap_or_default())).collect()
     }
 
     fn groups(&self) -> Vec<Placement> {
-        let addresses: BTreeMap<_, _> = self.server.addresses().into_iter().collect();
+        let addresses: BTreeMap<_, _> = self.addresses().into_iter().collect();
         let placement = |group: GroupStatus| {
             let [servers, learners] = [&group.servers, &group.learners]
                 .map(|ids| ids.iter().filter_map(|id| addresses.get(id)).cloned().collect());

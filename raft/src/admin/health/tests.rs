@@ -23,7 +23,7 @@ fn cluster(servers: u64, voters: u64) -> Vec<ServerStatus> {
     let server = |id| ServerStatus {
         id,
         main: ReplicaStatus { leader: Some(NodeId(1)), members: members.clone(), ..ReplicaStatus::default() },
-        addresses: all().map(|id| (id, id.to_string())).collect(),
+        addresses: all().map(|id| (id, Some(id.to_string()))).collect(),
         connected: all().filter(|other| *other != id).collect(),
         quorums: vec![quorum(MAIN_GROUP, &Vec::from_iter(1..=voters), &[])],
         ..ServerStatus::default()

@@ -328,7 +328,7 @@ impl Connection {
     /// Connects to the server. Also returns the [generation](ClusterPin::generation) of its cluster.
     fn dial(&self, timeout: Duration) -> Result<(ServerConnection, u64), ConnectError> {
         let (connection, generation) = self.dialer.pin.connect(&self.address, &self.dialer.tcp, timeout)?;
-        match self.node.map(ServerId::node_id).filter(|node| *node != connection.node) {
+        match self.node.map(ServerId::node_id).filter(|node| Some(*node) != connection.node) {
             Some(expected) => Err(ConnectError::other_node(connection.node, expected)),
             None => Ok((connection, generation)),
         }
@@ -415,6 +415,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let server = Server::builder(directory.path()).listen("127.0.0.1:0").start(()).unwrap();
         let (node, address) = server.addresses().remove(0);
+        let address = address.unwrap();
         let pool = ConnectionPool::new(TcpOptions::default(), ClusterPin::of_server(None), Vec::new);
         let ask = |node| {
             block_on(

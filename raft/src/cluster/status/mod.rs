@@ -23,7 +23,7 @@ use crate::{
     env::{self, Instant, sync::Mutex},
     group::{GroupId, MAIN_NAME, METADATA_NAME, server_of},
     health::{Conditions, Kind},
-    metadata::{Member, MemberState, Placement, ServerId},
+    metadata::{Member, MemberState, Placement, ServerId, known_address},
     node::NodeStatus,
     protocol::ReplicaProgress,
     replica::{Replica, Replicas},
@@ -118,7 +118,7 @@ impl Reporter {
         ServerStatus {
             cluster: self.metadata.initial_members.cluster(),
             id: self.metadata.server.node_id(),
-            address: self.metadata.address_of(self.metadata.server).unwrap_or_default(),
+            address: self.metadata.address_of(self.metadata.server).and_then(known_address),
             library_version: env!("CARGO_PKG_VERSION").to_owned(),
             clock_ms: env::unix_millis(),
             uptime_ms: millis(self.started.elapsed()),

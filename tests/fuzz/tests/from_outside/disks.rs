@@ -39,7 +39,7 @@ fn start(config: Config, storage: impl Storage + 'static) -> Result<RawNode, New
 fn refused(change: impl FnOnce(&mut Config, &MemStorage)) -> NewError {
     let (mut config, disk) = (config(), compacted());
     change(&mut config, &disk);
-    start(config, disk).err().expect("no crash leaves that behind")
+    start(config, disk).expect_err("no crash leaves that behind")
 }
 
 /// Each part is valid alone, but they cannot belong to the same node.

@@ -17,7 +17,13 @@ fn status_covers_all_servers_given_one_address_even_if_one_is_down() {
         let admin = admin(&addresses[1..2]);
         let is_healthy = |status: &ClusterStatus| status.health.problems.is_empty();
         let status = admin.wait_until(is_healthy).unwrap();
-        assert!(status.servers.values().map(|it| (it.id.0, &it.address)).eq((1..).zip(&addresses)));
+        assert!(
+            status
+                .servers
+                .values()
+                .map(|it| (it.id.0, it.address.as_ref().unwrap()))
+                .eq((1..).zip(&addresses))
+        );
         let own = &status.servers[&NodeId(1)];
         // The servers have commands of their own.
         assert!(own.totals.commands >= 1 && own.totals.command_times.count() >= 1 && own.main.applied > 0);

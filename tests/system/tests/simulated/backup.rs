@@ -43,7 +43,7 @@ fn a_new_cluster_continues_from_a_backup() {
         servers[0].admin().backup(FILE).wait(TIMEOUT).unwrap();
         servers[1].call(add("too late")).unwrap();
         let (open, bytes) = (|| Backup::open(FILE).unwrap(), verify(&["orders", "payments"]));
-        assert!(open().verify().unwrap().servers.values().eq(&old));
+        assert!(open().verify().unwrap().servers.values().flatten().eq(&old));
 
         // A restore that fails in the middle can be repeated.
         let (into, mut progress) = (directory(&new[0]), 0);

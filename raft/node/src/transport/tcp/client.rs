@@ -39,8 +39,8 @@ pub struct ServerConnection {
     pub max_request_bytes: usize,
     /// The id of the server's cluster. `None` if the server does not belong to one yet.
     pub cluster: Option<u64>,
-    /// The node id of the server, or 0 if it has none yet.
-    pub node: NodeId,
+    /// The node id of the server, or `None` if it has none yet.
+    pub node: Option<NodeId>,
 }
 
 /// Connects to the server at `address`, which may be a host name. The timeouts of `options` apply. Later
@@ -71,7 +71,7 @@ pub fn connect_to_server(
     }
     let Connection { reading, writing } = connection.blocking(timeout)?;
     let cluster = Some(server.cluster).filter(|cluster| *cluster != 0);
-    let node = server.node;
+    let node = Some(server.node).filter(|node| *node != NodeId(0));
     Ok(ServerConnection { reading, writing, socket, max_request_bytes: max_message_bytes, cluster, node })
 }
 

@@ -40,7 +40,8 @@ impl ConnectError {
     }
 
     /// Returns the error for a node that is not the expected one.
-    pub fn other_node(found: NodeId, expected: NodeId) -> Self {
+    pub fn other_node(found: Option<NodeId>, expected: NodeId) -> Self {
+        let found = found.map_or("a new server".to_owned(), |node| node.to_string());
         ConnectionRefusal::OtherNode.error(format!(
             "{found} is there where {expected} was expected: correct the address or the node's id"
         ))

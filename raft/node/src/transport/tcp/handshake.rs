@@ -33,7 +33,7 @@ pub(super) fn initiate(
     // refusal.
     check_cluster(answer.own.cluster, shared.identity.cluster)?;
     if answer.own.node != expected {
-        return Err(ConnectError::other_node(answer.own.node, expected));
+        return Err(ConnectError::other_node(Some(answer.own.node), expected));
     }
     connection.reading.codec.check_identity(&answer.own)?;
     shared.incarnations.check(expected, answer.own.incarnation, true)?;
@@ -86,7 +86,7 @@ fn check_node(shared: &Shared, connection: &Connection, call: &Hello) -> Result<
         return Err(ConnectError::Misdirected(call.other));
     }
     if node == own.node || node == NodeId(0) {
-        return Err(ConnectError::other_node(node, call.other));
+        return Err(ConnectError::other_node(Some(node), call.other));
     }
     if shared.removed.read().contains(&node) {
         let message = format!("{node} was removed from the cluster, so this node refuses it: stop {node}");

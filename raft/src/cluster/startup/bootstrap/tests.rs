@@ -44,7 +44,7 @@ fn cluster_id_is_stable_across_versions_and_member_order() {
 fn inconsistent_initial_members_get_errors_with_advice() {
     let mut one = bootstrap(3, 0);
     let proposed = |member, addresses| BootstrapState::Proposed { member, addresses, has_given_up: false };
-    let told = |error: Result<(), ServerError>| error.unwrap_err().to_string();
+    let told = |error: Result<(), ListMismatch>| error.unwrap_err().to_string();
     let differ = told(one.receive("s1", proposed(member(1, 11), addresses(4))));
     assert!(differ.contains("has another list"), "{differ}");
     let other = told(one.receive("s2", proposed(member(1, 11), addresses(3))));

@@ -13,7 +13,9 @@ fn moved(old: &str, new: &str, list: &[String]) -> Server<Words> {
 
 fn wait_for_table<'a>(servers: impl IntoIterator<Item = &'a Server<Words>>, addresses: &[String]) {
     for server in servers {
-        wait_until("it has the new addresses", || server.addresses().iter().map(|it| &it.1).eq(addresses));
+        wait_until("it has the new addresses", || {
+            server.addresses().iter().map(|it| it.1.as_ref()).eq(addresses.iter().map(Some))
+        });
     }
 }
 
@@ -36,7 +38,10 @@ fn e21_all_servers_move_while_strangers_take_their_old_addresses() {
         assert_eq!((client.call(add("a")), client.group::<Words>("orders").call(add("a"))), (Ok(2), Ok(2)));
         wait_for_table(&servers, &new);
         let status = admin(&new[1..2]).status().unwrap();
-        assert!(status.servers.values().map(|it| &it.address).eq(&new) && status.unreachable.is_empty());
+        assert!(
+            status.servers.values().map(|it| it.address.as_ref().unwrap()).eq(&new)
+                && status.unreachable.is_empty()
+        );
         assert_eq!(other_cluster.addresses().len(), 1);
     });
 }
@@ -74,7 +79,9 @@ fn e21_one_server_with_the_new_list_connects_all_after_a_second_move() {
         cluster(&old)[0].admin().demote(&old[2]).wait(TIMEOUT).unwrap();
         // These two find each other, but cannot commit anything.
         let minority = [0, 2].map(|at| moved(&old[at], &between[at], &between));
-        wait_until("they have met", || minority[0].server_status().addresses[&NodeId(3)] == between[2]);
+        wait_until("they have met", || {
+            minority[0].server_status().addresses[&NodeId(3)].as_ref() == Some(&between[2])
+        });
         drop(minority);
 
         let servers = [0, 1, 2].map(|at| moved(&old[at], &new[at], if at == 2 { &new } else { &[] }));
@@ -104,7 +111,9 @@ fn the_answer_of_one_server_does_not_count_for_another() {
         let machine = Process::current().machine();
         let to_two = addresses[1].replace(&machine.host().to_string(), &machine.name());
         let three = start_one(server(&addresses[2]).advertise(&to_two));
-        wait_until("the address is known", || one.server_status().addresses.values().any(|it| *it == to_two));
+        wait_until("the address is known", || {
+            one.server_status().addresses.values().flatten().any(|it| *it == to_two)
+        });
         drop(three);
         assert_contains(&refusal(one.admin().remove("n2")), "start n3");
     });

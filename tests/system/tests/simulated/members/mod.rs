@@ -21,7 +21,7 @@ fn a_cluster_grows_and_outlives_all_its_initial_members() {
         let mut servers = vec![initial_member];
         for address in &addresses[1..] {
             // Each is let in by the one before it.
-            let member = servers.last().unwrap().addresses().last().unwrap().1.clone();
+            let member = servers.last().unwrap().addresses().last().unwrap().1.clone().unwrap();
             let server = start_one(server(address).join(member));
             servers.push(server);
             wait_until("the new server votes", || {
@@ -36,7 +36,7 @@ fn a_cluster_grows_and_outlives_all_its_initial_members() {
         assert_eq!(servers[0].call(add("a")).unwrap(), 2);
         assert!(matches!(server(&addresses[0]).start(Words::default()), Err(ServerError::Removed)));
 
-        let next = &servers[1].addresses()[1].1.clone();
+        let next = &servers[1].addresses()[1].1.clone().unwrap();
         servers[2].admin().group("main").transfer(next).wait(TIMEOUT).unwrap();
         assert_eq!(leader(&servers), 1);
     });
@@ -66,7 +66,7 @@ fn a_server_that_has_moved_is_found_by_all() {
         three.stop().unwrap();
         let moved = server_in(&directory(&addresses[2]), new).start(Words::default()).unwrap();
         wait_until("the others know the new address", || {
-            [&one, &two].iter().all(|server| server.addresses()[2].1 == *new)
+            [&one, &two].iter().all(|server| server.addresses()[2].1.as_ref() == Some(new))
         });
         drop(one);
         assert_eq!(moved.call(add("a")).unwrap(), 1, "two of three are up");

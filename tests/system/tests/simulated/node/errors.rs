@@ -32,6 +32,9 @@ fn main_prints_the_message_of_an_error() {
         let error = OpenError::SegmentSize(1);
         assert_eq!(printed(error), "segment_bytes is 1: it must be from 16 KiB to 32 GiB");
         let options = TcpOptions { max_connections: 0, ..TcpOptions::default() };
-        assert_eq!(printed(options.validate().unwrap_err()), "max_connections is 0: give it at least one");
+        assert_eq!(
+            printed(options.validate().unwrap_err()),
+            "TcpOptionsError: max_connections is 0: give it at least one"
+        );
     });
 }
