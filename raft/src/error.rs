@@ -163,7 +163,11 @@ pub enum ServerError {
     Stopped(StopReason),
 }
 
-quorate_consensus::debug_as_display!(ServerError);
+quorate_consensus::debug_with_message! {
+    ServerError: InvalidSetting, DirectoryInUse, DirectoryNotEmpty, Join, TimedOut, GroupTimedOut,
+    GroupRefused, GroupRemoved, TypeMismatch, WouldDeadlock, ProgramTooOld, UnknownFormat, Removed, Directory,
+    Damaged, NotRepaired, Listen, Thread, Signals, Secret, Network, Log, Node, Stopped
+}
 
 impl From<OpenError> for ServerError {
     fn from(error: OpenError) -> Self {
@@ -242,7 +246,9 @@ pub enum JoinError {
     },
 }
 
-quorate_consensus::debug_as_display!(JoinError);
+quorate_consensus::debug_with_message! {
+    JoinError: ListChanged, ClusterExists, DataLost, MemberEmptied, MemberJoins, ClockSkew, Refused, Handshake
+}
 
 fn name_group(group: Option<&str>) -> String {
     group.map(|name| format!("the group {name} does not start: ")).unwrap_or_default()

@@ -9,7 +9,7 @@ pub use crate::{
     node::internals::panic_message,
     overrides::Overrides,
 };
-pub use quorate_consensus::debug_as_display;
+pub use quorate_consensus::debug_with_message;
 
 /// The commands of sessions and their responses, for tests that send them as bytes.
 pub mod sessions {

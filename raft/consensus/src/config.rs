@@ -180,7 +180,7 @@ pub enum ConfigError {
     },
 }
 
-crate::debug_as_display!(ConfigError);
+crate::debug_with_message!(ConfigError: ZeroId, Zero, LeaseWithoutCheckQuorum, ElectionNotAfterHeartbeat);
 
 impl Config {
     /// Creates a configuration with the defaults. Only tests may give a node the same [`seed`](Self::seed)

@@ -45,7 +45,7 @@ pub struct NotContiguous {
     after: EntryId,
 }
 
-crate::debug_as_display!(NotContiguous);
+crate::debug_with_message!(NotContiguous);
 
 impl Entries {
     /// No entries.

@@ -1,6 +1,9 @@
 //! The errors of the core, one type for each operation.
 
-use alloc::{borrow::ToOwned, string::String, string::ToString};
+use alloc::{
+    borrow::ToOwned,
+    string::{String, ToString},
+};
 
 use super::{
     config::ConfigError,
@@ -88,7 +91,10 @@ pub enum NewError {
     },
 }
 
-crate::debug_as_display!(NewError);
+crate::debug_with_message! {
+    NewError: Config, Storage, Usage, CommitBeyondLog, AppliedBeyondLog, SnapshotMissing, SnapshotOutsideLog,
+    BeyondLast, TermBehindLog
+}
 
 /// Why there is no [`Ready`](super::Ready), or no [snapshot](super::RawNode::create_snapshot). If `ready`
 /// fails, stop the node.
@@ -102,7 +108,7 @@ pub enum ReadyError {
     Usage(#[from] UsageError),
 }
 
-crate::debug_as_display!(ReadyError);
+crate::debug_with_message!(ReadyError: Storage, Usage);
 
 /// A mistake of the program that drives a node, which would have led to a wrong result.
 ///
@@ -177,7 +183,10 @@ pub enum UsageError {
     },
 }
 
-crate::debug_as_display!(UsageError);
+crate::debug_with_message! {
+    UsageError: NotAdvanced, UnexpectedReady, NotWritten, NotRestored, NotDispatched, UnreadableChange,
+    OtherCluster
+}
 
 /// Why a proposal was refused. It is in no log, and never will be.
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -225,7 +234,9 @@ pub enum ProposeError {
     },
 }
 
-crate::debug_as_display!(ProposeError);
+crate::debug_with_message! {
+    ProposeError: NoLeader, NotLeader, TermNotLed, TooLarge, TransferringLeadership, StorageFull, Busy
+}
 
 /// Why a change of membership was refused. It is in no log.
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -258,7 +269,9 @@ pub enum ConfChangeError {
     Change(#[from] ChangeError),
 }
 
-crate::debug_as_display!(ConfChangeError);
+crate::debug_with_message! {
+    ConfChangeError: NotLeader, InFlight, TermNotCommitted, TransferringLeadership, Change
+}
 
 /// Why leadership cannot be transferred.
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -286,7 +299,7 @@ pub enum TransferError {
     },
 }
 
-crate::debug_as_display!(TransferError);
+crate::debug_with_message!(TransferError: NotLeader, AlreadyLeader, NotVoter, InProgress);
 
 /// Describes the leader, or says that none is known.
 fn known(leader: Option<NodeId>) -> String {
@@ -311,7 +324,7 @@ pub enum ReadError {
     },
 }
 
-crate::debug_as_display!(ReadError);
+crate::debug_with_message!(ReadError: LeaseReadsOff, NoLeader, Busy);
 
 /// Why a node does not start an election.
 #[derive(thiserror::Error)]
@@ -347,7 +360,10 @@ pub enum CampaignError {
     UnappliedChange,
 }
 
-crate::debug_as_display!(CampaignError);
+crate::debug_with_message! {
+    CampaignError: AlreadyLeader, NotVoter, LastTerm, BoundByLease, LostEntries, InstallingSnapshot,
+    StorageFull, UnappliedChange
+}
 
 /// Why a message was refused. The node can go on, though it may have adopted the term of the message and
 /// followed its sender.
@@ -481,4 +497,8 @@ pub enum StepError {
     Storage(#[from] StorageError),
 }
 
-crate::debug_as_display!(StepError);
+crate::debug_with_message! {
+    StepError: Misdirected, BeyondLastTerm, MalformedSnapshot, SnapshotWithoutVoters, SecondLeader,
+    OtherCluster, MalformedAppend, MatchedBeyondLog, CommittedDiffers, FollowerDiffers, CommitBeyondLog,
+    Storage
+}

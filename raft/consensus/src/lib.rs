@@ -139,7 +139,7 @@ mod codec;
 mod config;
 #[cfg(feature = "conformance")]
 pub mod conformance;
-mod debug_as_display;
+mod debug_with_message;
 mod entries;
 mod entry;
 mod error;

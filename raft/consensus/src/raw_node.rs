@@ -1,7 +1,10 @@
 //! [`RawNode`], the public interface of the core: one Raft node, driven by the program that owns it.
 
 use alloc::{boxed::Box, collections::VecDeque, vec::Vec};
-use core::mem::{swap, take};
+use core::{
+    fmt,
+    mem::{swap, take},
+};
 
 use bytes::Bytes;
 use slog::{Logger, error};
@@ -143,6 +146,12 @@ pub struct RawNode {
     leadership: Leadership,
     /// Always empty in release builds.
     pub(super) tracers: Vec<Box<dyn Tracer>>,
+}
+
+impl fmt::Debug for RawNode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RawNode").field("status", &self.status()).finish_non_exhaustive()
+    }
 }
 
 impl RawNode {

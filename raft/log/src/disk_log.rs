@@ -1,6 +1,6 @@
 //! The log of a server, with methods to create, open and remove its groups.
 
-use std::{path::Path, sync::Arc};
+use std::{fmt, path::Path, sync::Arc};
 
 use super::{
     disk_storage::DiskStorage,
@@ -38,6 +38,12 @@ pub struct DiskLog {
     pub(super) open: Arc<OpenLog>,
 }
 
+impl fmt::Debug for DiskLog {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("DiskLog").field("directory", &self.open.shared.directory).finish_non_exhaustive()
+    }
+}
+
 /// The size of a log, and the free space on its disk.
 #[derive(Clone, Copy, Default)]
 pub struct DiskUsage {
@@ -73,7 +79,9 @@ impl DiskLog {
 
     /// Checks that the log has not failed, and that a restart would find its segments. Waits for the write
     /// that is in progress.
-    #[doc(hidden)]
+    ///
+    /// # Errors
+    /// [`StorageError::Io`] if not. The log then takes no more writes.
     pub fn check(&self) -> Result<(), StorageError> {
         let writer = self.open.writer()?;
         Ok(writer

@@ -1,7 +1,7 @@
 //! Reads entries from the segments, and verifies the checksum of each.
 
 use std::{
-    io,
+    fmt, io,
     sync::{Arc, atomic::Ordering},
 };
 
@@ -32,6 +32,12 @@ pub struct DiskReader {
     pub(super) group: Arc<GroupLog>,
 }
 
+impl fmt::Debug for DiskReader {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("DiskReader").field("directory", &self.shared.directory).finish_non_exhaustive()
+    }
+}
+
 /// Entries of one segment that lie close together, so that one system call can read all of them.
 struct ReadRange {
     segment: Arc<Segment>,
@@ -58,7 +64,6 @@ impl DiskReader {
     }
 
     /// Returns whether the group is open, so that a node may be running with it.
-    #[doc(hidden)]
     pub fn is_open(&self) -> bool {
         self.group.is_open()
     }

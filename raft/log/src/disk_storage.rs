@@ -1,7 +1,7 @@
 //! Writes the data of one group. It checks each `Ready` and stages it in the buffer that all groups of the
 //! log share.
 
-use std::{io, sync::Arc};
+use std::{fmt, io, sync::Arc};
 
 use super::{
     disk_reader::DiskReader,
@@ -32,6 +32,12 @@ pub struct DiskStorage {
     is_hard_state_dirty: bool,
     /// The id of the last entry, whether it is durable or only staged.
     last: EntryId,
+}
+
+impl fmt::Debug for DiskStorage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("DiskStorage").field("directory", &self.log.shared.directory).finish_non_exhaustive()
+    }
 }
 
 impl DiskStorage {

@@ -90,7 +90,9 @@ pub enum OpenError {
     Damaged(Damage),
 }
 
-quorate_consensus::debug_as_display!(OpenError);
+quorate_consensus::debug_with_message! {
+    OpenError: InUse, GroupInUse, GroupRemoved, OtherReplica, SegmentSize, Gone, Io, Version, Damaged
+}
 
 impl From<Damage> for OpenError {
     fn from(error: Damage) -> Self {
@@ -168,7 +170,7 @@ pub struct Damage {
     pub what: String,
 }
 
-quorate_consensus::debug_as_display!(Damage);
+quorate_consensus::debug_with_message!(Damage);
 
 impl Damage {
     pub(super) fn new(path: &Path, offset: u64, what: impl Into<String>) -> Self {

@@ -105,7 +105,10 @@ pub enum StartError {
     Thread(io::Error),
 }
 
-quorate_consensus::debug_as_display!(StartError);
+quorate_consensus::debug_with_message! {
+    StartError: Options, Core, Storage, Restore, State, StateLost, StateOfAnotherLog, StorageLost,
+    MessageTooLarge, RequestTimeoutTooShort, Versioned, Thread
+}
 
 /// Why a node has stopped. Cheap to clone.
 #[derive(Clone, thiserror::Error)]
@@ -172,7 +175,10 @@ pub enum StopReason {
     Hung(Component),
 }
 
-quorate_consensus::debug_as_display!(StopReason);
+quorate_consensus::debug_with_message! {
+    StopReason: Requested, Storage, Restore, State, UnknownCommand, CommandPanicked, Removed, Usage, Panicked,
+    Hung
+}
 
 /// A part of a node, named in errors to show where the failure was.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -43,7 +43,7 @@ pub struct Failure {
     pub directory: Option<PathBuf>,
 }
 
-quorate::internals::debug_as_display!(Failure);
+quorate::internals::debug_with_message!(Failure);
 
 impl Failure {
     /// Searches for the smallest plan that still causes the violation. `run` executes a plan, and records a

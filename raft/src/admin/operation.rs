@@ -54,7 +54,9 @@ pub enum AdminError {
     TimedOut(Vec<String>),
 }
 
-quorate_consensus::debug_as_display!(AdminError);
+quorate_consensus::debug_with_message! {
+    AdminError: Refused, InProgress, Aborted, Unreachable, Unauthenticated, TimedOut
+}
 
 pub(crate) fn refused<T>(reason: impl Into<String>) -> Result<T, AdminError> {
     Err(AdminError::Refused(reason.into()))

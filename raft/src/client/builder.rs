@@ -1,6 +1,6 @@
 //! Configures how programs without a server connect to a cluster.
 
-use std::{marker::PhantomData, path::Path, sync::Arc, time::Duration};
+use std::{fmt, marker::PhantomData, path::Path, sync::Arc, time::Duration};
 
 use super::connection::{ClusterPin, ConnectionPool};
 use crate::transport::tcp::{Secret, SecretError, TcpOptions};
@@ -16,6 +16,12 @@ pub struct ClientBuilder<T> {
     cluster_id: Option<u64>,
     follows_restores: bool,
     connects: PhantomData<fn() -> T>,
+}
+
+impl<T> fmt::Debug for ClientBuilder<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ClientBuilder").field("addresses", &self.addresses).finish_non_exhaustive()
+    }
 }
 
 impl<T> ClientBuilder<T> {

@@ -118,7 +118,11 @@ pub enum CallError {
     AlreadyReturned,
 }
 
-quorate_consensus::debug_as_display!(CallError);
+quorate_consensus::debug_with_message! {
+    CallError: Refused, Unreachable, InvalidAddress, Unauthenticated, Unknown, TimedOut, NoGroup,
+    GroupRemoved, OtherCluster, Forbidden, Encoding, ReplyNotEncoded, ReplyDiscarded, NotReadOnly, ReadFailed,
+    Skipped, TypeMismatch, WaitTimedOut, WouldDeadlock, AlreadyReturned
+}
 
 impl CallError {
     /// Returns the value of an outcome, or its error.

@@ -1,6 +1,7 @@
 //! Configures and starts a server.
 
 use std::{
+    fmt,
     marker::PhantomData,
     path::{Path, PathBuf},
     sync::{Arc, atomic::AtomicU64},
@@ -26,6 +27,12 @@ use crate::{
 pub struct ServerBuilder<R> {
     pub(super) settings: Settings,
     state: PhantomData<fn(R)>,
+}
+
+impl<R> fmt::Debug for ServerBuilder<R> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ServerBuilder").field("directory", &self.settings.directory).finish_non_exhaustive()
+    }
 }
 
 /// The settings of a server. They do not depend on the type of its state.

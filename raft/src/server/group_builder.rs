@@ -1,6 +1,6 @@
 //! Starts named groups: further replicated states of a server, each with its own Raft group.
 
-use std::{any::type_name, sync::Arc, time::Duration};
+use std::{any::type_name, fmt, sync::Arc, time::Duration};
 
 use super::Server;
 use crate::{
@@ -32,6 +32,12 @@ pub struct GroupBuilder {
     on: Vec<String>,
     timeout: Duration,
     config: GroupConfig,
+}
+
+impl fmt::Debug for GroupBuilder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("GroupBuilder").field("names", &self.names).finish_non_exhaustive()
+    }
 }
 
 impl GroupBuilder {

@@ -22,7 +22,7 @@ pub enum FormatError {
     UnknownFormat(u8),
 }
 
-quorate_consensus::debug_as_display!(FormatError);
+quorate_consensus::debug_with_message!(FormatError: Damaged, UnknownFormat);
 
 /// The id of a session. No two sessions have the same id, not even in different clusters.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]

@@ -51,7 +51,9 @@ pub enum SessionRefusal {
     ResponseDiscarded,
 }
 
-quorate_consensus::debug_as_display!(SessionRefusal);
+quorate_consensus::debug_with_message! {
+    SessionRefusal: Expired, Acknowledged, WindowFull, NotUnderstood, ResponseDiscarded
+}
 
 /// The reply to a command for a group's state. Sessions store it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

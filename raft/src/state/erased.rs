@@ -42,7 +42,6 @@ pub trait State: Clone + Send + 'static {
     /// [view](super::OnDiskStateMachine::View) of a state on disk.
     type View: Send + 'static;
     /// Whether the state is in a database.
-    #[doc(hidden)]
     const IS_ON_DISK: bool;
     /// The latest version of the state that this program knows: see [`Replicated::VERSION`].
     const VERSION: u32;
@@ -81,7 +80,6 @@ pub trait State: Clone + Send + 'static {
 
 /// A state with its types erased, as a replica calls it. Commands and replies are bytes here. The methods are
 /// those of [`Replicated`] and [`OnDiskStateMachine`](super::OnDiskStateMachine).
-#[doc(hidden)]
 pub trait UserState: Send {
     /// Fails with [`UnknownCommand`](crate::node::UnknownCommand) if the command cannot be decoded.
     fn apply(&mut self, command: &[u8]) -> Result<Reply, DatabaseError>;
@@ -121,7 +119,6 @@ pub trait UserState: Send {
 }
 
 /// What only a state on disk does. Each commit stores a record of the library together with the changes.
-#[doc(hidden)]
 pub trait Database {
     /// Returns whether each command needs a transaction of its own.
     fn commits_each(&self) -> bool;

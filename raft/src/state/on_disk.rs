@@ -6,6 +6,7 @@ mod snapshot;
 use std::{
     any::{Any, type_name},
     collections::BTreeSet,
+    fmt,
     io::{self, Read},
     path::Path,
     sync::Arc,
@@ -268,6 +269,12 @@ pub struct OnDisk<D> {
     open: Arc<Open<D>>,
 }
 
+impl<D> fmt::Debug for OnDisk<D> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("OnDisk").finish_non_exhaustive()
+    }
+}
+
 /// The user's function that opens the state in a directory.
 type Open<D> = dyn Fn(&Path) -> Result<D, DatabaseError> + Send + Sync;
 
@@ -291,8 +298,10 @@ impl<D: OnDiskStateMachine> OnDisk<D> {
         Self { open: Arc::new(open) }
     }
 
-    /// Opens the state in `directory`. The simulator also does this without a server.
-    #[doc(hidden)]
+    /// Opens the state in `directory` without a server, for example in a test.
+    ///
+    /// # Errors
+    /// The error of the function that [`new`](Self::new) was given.
     pub fn open(&self, directory: &Path) -> Result<D, DatabaseError> {
         (self.open)(directory)
     }

@@ -45,7 +45,7 @@ fn public_errors_show_their_text_through_debug() {
             }
         }
     }
-    expect_none(&offences, "leave `Debug` out, and invoke `debug_as_display!` below the type");
+    expect_none(&offences, "leave `Debug` out, and invoke `debug_with_message!` below the type");
 }
 
 #[test]

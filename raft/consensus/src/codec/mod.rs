@@ -40,7 +40,10 @@ pub enum WireError {
     },
 }
 
-crate::debug_as_display!(WireError);
+crate::debug_with_message! {
+    WireError: #[cfg(feature = "prost")] Malformed, UnknownType, UnknownEntryType, UnknownChangeType, Nobody,
+    NotContiguous, Missing
+}
 
 #[cfg(feature = "prost")]
 impl From<prost::DecodeError> for WireError {

@@ -101,7 +101,7 @@ pub struct Broken {
     checked: usize,
 }
 
-crate::debug_as_display!(Broken);
+crate::debug_with_message!(Broken);
 
 /// A rule of the contract, and what was seen instead.
 #[derive(Clone, PartialEq, Eq, Debug)]

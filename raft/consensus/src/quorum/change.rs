@@ -106,7 +106,7 @@ pub enum ChangeError {
     ZeroId,
 }
 
-crate::debug_as_display!(ChangeError);
+crate::debug_with_message!(ChangeError: AlreadyJoint, NotJoint, NoVoters, NotBootstrapped, ZeroId);
 
 impl ConfChange {
     /// A change of one step, which takes effect at once.

@@ -6,6 +6,7 @@
 )]
 
 use alloc::format;
+use core::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::{HardState, RaftState, Snapshot, Storage, StorageError, StorageWriter};
@@ -24,6 +25,12 @@ use crate::{
 #[derive(Clone)]
 pub struct MemStorage {
     inner: Arc<Mutex<Inner>>,
+}
+
+impl fmt::Debug for MemStorage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("MemStorage").finish_non_exhaustive()
+    }
 }
 
 // The fields are in memory in this order, with those first that every write touches.

@@ -184,7 +184,10 @@ pub enum StorageError {
     Other(Box<dyn Error + Send + Sync>),
 }
 
-crate::debug_as_display!(StorageError);
+crate::debug_with_message! {
+    StorageError: Compacted, Unavailable, Damaged, LogTemporarilyUnavailable, SnapshotTemporarilyUnavailable,
+    #[cfg(feature = "std")] SnapshotNotSaved, #[cfg(feature = "std")] Full, #[cfg(feature = "std")] Io, Other
+}
 
 #[cfg(feature = "std")]
 impl From<io::Error> for StorageError {

@@ -61,7 +61,6 @@ pub fn encode(envelope: &Envelope, buffer: &mut BytesMut) -> Result<(), StorageE
 
 /// Appends the encoded envelope to `buffer`, without the data of a snapshot. This is for transports that send
 /// this data separately.
-#[doc(hidden)]
 pub fn encode_without_data(envelope: &Envelope, buffer: &mut BytesMut) {
     append(&to_wire::envelope(envelope), buffer);
 }

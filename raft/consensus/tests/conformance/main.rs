@@ -67,5 +67,5 @@ fn all_broken_rules_are_reported_with_what_was_seen() {
     let report = broken.to_string();
     assert!(report.contains("`entries` gives those from `first` to `last`, both included"), "{report}");
     assert!(report.contains("the answer from 1 to 5 is"), "{report}");
-    assert_eq!(format!("{broken:?}"), report, "`unwrap` tells it all");
+    assert_eq!(format!("{broken:?}"), format!("Broken: {report}"), "`unwrap` tells it all");
 }

@@ -24,7 +24,7 @@ pub enum DecodeError {
     Invalid,
 }
 
-quorate_consensus::debug_as_display!(DecodeError);
+quorate_consensus::debug_with_message!(DecodeError: UnknownFormat, Invalid);
 
 /// Encodes one of the library's own values.
 pub fn encode<T: Serialize + ?Sized>(value: &T) -> Bytes {

@@ -1,6 +1,6 @@
 //! Lets threads wait for changes of a node's status.
 
-use std::{ops::ControlFlow, sync::Arc, time::Duration};
+use std::{fmt, ops::ControlFlow, sync::Arc, time::Duration};
 
 use crate::{handle::shared::Shared, status::NodeStatus};
 
@@ -24,6 +24,12 @@ use crate::{handle::shared::Shared, status::NodeStatus};
 pub struct StatusChanges {
     pub(super) node: Arc<Shared>,
     pub(super) last: Option<NodeStatus>,
+}
+
+impl fmt::Debug for StatusChanges {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("StatusChanges").finish_non_exhaustive()
+    }
 }
 
 impl Iterator for StatusChanges {

@@ -1,6 +1,6 @@
 //! Lets threads wait until this node becomes the leader, or stops being the leader.
 
-use std::{ops::ControlFlow, sync::Arc, time::Duration};
+use std::{fmt, ops::ControlFlow, sync::Arc, time::Duration};
 
 use super::{FencingToken, LeadershipGuard};
 use crate::{
@@ -40,6 +40,12 @@ pub struct LeadershipChanges {
     node: Arc<Shared>,
     /// The guard whose start was reported last, until its end is reported. So starts and ends alternate.
     held: Option<Arc<SharedGuard>>,
+}
+
+impl fmt::Debug for LeadershipChanges {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LeadershipChanges").finish_non_exhaustive()
+    }
 }
 
 /// This node has become the leader, or is not the leader any more.

@@ -33,6 +33,12 @@ pub struct Encoder<'a> {
     result: fmt::Result,
 }
 
+impl fmt::Debug for Encoder<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Encoder").finish_non_exhaustive()
+    }
+}
+
 impl<'a> Encoder<'a> {
     pub(super) fn new(encoder: DescriptorEncoder<'a>) -> Self {
         Self { encoder, result: Ok(()) }

@@ -23,6 +23,12 @@ pub struct Histogram {
     units: (f64, f64),
 }
 
+impl fmt::Debug for Histogram {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Histogram").finish_non_exhaustive()
+    }
+}
+
 impl Histogram {
     /// The buckets go up to 2^25 µs, which is half a minute. One more bucket is for longer durations.
     const DURATION_BUCKETS: usize = 27;

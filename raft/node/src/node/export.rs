@@ -47,7 +47,7 @@ pub enum ImportError {
     Storage(#[from] StorageError),
 }
 
-quorate_consensus::debug_as_display!(ImportError);
+quorate_consensus::debug_with_message!(ImportError: StorageNotEmpty, Empty, OldId, OldEpoch, Storage);
 
 impl Export {
     /// Fills empty `storage` for a node of a **new cluster** with these `voters`, which begins with this

@@ -179,6 +179,7 @@ impl Host {
     }
 
     /// Returns this host for nodes that never quiesce.
+    #[must_use]
     pub fn without_quiescence(&self) -> Self {
         Self { inner: Arc::clone(&self.inner), heartbeat_thread: None }
     }

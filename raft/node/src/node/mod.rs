@@ -130,6 +130,9 @@ impl<S> Node<S> {
     }
 
     /// Like [`stop`](Self::stop), but a thread that has not ended yet counts as hung at once.
+    ///
+    /// # Errors
+    /// The same as [`stop`](Self::stop).
     pub fn stop_without_waiting(mut self) -> Result<(), StopReason> {
         if let Some(threads) = &mut self.threads {
             threads.timeouts = Default::default();

@@ -124,7 +124,7 @@ pub struct OptionsError {
     name: &'static str,
 }
 
-quorate_consensus::debug_as_display!(OptionsError);
+quorate_consensus::debug_with_message!(OptionsError);
 
 impl Options {
     /// Checks that a node can run with these options.

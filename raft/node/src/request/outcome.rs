@@ -39,7 +39,13 @@ pub struct Refusal {
     pub leader: Option<NodeId>,
 }
 
-quorate_consensus::debug_as_display!(RequestError, Refusal, RefusalReason);
+quorate_consensus::debug_with_message!(RequestError: Refused, Unknown);
+quorate_consensus::debug_with_message!(Refusal);
+quorate_consensus::debug_with_message! {
+    RefusalReason: NoLeader, NotLeader, TooLarge, UnknownCommand, Busy, StorageFull, TransferringLeadership,
+    Overwritten, RefusedByLeader, ReadTimeout, Stopped, VersionPending, StateMachineFailed, TermNotLed,
+    ConfChange, Membership, Transfer, NotTransferred, SnapshotFailed
+}
 
 /// The reason why a request was refused.
 // Servers send the position of a variant, so the order must stay.
@@ -185,7 +191,10 @@ pub enum UnknownReason {
     },
 }
 
-quorate_consensus::debug_as_display!(UnknownReason);
+quorate_consensus::debug_with_message! {
+    UnknownReason: Undecided, PassedBySnapshot, LeadershipLost, PartlyApplied, ForwardUnanswered, Stopped,
+    StateMachineFailed
+}
 
 impl<T> Outcome<T> {
     /// Returns the response or the answer, if there is one.
@@ -322,4 +331,4 @@ pub enum MembershipError {
     },
 }
 
-quorate_consensus::debug_as_display!(MembershipError);
+quorate_consensus::debug_with_message!(MembershipError: Outdated, NotCaughtUp);

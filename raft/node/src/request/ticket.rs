@@ -43,7 +43,7 @@ pub struct StillPending<T> {
     pub ticket: Ticket<T>,
 }
 
-quorate_consensus::debug_as_display!(StillPending<T> where T);
+quorate_consensus::debug_with_message!(StillPending<T>);
 
 /// Tells a client the outcome of its request.
 ///

@@ -177,7 +177,7 @@ pub struct UnknownCommand {
     reason: BoxError,
 }
 
-quorate_consensus::debug_as_display!(UnknownCommand);
+quorate_consensus::debug_with_message!(UnknownCommand);
 
 impl UnknownCommand {
     /// Creates the error. `reason` says why the command cannot be decoded.
@@ -202,7 +202,7 @@ pub struct StateError {
     reason: BoxError,
 }
 
-quorate_consensus::debug_as_display!(StateError);
+quorate_consensus::debug_with_message!(StateError);
 
 impl StateError {
     /// Creates the error. `reason` says what has failed.
@@ -218,7 +218,7 @@ pub struct RestoreError {
     reason: BoxError,
 }
 
-quorate_consensus::debug_as_display!(RestoreError);
+quorate_consensus::debug_with_message!(RestoreError);
 
 impl RestoreError {
     pub(crate) fn new(reason: impl Into<BoxError>) -> Self {

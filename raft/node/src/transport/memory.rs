@@ -123,6 +123,12 @@ pub struct MemTransport {
     has_participated: Arc<AtomicBool>,
 }
 
+impl fmt::Debug for MemTransport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("MemTransport").finish_non_exhaustive()
+    }
+}
+
 impl Transport for MemTransport {
     fn send(&mut self, messages: &mut Vec<Envelope>) {
         if messages.is_empty() {

@@ -81,7 +81,7 @@ mod pages;
 mod statistics;
 
 use std::{
-    io,
+    fmt, io,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -108,6 +108,12 @@ use pages::PAGE_BYTES;
 #[derive(Clone)]
 pub struct SimulatedFileSystem {
     machine: Arc<Mutex<Machine>>,
+}
+
+impl fmt::Debug for SimulatedFileSystem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SimulatedFileSystem").finish_non_exhaustive()
+    }
 }
 
 /// What happens to unsynced data in a power failure.

@@ -40,7 +40,7 @@ pub struct UnknownProfile {
     name: String,
 }
 
-quorate::internals::debug_as_display!(UnknownProfile);
+quorate::internals::debug_with_message!(UnknownProfile);
 
 fn names() -> String {
     Profile::ALL.iter().map(|profile| profile.name()).collect::<Vec<_>>().join(", ")

@@ -73,7 +73,9 @@ pub enum PlanError {
     Options(OptionsError),
 }
 
-quorate::internals::debug_as_display!(PlanError);
+quorate::internals::debug_with_message! {
+    PlanError: Number, TooShort, TooLong, AfterFaultPhase, Config, Options
+}
 
 impl From<ConfigError> for PlanError {
     fn from(error: ConfigError) -> Self {

@@ -1,7 +1,7 @@
 //! Wraps workloads of all types in a single type, so that the simulator is not compiled again for each of
 //! them.
 
-use std::{any::Any, time::Duration};
+use std::{any::Any, fmt, time::Duration};
 
 use bytes::Bytes;
 use quorate::{
@@ -62,6 +62,12 @@ pub fn on_disk<D: OnDiskStateMachine, W: TypedWorkload<State = OnDisk<D>>>(workl
 
 /// A [`TypedWorkload`] that can be simulated. [`typed()`] and [`on_disk()`] create it.
 pub struct Typed(Box<dyn AnyTypedWorkload>);
+
+impl fmt::Debug for Typed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Typed").finish_non_exhaustive()
+    }
+}
 
 impl Typed {
     /// Simulates a rolling update from an earlier program, whose initial state is `earlier`.

@@ -100,7 +100,10 @@ pub enum RecoveryError {
     Storage(#[from] StorageError),
 }
 
-quorate_consensus::debug_as_display!(RecoveryError);
+quorate_consensus::debug_with_message! {
+    RecoveryError: Io, NotEmpty, LossNotAccepted, BackupInUse, BackupFailed, BackupIncomplete, BackupDamaged,
+    NoMember, Server, OtherCluster, SameServer, Diverged, MetadataLost, InUse, Changed, Log, Storage
+}
 
 impl RecoveryError {
     /// Returns the conversion for the errors of an operation on `path`.

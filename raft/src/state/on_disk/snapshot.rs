@@ -8,6 +8,7 @@
 //! Numbers have 8 bytes, and are little-endian.
 
 use std::{
+    fmt,
     io::{self, Read, Write},
     path::Path,
 };
@@ -42,11 +43,29 @@ pub enum DatabaseSnapshot {
     Stream(WriteSnapshotFn),
 }
 
+impl fmt::Debug for DatabaseSnapshot {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Files(files) => f.debug_tuple("Files").field(files).finish(),
+            Self::Stream(_) => f.write_str("Stream(..)"),
+        }
+    }
+}
+
 /// One of the [files](DatabaseSnapshot::Files) of a database, as it was when the snapshot was taken.
 pub struct SnapshotFile {
     name: String,
     size: u64,
     read_at: Box<ReadAt>,
+}
+
+impl fmt::Debug for SnapshotFile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SnapshotFile")
+            .field("name", &self.name)
+            .field("size", &self.size)
+            .finish_non_exhaustive()
+    }
 }
 
 type ReadAt = dyn Fn(&mut [u8], u64) -> io::Result<()> + Send;

@@ -24,7 +24,7 @@ pub enum ConnectError {
     Other(ConnectionRefusal, String),
 }
 
-quorate_consensus::debug_as_display!(ConnectError);
+quorate_consensus::debug_with_message!(ConnectError: OtherCluster, Misdirected, Other);
 
 impl ConnectionRefusal {
     /// Returns an error for this reason.

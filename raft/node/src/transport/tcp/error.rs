@@ -68,7 +68,10 @@ pub enum TcpError {
     },
 }
 
-quorate_consensus::debug_as_display!(TcpError);
+quorate_consensus::debug_with_message! {
+    TcpError: Options, Identity, Replica, Listen, Unprotected, Thread, SnapshotDirectory, NoIncarnationsFile,
+    Incarnations
+}
 
 impl From<TcpOptionsError> for TcpError {
     fn from(error: TcpOptionsError) -> Self {

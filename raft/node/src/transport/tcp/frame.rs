@@ -111,7 +111,7 @@ pub enum FrameError {
     Misplaced(Kind),
 }
 
-quorate_consensus::debug_as_display!(FrameError);
+quorate_consensus::debug_with_message!(FrameError: Broken, TooLarge, Damaged, UnknownKind, Misplaced);
 
 impl From<io::Error> for FrameError {
     fn from(error: io::Error) -> Self {

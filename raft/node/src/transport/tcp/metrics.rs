@@ -96,4 +96,8 @@ impl fmt::Display for TcpMetrics {
     }
 }
 
-quorate_consensus::debug_as_display!(TcpMetrics);
+impl fmt::Debug for TcpMetrics {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}

@@ -124,7 +124,7 @@ pub struct TcpOptionsError {
     problem: &'static str,
 }
 
-quorate_consensus::debug_as_display!(TcpOptionsError);
+quorate_consensus::debug_with_message!(TcpOptionsError);
 
 /// The file descriptors for the listening socket, the poller and its waker, and for one message connection
 /// and one snapshot connection to each of 15 peers.

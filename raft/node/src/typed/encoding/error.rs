@@ -59,7 +59,10 @@ pub enum EncodingError {
     },
 }
 
-quorate_consensus::debug_as_display!(EncodingError);
+quorate_consensus::debug_with_message! {
+    EncodingError: UnknownFormat, OtherType, TrailingBytes, UnknownField, TooComplex, TooDeep, NotSerialized,
+    NotPreserved, StaysOnDisk, TooLarge
+}
 
 /// The error of the serializers and the deserializer: that of a snapshot's stream, or an [`EncodingError`] in
 /// an [`io::Error`]. Either takes only one word, which matters because each of their many calls returns it.

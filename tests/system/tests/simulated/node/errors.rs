@@ -1,8 +1,12 @@
 //! What a program prints if its `main` returns an error of the library.
 
-use std::error::Error;
+use std::{error::Error, io, iter};
 
-use quorate::{log::OpenError, transport::tcp::TcpOptions};
+use quorate::{
+    log::OpenError,
+    server::ServerError,
+    transport::tcp::{TcpError, TcpOptions},
+};
 
 use super::*;
 
@@ -20,21 +24,41 @@ fn of_start(id: NodeId, options: Options) -> String {
 }
 
 #[test]
-fn main_prints_the_message_of_an_error() {
+fn main_prints_the_variant_and_the_message_of_an_error() {
     simulate(|| {
         let options = Options { max_pending_requests: 0, ..Options::default() };
-        assert_eq!(of_start(N1, options), "max_pending_requests is 0: give it at least one");
+        assert_eq!(of_start(N1, options), "Options: max_pending_requests is 0: give it at least one");
         let options = Options { request_timeout: Some(999 * MILLISECOND), ..Options::default() };
-        let advice =
-            "request_timeout is 999ms, so requests would fail at every election: raise it to at least 1s";
+        let advice = "Options: request_timeout is 999ms, so requests would fail at every election: raise it to at least 1s";
         assert_eq!(of_start(N1, options), advice);
-        assert_eq!(of_start(NodeId(0), Options::default()), "a node's id cannot be 0: number nodes from 1");
+        assert_eq!(
+            of_start(NodeId(0), Options::default()),
+            "Core: a node's id cannot be 0: number nodes from 1"
+        );
         let error = OpenError::SegmentSize(1);
-        assert_eq!(printed(error), "segment_bytes is 1: it must be from 16 KiB to 32 GiB");
+        assert_eq!(printed(error), "SegmentSize: segment_bytes is 1: it must be from 16 KiB to 32 GiB");
         let options = TcpOptions { max_connections: 0, ..TcpOptions::default() };
         assert_eq!(
             printed(options.validate().unwrap_err()),
-            "TcpOptionsError: max_connections is 0: give it at least one"
+            "Zero: max_connections is 0: give it at least one"
         );
     });
+}
+
+#[test]
+fn a_report_with_all_sources_names_the_cause_once() {
+    let cause = || io::Error::other("THE CAUSE");
+    let of_log = || OpenError::Io { action: "read", path: "log".into(), cause: cause() };
+    let errors: [Box<dyn Error>; 5] = [
+        ServerError::Directory { path: "data".into(), cause: cause() }.into(),
+        ServerError::Thread(cause()).into(),
+        ServerError::from(of_log()).into(),
+        ServerError::from(TcpError::Listen(cause())).into(),
+        quorate::consensus::StorageError::from(of_log()).into(),
+    ];
+    for error in errors {
+        let chain = iter::successors(Some(&*error), |&error| error.source());
+        let report: String = chain.map(ToString::to_string).collect();
+        assert_eq!(report.matches("THE CAUSE").count(), 1, "{report}");
+    }
 }

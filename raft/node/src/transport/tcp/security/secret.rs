@@ -105,7 +105,7 @@ pub enum SecretError {
     NoChecksum,
 }
 
-quorate_consensus::debug_as_display!(SecretError);
+quorate_consensus::debug_with_message!(SecretError: Unreadable, TooShort, Damaged, OtherRole, NoChecksum);
 
 fn place(path: Option<&Path>) -> String {
     path.map(|path| format!(" in {}", path.display())).unwrap_or_default()

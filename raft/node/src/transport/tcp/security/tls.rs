@@ -89,7 +89,7 @@ pub enum TlsError {
     Unusable(String),
 }
 
-quorate_consensus::debug_as_display!(TlsError);
+quorate_consensus::debug_with_message!(TlsError: Unreadable, NotPem, Unusable);
 
 impl Tls {
     /// The DNS name in the certificates of all servers that are started as a `Server`.
@@ -170,6 +170,7 @@ impl Tls {
 
     /// Expects the name [`SERVER`](Self::SERVER) in the certificates of all peers. This is for servers whose
     /// node ids are not known when the certificates are issued.
+    #[must_use]
     pub fn for_servers(self) -> Self {
         Self { names_nodes: false, ..self }
     }
