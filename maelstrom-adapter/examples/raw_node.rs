@@ -6,7 +6,7 @@
 //! become replies. Reads need no entry: the node only asks whether its state is current.
 //!
 //! It uses nothing of Quorate but the core. The log is in memory, so it survives partitions and pauses, but a
-//! node that was killed must not be started again. The example `lin_kv` has a log on disk.
+//! node that was killed must not be started again. The program `lin-kv` has a log on disk.
 //!
 //! ```sh
 //! cargo build -p maelstrom-adapter --example raw_node

@@ -111,10 +111,6 @@ mod error;
 #[doc(hidden)]
 pub mod internals;
 mod metadata;
-#[cfg(test)]
-#[path = "../log/src/tests/observed.rs"]
-#[allow(dead_code, reason = "the tests of the log use more of it")]
-mod observed;
 mod protocol;
 pub mod recovery;
 mod repair;

@@ -1,9 +1,83 @@
-//! A node of Maelstrom's workload `lin-kv`. This is the example with the same name, as a program that can be
-//! installed.
+//! Maelstrom's workload `lin-kv`: a linearizable key-value store.
+//!
+//! Linearizable means that every client sees the latest value, no matter which node it asks. A single node
+//! cannot guarantee this alone, because another node may have accepted a newer write. So the nodes first
+//! agree on one order of all requests, with the consensus protocol Raft, and then each of them executes the
+//! same requests in the same order. A majority of the nodes is enough for that. Nodes without a majority
+//! wait, and give no answer rather than an old one.
+//!
+//! Reads change nothing, so they need no place in that order and are answered by `query`. The node only asks
+//! a majority whether its state is current.
+//!
+//! `cargo workbench test -w lin-kv --concurrency 2n --rate 100 --time-limit 30 --nemesis partition`
 
-#[path = "../../examples/lin_kv.rs"]
-mod lin_kv;
+use std::collections::HashMap;
 
-fn main() -> maelstrom::Result {
-    lin_kv::main()
+use maelstrom_adapter::{Error, ErrorCode, Replicated, Result};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+#[derive(Serialize, Deserialize)]
+#[serde(tag = "type", rename_all = "snake_case")]
+enum Request {
+    Read {
+        key: Value,
+    },
+    Write {
+        key: Value,
+        value: Value,
+    },
+    Cas {
+        key: Value,
+        from: Value,
+        to: Value,
+        #[serde(default)]
+        create_if_not_exists: bool,
+    },
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Store {
+    values: HashMap<Value, Value>,
+}
+
+impl Store {
+    fn read(&self, key: &Value) -> Result<&Value> {
+        let missing = || Error::new(ErrorCode::KeyDoesNotExist, format!("there is no key {key}"));
+        self.values.get(key).ok_or_else(missing)
+    }
+}
+
+impl Replicated for Store {
+    type Command = Request;
+    type Reply = Result<Value>;
+
+    fn apply(&mut self, request: Request) -> Self::Reply {
+        match request {
+            // This is answered by `query`.
+            Request::Read { .. } => {}
+            Request::Write { key, value } => drop(self.values.insert(key, value)),
+            Request::Cas { key, from, to, create_if_not_exists } => {
+                match self.read(&key) {
+                    Ok(value) if *value != from => {
+                        let text = format!("the key {key} has the value {value}, not {from}");
+                        return Err(Error::new(ErrorCode::PreconditionFailed, text));
+                    }
+                    Err(missing) if !create_if_not_exists => return Err(missing),
+                    _ => {}
+                }
+                self.values.insert(key, to);
+            }
+        }
+        Ok(json!({}))
+    }
+
+    fn query(&self, request: &Request) -> Option<Self::Reply> {
+        let Request::Read { key } = request else { return None };
+        Some(self.read(key).map(|value| json!({ "value": value })))
+    }
+}
+
+fn main() -> Result {
+    maelstrom_adapter::run(Store::default())
 }

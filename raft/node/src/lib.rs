@@ -44,10 +44,6 @@ mod applier;
 mod driver;
 mod error;
 mod fetcher;
-#[cfg(all(test, feature = "tcp"))]
-#[path = "../../tests/formats/files.rs"]
-#[allow(clippy::panic, clippy::unwrap_used, reason = "it is a part of the tests")]
-mod files;
 mod handle;
 pub mod leadership;
 mod main_loop;

@@ -260,7 +260,7 @@ mod tests {
     fn lack_of_memory_is_not_taken_for_an_empty_file() {
         let directory = tempfile::tempdir().unwrap();
         run(directory.path(), Some(7));
-        let files = crate::observed::Observed::default();
+        let files = env::observed::Observed::default();
         files.fail_reads(&[io::ErrorKind::OutOfMemory]);
         assert!(ApplyingFile::open(Arc::new(files), directory.path().join("applying")).is_err());
     }

@@ -162,7 +162,7 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::observed::Observed;
+    use crate::env::observed::Observed;
 
     /// An earlier process may have created the directory, and crashed before it was durable.
     #[test]

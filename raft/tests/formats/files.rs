@@ -10,9 +10,7 @@ use std::{
 const ADD: &str = "QUORATE_ADD_FORMATS";
 
 pub(crate) fn path(name: &str) -> PathBuf {
-    // The tests of `quorate-node` use this file too.
-    let package = env!("CARGO_MANIFEST_DIR");
-    Path::new(package.strip_suffix("/node").unwrap_or(package)).join("tests/formats/files").join(name)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/formats/files").join(name)
 }
 
 pub(crate) fn may_add() -> bool {

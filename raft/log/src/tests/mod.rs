@@ -12,7 +12,6 @@ mod hazards_damage;
 mod hazards_durable;
 mod inspection;
 #[allow(dead_code, reason = "the tests of repairs in `quorate` use more of it")]
-mod observed;
 mod snapshot_files;
 
 use std::{
@@ -35,7 +34,7 @@ use crate::{
     group::GroupId,
     overrides::Overrides,
 };
-pub(crate) use observed::Observed;
+pub(crate) use quorate_env::observed::Observed;
 
 fn logger() -> Logger {
     Logger::root(Discard, o!())

@@ -14,6 +14,7 @@ use crate::{
         Entries, Entry, EntryId, HardState, LogIndex, Membership, NodeId, Ready, Snapshot, Storage as _,
         StorageWriter as _,
     },
+    env::observed::Observed,
     group::GroupId,
     health::Conditions,
     log::{
@@ -22,7 +23,6 @@ use crate::{
     },
     logging,
     node::Export,
-    observed::Observed,
     overrides::Overrides,
     protocol::ReplicaSummary,
 };

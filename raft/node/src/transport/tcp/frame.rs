@@ -197,15 +197,12 @@ pub fn encode(kind: Kind, body: &[u8]) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{
-        files,
-        transport::tcp::{TcpOptions, connection::tests::direction},
-    };
+    use crate::transport::tcp::{TcpOptions, connection::tests::direction};
 
     #[test]
     fn frames_round_trip() {
         let ping = encode(Kind::Ping, b"12345678");
-        files::expect_today("frames-1", &[("ping", ping.clone())]);
+        assert_eq!(ping, b"\xcd\x97\x2b\x36\0\0\0\x08\x0212345678", "the format must not change");
         let (mut writing, reading) = direction(&TcpOptions::default());
         let frames = [ping, encode(Kind::Message, &vec![7; 300_000]), encode(Kind::SnapshotReceived, b"")];
         let sender = std::thread::spawn(move || writing.send(&frames.concat()).unwrap());

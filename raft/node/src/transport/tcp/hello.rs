@@ -221,7 +221,6 @@ pub(super) fn wrong_protocol() -> ConnectError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::files;
 
     fn hello() -> Hello {
         let own = Identity { cluster: 0x0102_0304_0506_0708, node: NodeId(9), incarnation: u64::MAX };
@@ -238,7 +237,10 @@ mod tests {
 
     #[test]
     fn hello_round_trips() {
-        files::expect_today("hellos-1", &[("hello", hello().to_bytes().to_vec())]);
+        let digits: String = hello().to_bytes().iter().map(|byte| format!("{byte:02x}")).collect();
+        let version_1 = "71756f726174650a0001030001020304050607080000000000000009ffffffff\
+                         ffffffff000000000000000a0a0b0c0d00000bb8111213141516171833460d14";
+        assert_eq!(digits, version_1, "another format needs another version");
         assert_eq!(Hello::read(&mut &hello().to_bytes()[..]).unwrap(), hello());
     }
 

@@ -1,6 +1,6 @@
 //! The real file system, which records all changes and can be told to fail.
 //!
-//! Flushes are only recorded. These tests cannot cut the power of a real disk, so they would not notice a
+//! Flushes are only recorded. Unit tests cannot cut the power of a real disk, so they would not notice a
 //! difference, and on a busy disk they would spend most of their time waiting for flushes. The tests in
 //! `raft/simulator/tests/durability` simulate power failures.
 
@@ -13,11 +13,11 @@ use std::{
 
 use parking_lot::Mutex;
 
-use quorate_env::{File, FileSystem, LocalFileSystem, OpenMode};
+use crate::{File, FileSystem, LocalFileSystem, OpenMode};
 
 /// Clones share their records.
 #[derive(Clone, Default)]
-pub(crate) struct Observed {
+pub struct Observed {
     inner: Arc<Mutex<Observations>>,
 }
 
@@ -44,48 +44,48 @@ struct Failure {
 
 impl Observed {
     /// Returns the changes since the last call of this method, as `verb file`.
-    pub(crate) fn take_calls(&self) -> Vec<String> {
+    pub fn take_calls(&self) -> Vec<String> {
         std::mem::take(&mut self.inner.lock().calls)
     }
 
     /// Makes the next call fail that begins with `call`.
-    pub(crate) fn fail_once(&self, call: &str, kind: io::ErrorKind) {
+    pub fn fail_once(&self, call: &str, kind: io::ErrorKind) {
         self.inner.lock().failures.push(Failure { call: call.to_owned(), kind: Some(kind), once: true });
     }
 
     /// Makes the next call panic that begins with `call`.
-    pub(super) fn panic_once(&self, call: &str) {
+    pub fn panic_once(&self, call: &str) {
         self.inner.lock().failures.push(Failure { call: call.to_owned(), kind: None, once: true });
     }
 
     /// Makes all calls fail that begin with `call`.
-    pub(super) fn fail_always(&self, call: &str, kind: io::ErrorKind) {
+    pub fn fail_always(&self, call: &str, kind: io::ErrorKind) {
         self.inner.lock().failures.push(Failure { call: call.to_owned(), kind: Some(kind), once: false });
     }
 
-    pub(super) fn fail_no_more(&self) {
+    pub fn fail_no_more(&self) {
         self.inner.lock().failures.clear();
     }
 
     /// Makes a page fail like a bad sector: it cannot be read, and can only be written as a whole, which
     /// repairs it.
-    pub(crate) fn make_unreadable(&self, name: &OsStr, page: u64) {
+    pub fn make_unreadable(&self, name: &OsStr, page: u64) {
         self.inner.lock().unreadable = Some((name.to_owned(), page));
     }
 
     /// Makes the next reads fail with these errors, and all later ones with the last. Without any, reads work
     /// again.
-    pub(crate) fn fail_reads(&self, errors: &[io::ErrorKind]) {
+    pub fn fail_reads(&self, errors: &[io::ErrorKind]) {
         self.inner.lock().read_errors = errors.to_vec();
     }
 
     /// Returns how many files were opened.
-    pub(super) fn opened(&self) -> usize {
+    pub fn opened(&self) -> usize {
         self.inner.lock().open.len()
     }
 
     /// Sets the free space that the disk reports from now on.
-    pub(super) fn set_free_bytes(&self, free_bytes: u64) {
+    pub fn set_free_bytes(&self, free_bytes: u64) {
         self.inner.lock().free_bytes = Some(free_bytes);
     }
 
