@@ -98,6 +98,7 @@
 mod cluster;
 mod data_dir;
 mod log_names;
+#[cfg(feature = "lose-unsynced")]
 mod lossy_file_system;
 mod options;
 mod relay;
@@ -112,8 +113,7 @@ use maelstrom::raw;
 use quorate_node::logging;
 use serde::Serialize;
 
-/// This is only public for the crash test of the repository.
-#[doc(hidden)]
+#[cfg(feature = "lose-unsynced")]
 pub use lossy_file_system::LossyFileSystem;
 pub use maelstrom::{Error, ErrorCode, Result};
 pub use options::{LogLevel, NodeOptions};

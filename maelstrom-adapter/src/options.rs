@@ -14,8 +14,6 @@ use quorate_node::Options;
 use quorate_node::consensus::{Config, ConfigError, NodeId};
 use slog::Level;
 
-use crate::lossy_file_system::LossyFileSystem;
-
 /// The options that every node has. Flatten them into the command line of your own program.
 #[derive(Clone, PartialEq, Eq, Debug, Args)]
 pub struct NodeOptions {
@@ -48,9 +46,11 @@ pub struct NodeOptions {
     /// Keep unsynced data in memory, so that a killed process loses the same as in a power failure. For
     /// tests.
     #[arg(long, requires = "data_dir")]
+    #[cfg(feature = "lose-unsynced")]
     pub lose_unsynced: bool,
     /// The minimum duration of a sync in milliseconds, to simulate a slow disk. For tests.
     #[arg(long, value_name = "MS", default_value_t = 0, requires = "lose_unsynced")]
+    #[cfg(feature = "lose-unsynced")]
     pub sync_ms: u64,
     /// The longest time that any client waits, in milliseconds. A later answer is not sent, because Maelstrom
     /// treats a message to a client that has gone as an error.
@@ -160,11 +160,11 @@ impl NodeOptions {
 
     /// Returns the file system for its log.
     fn file_system(&self) -> Arc<dyn FileSystem> {
+        #[cfg(feature = "lose-unsynced")]
         if self.lose_unsynced {
-            Arc::new(LossyFileSystem::new(Duration::from_millis(self.sync_ms)))
-        } else {
-            Arc::new(LocalFileSystem)
+            return Arc::new(crate::LossyFileSystem::new(Duration::from_millis(self.sync_ms)));
         }
+        Arc::new(LocalFileSystem)
     }
 }
 

@@ -28,11 +28,12 @@ fn executable(path: &Path) -> std::io::Result<PathBuf> {
     if is_executable { Ok(absolute) } else { Err(std::io::Error::other("it is no executable file")) }
 }
 
+const SMALL: &str = "quorate-maelstrom";
+const REPLICATED: &str = "maelstrom-adapter";
+
 /// Returns the package, the kind of target, and the name of the project's own node for a workload. Nodes that
 /// need no consensus are in a small package that is built in seconds.
 fn own_node(workload: Workload) -> [&'static str; 3] {
-    const SMALL: &str = "quorate-maelstrom";
-    const REPLICATED: &str = "maelstrom-adapter";
     match workload {
         Workload::Echo => [SMALL, "--example", "echo"],
         Workload::UniqueIds => [SMALL, "--example", "unique_ids"],
@@ -54,6 +55,7 @@ fn build([package, kind, name]: [&str; 3]) -> Result<PathBuf, Error> {
     let failed = |reason: String| Error::Build { node: name.to_owned(), reason };
     let output = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
         .args(["build", "--release", "--quiet", "--package", package, kind, name])
+        .args(["--features", if package == REPLICATED { "lose-unsynced" } else { "" }])
         .args(["--message-format", "json-render-diagnostics", "--manifest-path"])
         .arg(manifest)
         .stderr(Stdio::inherit())

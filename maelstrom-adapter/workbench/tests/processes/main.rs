@@ -21,8 +21,10 @@ const TEST_NODE: &str = env!("CARGO_BIN_EXE_test-node");
 /// it.
 fn lin_kv() -> String {
     let path = Path::new(WORKBENCH).with_file_name("lin-kv");
-    if !path.exists() {
-        let arguments = ["build", "--quiet", "--package", "maelstrom-adapter", "--bin", "lin-kv"];
+    let help = Command::new(&path).arg("--help").output();
+    if !help.is_ok_and(|help| String::from_utf8_lossy(&help.stdout).contains("--lose-unsynced")) {
+        let arguments =
+            ["build", "--quiet", "--package=maelstrom-adapter", "--bin=lin-kv", "--features=lose-unsynced"];
         assert!(Command::new(env!("CARGO")).args(arguments).status().unwrap().success());
     }
     path.display().to_string()
