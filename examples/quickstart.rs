@@ -1,6 +1,6 @@
 //! Three servers with a replicated queue of jobs. The leader is killed, and the others continue.
 //!
-//! Run it with `cargo quickstart`. It exits by itself. With `--keep-running`, the servers keep running
+//! Run it with `cargo run`. It exits by itself. With `-- --keep-running`, the servers keep running
 //! under some load, so that you can try the command `quorate`.
 #![expect(clippy::print_stdout, reason = "it is there to be watched")]
 

@@ -47,7 +47,9 @@ pub(crate) fn at_each(test: &str, seed: u64, operations: u64, mut check: impl Fn
         }
         let command = || {
             let variables = format!("QUORATE_SEED={seed} QUORATE_OPERATION={operation}");
-            format!("{variables} cargo test-durability {test}")
+            format!(
+                "{variables} cargo test --profile simulation -p quorate-simulator --features command --test durability {test}"
+            )
         };
         replay::or_print_replay(command, || check(operation));
     }
