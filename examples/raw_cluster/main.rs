@@ -88,7 +88,9 @@ fn run_scenario(mut start: impl FnMut(NodeId, &Membership) -> Result<Running>) -
 
     cluster.stop(follower)?;
     let keys = 3 * COMPACT_AFTER_ENTRIES;
-    (0..keys).try_for_each(|key| cluster.execute(Request::Put(key, key * key)).map(drop))?;
+    for key in 0..keys {
+        cluster.execute(Request::Put(key, key * key))?;
+    }
     cluster.0.insert(follower, start(follower, &first)?);
     assert_eq!(cluster.get(follower, 0)?, Some(0));
     assert!(cluster.stop(follower)? > 0, "{follower} has not received a snapshot");

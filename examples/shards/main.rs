@@ -28,7 +28,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     };
     Load::run(12, connect, |load| {
         load.watch("All keys are in the servers' own state.", 3);
-        (0..SLOTS).try_for_each(|slot| router().move_to(slot, slot % 4).map(drop))?;
+        for slot in 0..SLOTS {
+            router().move_to(slot, slot % 4)?;
+        }
         load.watch("Meanwhile, three of four slots have moved to other groups.", 0);
         cluster.servers[0].admin().balance_leaders().wait(Duration::from_secs(10))?;
         load.watch("The servers share the work:", 3);

@@ -184,7 +184,8 @@ impl OnDiskStateMachine for Database {
     /// The schema and all rows with their rowids, but not the layout of the file, which differs between
     /// servers.
     fn digest(view: &View) -> Result<Option<Digest>, DatabaseError> {
-        let (connection, mut digest) = (&view.reader()?.connection, Digest::default());
+        let connection = &view.reader()?.connection;
+        let mut digest = Digest::default();
         let mut schema = connection.prepare(
             "SELECT name, sql, type = 'table' FROM sqlite_schema WHERE name != 'quorate_metadata'",
         )?;
@@ -196,7 +197,8 @@ impl OnDiskStateMachine for Database {
                     connection.prepare(&format!("SELECT {columns} FROM \"{}\"", name.replace('"', "\"\"")))
                 };
                 let mut statement = select("_rowid_, *").or_else(|_| select("*"))?;
-                let (columns, mut rows) = (statement.column_count(), statement.query([])?);
+                let columns = statement.column_count();
+                let mut rows = statement.query([])?;
                 while let Some(row) = rows.next()? {
                     let row = (0..columns).map(|column| row.get_ref(column).map(Value::from));
                     digest += Digest::of(&(&name, row.collect::<Result<Vec<_>, _>>()?))?;
@@ -209,7 +211,8 @@ impl OnDiskStateMachine for Database {
     /// The database's own file, and the WAL if a slow reader has held up the checkpoint. Commits only append
     /// to the WAL, and there is no checkpoint until the snapshot is dropped. So these bytes do not change.
     fn snapshot(&self) -> Result<DatabaseSnapshot, DatabaseError> {
-        let (wal_bytes, file) = (self.checkpoint()?, Arc::clone(&self.file));
+        let wal_bytes = self.checkpoint()?;
+        let file = Arc::clone(&self.file);
         let mut files = vec![SnapshotFile::new(FILE, file.metadata()?.len(), move |buffer, at| {
             file.read_exact_at(buffer, at)
         })];

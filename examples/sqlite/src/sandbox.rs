@@ -85,7 +85,8 @@ impl Shared {
 impl Sandbox {
     pub(crate) fn open(path: &Path, is_writer: bool) -> Result<Self> {
         let flags = if is_writer { OpenFlags::default() } else { OpenFlags::SQLITE_OPEN_READ_ONLY };
-        let (mut connection, running) = (Connection::open_with_flags(path, flags)?, Shared::default());
+        let mut connection = Connection::open_with_flags(path, flags)?;
+        let running = Shared::default();
         connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, true)?;
         // A snapshot may still be reading the files.
         connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
@@ -150,14 +151,17 @@ impl Sandbox {
     }
 
     fn run_statements(&self, sql: &Sql) -> Result<Option<Vec<Vec<Value>>>> {
-        let (mut statements, mut result) = (Batch::new(&self.connection, &sql.text), Vec::new());
+        let mut statements = Batch::new(&self.connection, &sql.text);
+        let mut result = Vec::new();
         while let Some(mut statement) = statements.next()? {
             match (self.is_writer, statement.is_explain() != 0) {
                 (true, true) => return Err(error("only a query may contain EXPLAIN")),
                 (false, false) if !statement.readonly() => return Ok(None),
                 _ => result.clear(),
             }
-            let (columns, parameters, mut bytes) = (statement.column_count(), statement.parameter_count(), 0);
+            let columns = statement.column_count();
+            let parameters = statement.parameter_count();
+            let mut bytes = 0;
             let mut rows = statement.query(params_from_iter(sql.parameters.iter().take(parameters)))?;
             while let Some(row) = rows.next()? {
                 let row = (0..columns).map(|column| row.get_ref(column)).collect::<Result<Vec<_>>>()?;
@@ -215,7 +219,8 @@ fn replace_functions(connection: &Connection, running: &Shared) -> Result<()> {
         .map(|name| (name, name));
     let current = [("current_date", "date"), ("current_time", "time"), ("current_timestamp", "datetime")];
     plain.into_iter().chain(current).try_for_each(|(name, original)| {
-        let (running, calendar) = (running.clone(), Arc::clone(&calendar));
+        let running = running.clone();
+        let calendar = Arc::clone(&calendar);
         connection.create_scalar_function(name, -1, flags, move |call| {
             let arguments = time_arguments(original, call, running.with(|running| running.now.clone())?)?;
             let select = format!("SELECT {original}({})", vec!["?"; arguments.len()].join(","));
@@ -229,9 +234,11 @@ fn replace_functions(connection: &Connection, running: &Shared) -> Result<()> {
 
 /// Returns the arguments of a function for dates, with `now` wherever SQLite would read the clock.
 fn time_arguments(function: &str, call: &Context<'_>, now: Value) -> Result<Vec<Value>> {
-    let (mut arguments, first) = (Vec::new(), usize::from(function == "strftime"));
+    let mut arguments = Vec::new();
+    let first = usize::from(function == "strftime");
     for position in 0..call.len() {
-        let (value, is_time) = (call.get_raw(position), position == first || function == "timediff");
+        let value = call.get_raw(position);
+        let is_time = position == first || function == "timediff";
         // SQLite reads a text or a blob up to its first zero.
         let word = value.as_bytes().ok().and_then(|bytes| bytes.split(|byte| *byte == 0).next());
         match &word.unwrap_or_default().to_ascii_lowercase()[..] {

@@ -67,7 +67,9 @@ fn states(directory: &Path) -> Vec<String> {
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { inspection, states, .. } = self;
-        inspection.segments.iter().try_for_each(|segment| write_segment(f, segment, &inspection.damage))?;
+        for segment in &inspection.segments {
+            write_segment(f, segment, &inspection.damage)?;
+        }
         for SnapshotReport { path, group, last, bytes: size, .. } in &inspection.snapshots {
             writeln!(f, "{}", name(path))?;
             match size {
@@ -87,7 +89,9 @@ impl fmt::Display for Report {
         };
         let condition = if log.is_closed { "closed" } else { "in use, or left by a crash" };
         writeln!(f, "\nlog {:016x}, {condition}", log.incarnation)?;
-        log.groups.iter().try_for_each(|group| write_group(f, group))?;
+        for group in &log.groups {
+            write_group(f, group)?;
+        }
         if inspection.is_damaged() {
             writeln!(f, "{NOT_REPAIRED}")?;
         } else if !inspection.damage.is_empty() {

@@ -37,7 +37,9 @@ fn print_comparisons(comparisons: &[Comparison]) -> Result<(), Failure> {
     if !alone.is_empty() {
         print(format_args!("groups with only one replica, which were not compared: {}", alone.len()))?;
     }
-    others.iter().try_for_each(|comparison| print(format_args!("! {comparison}")))?;
+    for comparison in &others {
+        print(format_args!("! {comparison}"))?;
+    }
     if others.iter().any(|comparison| comparison.differs()) {
         print(
             "\nCorrect what is not deterministic in the state machine. Then choose a server whose state is right, and run\n\

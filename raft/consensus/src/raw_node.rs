@@ -79,12 +79,16 @@ use super::{
 ///         }
 ///         while node.has_ready() {
 ///             let mut ready = node.ready()?;
-///             ready.messages.drain(..).for_each(&mut send);
+///             for envelope in ready.messages.drain(..) {
+///                 send(envelope);
+///             }
 ///             storage.write(&ready)?;
 ///             if let Some(snapshot) = ready.restore.take() {
 ///                 restore(&snapshot);
 ///             }
-///             ready.commands().for_each(&mut apply);
+///             for entry in ready.commands() {
+///                 apply(entry);
+///             }
 ///             node.advance(ready);
 ///         }
 ///     }

@@ -61,7 +61,8 @@ impl OfflineLog {
             (None, Some(damage)) => return Err(damage),
             (log, damage) => (log.unwrap_or_default(), damage),
         };
-        let parts = replay.earlier.into_iter().filter(|_| damage.is_some()).chain([replay.groups]).collect();
+        let mut parts = if damage.is_some() { replay.earlier } else { Vec::new() };
+        parts.push(replay.groups);
         let conditions = Conditions::new(logging::discard());
         let shared = Shared::new(files, directory.to_owned(), log, OnDamage::Repair, conditions);
         Ok(Self { shared, parts, is_end_known, snapshots: listing.snapshots, damage })
@@ -79,9 +80,12 @@ impl OfflineLog {
 
     /// Returns the ids of the groups.
     pub fn groups(&self) -> BTreeSet<GroupId> {
-        // All frames of a group may have been in gaps.
-        let with_snapshot = self.snapshots.iter().filter(|_| self.damage.is_some()).map(|(group, _)| *group);
-        self.parts.iter().flat_map(Groups::iter).map(|log| log.id).chain(with_snapshot).collect()
+        let mut groups: BTreeSet<_> = self.parts.iter().flat_map(Groups::iter).map(|log| log.id).collect();
+        if self.damage.is_some() {
+            // All frames of a group may have been in gaps.
+            groups.extend(self.snapshots.iter().map(|(group, _)| *group));
+        }
+        groups
     }
 
     /// Returns what the log has of a group, which may be nothing.
@@ -90,7 +94,10 @@ impl OfflineLog {
         let mut damage = None;
         for log in self.parts.iter().filter_map(|part| part.get(group)) {
             // This also completes the replay. A part between gaps is not expected to pass.
-            damage = check_group(&self.shared.directory, log).err().filter(|_| self.damage.is_none());
+            let checked = check_group(&self.shared.directory, log);
+            if self.damage.is_none() {
+                damage = checked.err();
+            }
             parts.push(DiskReader { shared: Arc::clone(&self.shared), group: Arc::clone(log) });
         }
         let has_entries = |log: &Arc<GroupLog>| {

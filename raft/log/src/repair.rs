@@ -223,13 +223,11 @@ impl DiskLog {
         let mut bytes = Vec::new();
         for entry in entries {
             let state = group.group.state.read();
-            let place = state
-                .place(entry.id.index)
-                .filter(|_| state.term(entry.id.index).ok() == Some(entry.id.term));
-            let Some((segment, position)) = place.map(|(segment, position)| (Arc::clone(segment), position))
-            else {
+            if state.term(entry.id.index).ok() != Some(entry.id.term) {
                 continue;
-            };
+            }
+            let Some((segment, position)) = state.place(entry.id.index) else { continue };
+            let segment = Arc::clone(segment);
             drop(state);
             require(
                 entry.data().len() + entry.context().len() == position.payload as usize,
@@ -243,7 +241,9 @@ impl DiskLog {
             patched.push(segment);
         }
         patched.dedup_by_key(|segment| segment.sequence());
-        patched.iter().try_for_each(|segment| segment.sync()).map_err(|error| shared.fail(error))?;
+        for segment in &patched {
+            segment.sync().map_err(|error| shared.fail(error))?;
+        }
         for segment in &patched {
             segment.file.evict(0, segment.header.size);
         }

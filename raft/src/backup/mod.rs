@@ -144,9 +144,10 @@ impl Backup {
     /// they say about the cluster, their last entry, and their state.
     fn read_metadata(&mut self) -> Result<(Predecessor, EntryId, Vec<u8>), RecoveryError> {
         let mut state = Vec::new();
-        let first = self.next_group().filter(|(group, _)| *group == GroupId::METADATA);
-        let first = first.filter(|_| self.copy_state(&mut state, |_| {}).is_ok());
-        let (_, last) = first.ok_or_else(|| self.damaged("it has no metadata"))?;
+        let last = match self.next_group() {
+            Some((GroupId::METADATA, last)) if self.copy_state(&mut state, |_| {}).is_ok() => last,
+            _ => return Err(self.damaged("it has no metadata")),
+        };
         let members = read_metadata(&mut &state[..]).map_err(|error| self.damaged(error))?.members;
         let cluster = self.reader.contents.manifest.cluster;
         Ok((Predecessor { cluster, free_node: members.free_node() }, last, state))

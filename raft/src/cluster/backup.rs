@@ -102,7 +102,9 @@ impl Backups {
         let metadata = self.metadata.snapshot();
         let mut backup = BackupWriter::begin(output, &cluster)?;
         local.add_to(&mut backup)?;
-        remote.into_iter().try_for_each(|download| backup.copy_groups(download))?;
+        for download in remote {
+            backup.copy_groups(download)?;
+        }
         let status = if sources.unavailable.is_empty() {
             ClusterStatus::default()
         } else {
@@ -418,7 +420,9 @@ impl Backups {
     /// the states later.
     pub(crate) fn write_exports(&self, groups: &[GroupId], output: &mut dyn Write) -> io::Result<()> {
         let exports = block_on(self.export(groups)).map_err(io::Error::other)?;
-        exports.indexes().try_for_each(|(_, index)| output.write_all(&index.to_le_bytes()))?;
+        for (_, index) in exports.indexes() {
+            output.write_all(&index.to_le_bytes())?;
+        }
         output.flush()?;
         let mut stream = BackupWriter::begin(output, &Manifest::default())?;
         exports.add_to(&mut stream)?;

@@ -204,12 +204,14 @@ fn copy(files: &dyn FileSystem, from: &Path, to: &Path) -> io::Result<()> {
     const PIECE_BYTES: usize = 1 << 20;
     if let Ok(names) = files.list(from) {
         files.create_directories(to)?;
-        names.iter().try_for_each(|name| copy(files, &from.join(name), &to.join(name)))?;
+        for name in &names {
+            copy(files, &from.join(name), &to.join(name))?;
+        }
         return files.sync_directory(to);
     }
-    let cause = File::open(from)?;
+    let source = File::open(from)?;
     let mut copy = File::create(to)?;
-    io::copy(&mut BufReader::with_capacity(PIECE_BYTES, cause), &mut copy)?;
+    io::copy(&mut BufReader::with_capacity(PIECE_BYTES, source), &mut copy)?;
     copy.sync_all()
 }
 

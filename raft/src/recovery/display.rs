@@ -66,7 +66,9 @@ impl DataDirReport {
 /// Prints what each directory has, one line for each group, the losses, and advice for the operator.
 impl fmt::Display for RecoveryPlan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.reports.iter().try_for_each(|report| write!(f, "{report}\n\n"))?;
+        for report in &self.reports {
+            write!(f, "{report}\n\n")?;
+        }
         write!(f, "cluster {:016x} continues as a new cluster with these groups:", self.server.cluster)?;
         for group in &self.groups {
             let GroupPlan { name, last, end, missing, .. } = group;
@@ -86,7 +88,9 @@ impl fmt::Display for RecoveryPlan {
                 )?;
             }
         }
-        self.losses().iter().try_for_each(|loss| write!(f, "\n  ! {loss}"))?;
+        for loss in &self.losses() {
+            write!(f, "\n  ! {loss}")?;
+        }
         for report in self.reports.iter().filter(|report| report.server.is_none()) {
             let directory = report.directory.display();
             write!(

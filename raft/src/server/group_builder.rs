@@ -145,7 +145,9 @@ impl GroupBuilder {
     /// Returns the ids of the groups. Creates those that do not exist.
     fn find_or_create(&self, state_type: &str) -> Result<Vec<GroupId>, ServerError> {
         let names = &self.names;
-        names.iter().try_for_each(|name| check_name(name))?;
+        for name in names {
+            check_name(name)?;
+        }
         let group = names[0].clone();
         self.create_missing(state_type).map_err(|error| match (error, self.replicas.stop_reason()) {
             (AdminError::Refused(reason), _) => ServerError::GroupRefused { group, reason },

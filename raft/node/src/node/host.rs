@@ -79,7 +79,8 @@ use crate::{
 /// let mut nodes = Vec::new();
 /// for group in 0..100 {
 ///     // Each node is a separate cluster with one member.
-///     let (config, storage) = (Config::new(NodeId(1), group), MemStorage::with_voters([NodeId(1)]));
+///     let config = Config::new(NodeId(1), group);
+///     let storage = MemStorage::with_voters([NodeId(1)]);
 ///     let transport = MemNetwork::new().transport(NodeId(1));
 ///     let logger = slog::Logger::root(slog::Discard, slog::o!("group" => group));
 ///     nodes.push(host.start(config, Options::default(), Counter, storage, transport, logger)?);

@@ -26,14 +26,20 @@ impl fmt::Display for NodeStatus {
         write!(f, "log up to {last}, committed {committed}, applied {applied}")?;
         for member in self.members() {
             write!(f, "\n  {}: {}", member.id, member.role)?;
-            member
-                .matched
-                .iter()
-                .try_for_each(|matched| write!(f, ", {} behind", last.0.saturating_sub(*matched)))?;
-            member.last_heard_ms.iter().try_for_each(|time| write!(f, ", heard {time} ms ago"))?;
-            member.state().iter().try_for_each(|state| write!(f, ", {state}"))?;
+            if let Some(matched) = member.matched {
+                write!(f, ", {} behind", last.0.saturating_sub(matched))?;
+            }
+            if let Some(time) = member.last_heard_ms {
+                write!(f, ", heard {time} ms ago")?;
+            }
+            if let Some(state) = member.state() {
+                write!(f, ", {state}")?;
+            }
         }
-        self.conditions().iter().try_for_each(|condition| write!(f, "\n  ! {condition}"))
+        for condition in self.conditions() {
+            write!(f, "\n  ! {condition}")?;
+        }
+        Ok(())
     }
 }
 

@@ -36,15 +36,18 @@
 //! }
 //!
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! let (id, state_machine) = (NodeId(1), Typed::<Queue>::default());
-//! let (storage, transport) = (MemStorage::with_voters([id]), MemNetwork::new().transport(id));
+//! let id = NodeId(1);
+//! let state_machine = Typed::<Queue>::default();
+//! let storage = MemStorage::with_voters([id]);
+//! let transport = MemNetwork::new().transport(id);
 //! let logger = Logger::root(Discard, o!());
 //! let mut options = Options::default();
 //! options.request_timeout = Some(Duration::from_secs(10)); // commands wait for the first election
 //! let node = Node::start(Config::new(id, 1), options, state_machine, storage, transport, logger)?;
 //!
 //! let propose = |command| typed::encode(&command).map(|command| node.handle().propose(command));
-//! let (_add, take) = (propose(Command::Add("paint the fence".into()))?, propose(Command::Take)?);
+//! let _add = propose(Command::Add("paint the fence".into()))?;
+//! let take = propose(Command::Take)?;
 //! let reply = take.wait(Duration::from_secs(10))?.into_result()?;
 //! assert_eq!(reply.as_deref(), Some("paint the fence"));
 //! # Ok(())

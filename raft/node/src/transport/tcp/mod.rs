@@ -94,9 +94,11 @@
 //! let voters = [1, 2, 3].map(NodeId);
 //! # let data = tempfile::tempdir()?;
 //! # let data = data.path();
-//! let (mut storages, mut transports) = (Vec::new(), Vec::new());
+//! let mut storages = Vec::new();
+//! let mut transports = Vec::new();
 //! for node in voters {
-//!     let (directory, initial) = (data.join(node.to_string()), Membership::of_voters(voters));
+//!     let directory = data.join(node.to_string());
+//!     let initial = Membership::of_voters(voters);
 //!     let log = DiskLog::open(directory.join("log"), DiskOptions::default(), logger.clone())?;
 //!     let storage = log.group(GroupId::DEFAULT, node, initial)?;
 //!     let identity = Identity { cluster: 7, node, incarnation: storage.incarnation() };

@@ -225,17 +225,21 @@ impl<'s, 'a> ser::Serializer for &'s mut Serializer<'a> {
     /// Serde does not tell a `Vec<u8>` from other lists, but the name of the elements' type does. If a
     /// compiler ever names it differently, the list is written as an array, which decodes to the same value.
     fn collect_seq<I: IntoIterator<Item: Serialize>>(self, elements: I) -> Result<(), Error> {
-        let mut elements = elements.into_iter();
+        let elements = elements.into_iter();
         let (at_least, at_most) = elements.size_hint();
         let length = at_most.filter(|at_most| *at_most == at_least);
         if let (Some(length), "&u8") = (length, type_name::<I::Item>()) {
             self.begin_byte_list(length)?;
-            elements.try_for_each(|byte| byte.serialize(&mut *self))?;
+            for byte in elements {
+                byte.serialize(&mut *self)?;
+            }
             self.is_in_byte_list = false;
             return Ok(());
         }
         let mut array = self.begin(major::ARRAY, length)?;
-        elements.try_for_each(|element| array.item(&element))?;
+        for element in elements {
+            array.item(&element)?;
+        }
         array.finish()
     }
 
