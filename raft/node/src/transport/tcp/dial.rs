@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use super::{connect_error::ConnectError, sockets::Socket, statistics::ConnectionRefusal::ConnectFailed};
-use crate::env::net::{TcpStream, resolve};
+use crate::{
+    env::net::{TcpStream, resolve},
+    util::is_address,
+};
 
 /// Tries each IP address that `address` resolves to.
 pub(super) fn connect_tcp(
@@ -11,6 +14,9 @@ pub(super) fn connect_tcp(
     timeout: Duration,
     is_stopping: impl Fn() -> bool,
 ) -> Result<Socket, ConnectError> {
+    if !is_address(address) {
+        return Err(ConnectFailed.error("its address has no port: write it as host:port"));
+    }
     let unresolved = |error| ConnectFailed.error(format!("its address cannot be resolved: {error}"));
     let mut last = ConnectFailed.error("its address resolves to no IP address");
     for place in resolve(address).map_err(unresolved)? {
