@@ -49,7 +49,8 @@ pub enum ServerError {
         /// What was missing, with the last error.
         waited_for: String,
     },
-    /// The metadata had no leader within the [timeout](crate::server::GroupBuilder::timeout). It is safe to try again.
+    /// The metadata had no leader within the [timeout](crate::server::GroupBuilder::timeout). It is safe to
+    /// try again.
     #[error(
         "cannot find out whether the group {group} exists: check that this server and a majority of the servers are running, then try again"
     )]
@@ -196,7 +197,8 @@ pub enum JoinError {
         /// The address of the other server.
         address: String,
     },
-    /// A cluster has a member at this address, which this server must [take over](crate::ServerBuilder::take_over).
+    /// A cluster has a member at this address, which this server must [take
+    /// over](crate::ServerBuilder::take_over).
     #[error(
         "a server of the cluster {cluster:016x} regards this server as a member, but the directory of this server is new: it seems that its data are lost. Start it with `join` and `take_over`. If you want to give up that cluster instead, stop all its servers first"
     )]

@@ -133,8 +133,8 @@ impl OpenError {
         if self.is_exhausted() { StorageError::Full(self.into_io()) } else { self.into() }
     }
 
-    /// Returns the cause if it is a lack of file descriptors. No [`io::ErrorKind`] stands for that, so callers
-    /// would not recognize it inside another error.
+    /// Returns the cause if it is a lack of file descriptors. No [`io::ErrorKind`] stands for that, so
+    /// callers would not recognize it inside another error.
     pub(super) fn descriptor_error(&self) -> Option<io::Error> {
         let Self::Io { cause, .. } = self else { return None };
         cause.raw_os_error().map(io::Error::from_raw_os_error).filter(lacks_descriptor)

@@ -149,7 +149,7 @@ impl RestoredCluster {
         let failed = RecoveryError::io("write to", &self.path);
         // The states outside the log must be durable before the file that makes the directory usable.
         let states = self.path.join("states");
-        if files.list(&states).is_ok() {
+        if files.list(&self.path).map_err(&failed)?.contains(&PathBuf::from("states")) {
             files.sync_directory(&states).map_err(RecoveryError::io("write to", &states))?;
         }
         let identity = IdentityFile { dir_id, created_ms: clock_ms, stage };

@@ -178,7 +178,8 @@ impl Rebuilder {
 /// `at_least`. Otherwise it would apply its log again after a restart, perhaps with another result.
 pub(super) fn store_state(replica: &Replica, at_least: LogIndex) -> Result<(), RebuildError> {
     let node = &replica.node;
-    // Each request waits for its result. It is repeated only if the node refuses it, because it is busy or slow.
+    // Each request waits for its result. It is repeated only if the node refuses it, because it is busy or
+    // slow.
     let caught_up = retry(replica, CATCH_UP_TIMEOUT, |rest| {
         block_on(timeout(rest, replica.barrier_at(at_least)))?.applied().map(Ok)
     });

@@ -14,7 +14,10 @@ use quorate::{
     recovery::{Backup, RecoveryPlan},
     state::{self, Commit, DatabaseError, DatabaseSnapshot, OnDisk, OnDiskStateMachine},
 };
-use quorate_simulator::os::{file_system, fs};
+use quorate_simulator::{
+    disk::{Fault, Unsynced},
+    os::{file_system, fs},
+};
 
 use crate::support::{repeated::Repeated, *};
 
@@ -215,6 +218,50 @@ fn a_state_on_disk_may_be_ahead_of_a_hole_in_the_recovered_log() {
         assert_eq!(server.addresses().len(), 1);
         let joined = start(self::server(&second).join(&first));
         assert_eq!(joined.read(written).unwrap(), 3, "a new server gets the state, and not the log");
+    });
+}
+
+#[test]
+fn a_recovery_that_succeeds_despite_a_disk_error_survives_a_power_failure() {
+    simulate(|| {
+        let machine = machine(1);
+
+        let write = || {
+            let server = start(builder(ON_MACHINES[0]));
+            for count in 1..=100 {
+                assert_eq!(server.call(add("word")), Ok(count));
+            }
+        };
+        machine.start_process("old").spawn("main", write).join().unwrap();
+        let before = machine.disk().fork(0);
+        for operation in 1.. {
+            machine.power_off(Unsynced::Kept);
+            machine.replace_disk(before.fork(operation));
+            let disk = machine.disk();
+            let recover = move || {
+                let plan = RecoveryPlan::of([directory(ON_MACHINES[0])]).unwrap();
+                let failing = disk.statistics().operations() + operation;
+                disk.fail_at(failing, Fault::Broken);
+                let is_done = plan.execute("/new", |_, _| ()).is_ok();
+                disk.stop_failing();
+                (is_done, disk.statistics().operations() < failing)
+            };
+            let (is_done, is_last) = machine.start_process("recovery").spawn("main", recover).join().unwrap();
+            if is_done {
+                machine.power_off(Unsynced::Lost);
+                let read = machine
+                    .start_process("check")
+                    .spawn("main", || files::contents(Path::new("/new/states")));
+                assert!(
+                    read.join().unwrap().keys().any(|path| path.ends_with("words")),
+                    "operation {operation}"
+                );
+            }
+            if is_last {
+                assert!(is_done);
+                break;
+            }
+        }
     });
 }
 
