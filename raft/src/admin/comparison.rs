@@ -41,7 +41,7 @@ const ALONE: &str = "there is no other replica to compare it with";
 pub struct Comparison {
     /// The name of the group.
     pub group: String,
-    /// The last entry that the compared states contained.
+    /// The last entry that the compared states contained, or 0 if none were compared.
     pub index: u64,
     /// The last index before this comparison at which the states are known to have been equal, or 0. If they
     /// differ, the cause is an entry after this one, up to [`index`](Self::index).
@@ -102,6 +102,9 @@ impl Admin {
     ) -> Comparison {
         let begin = Instant::now();
         let mut pauses = Backoff::new(PAUSE.0, PAUSE.1, 0);
+        // The end of the log before the first request, and after the latest one that has failed.
+        let mut before = None;
+        let mut after = Some(0);
         loop {
             let mut answers = self.replicas(status.answering(), group).await;
             // A replica that has failed could not tell the index of the entry.
@@ -112,15 +115,25 @@ impl Admin {
             };
             let answer = |server| (server, answers.remove(&server).unwrap_or(Err(RpcError::NoResponse)));
             let replicas: Replicas = best.members.iter().map(|member| member.id).map(answer).collect();
+            // A request times out if the state is slow, but its entry takes effect.
+            let before = *before.get_or_insert(best.last);
+            let begun = replicas.values().flatten().flat_map(|it| &it.digests).map(|it| it.index).max();
+            if let Some(index) = begun.filter(|index| *index > before) {
+                return self.compare(group, name, index, replicas, &status.answering()).await;
+            }
             if replicas.values().flatten().filter(|it| it.failure.is_none()).count() < 2
                 || begin.elapsed() >= BEGIN_TIMEOUT
             {
                 return Comparison::of(name, u64::MAX, &replicas);
             }
-            let response =
-                self.call(best.server, status.asked_at(best.server), &rpc::AddDigest(group).into()).await;
-            if let Ok(index) = response.and_then(rpc::AddDigest::decode) {
-                return self.compare(group, name, index, replicas, &status.answering()).await;
+            // Each entry costs every replica a copy of its state, so add another one only if the last was lost.
+            if best.applied >= best.last.min(*after.get_or_insert(best.last)) {
+                let request = rpc::AddDigest(group).into();
+                let response = self.call(best.server, status.asked_at(best.server), &request).await;
+                if let Ok(index) = response.and_then(rpc::AddDigest::decode) {
+                    return self.compare(group, name, index, replicas, &status.answering()).await;
+                }
+                after = None;
             }
             sleep(pauses.next()).await;
         }
@@ -204,7 +217,7 @@ impl Comparison {
         }
     }
 
-    /// Returns whether the replicas have different states.
+    /// Returns whether the replicas have different states. This says nothing about [unchecked](Self::unchecked) ones.
     #[must_use]
     pub const fn differs(&self) -> bool {
         self.states.len() > 1

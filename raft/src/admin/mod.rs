@@ -429,7 +429,7 @@ impl ReplicaAdmin {
     ///
     /// **The old state of this replica is lost.** When the operation has finished, the new one is durable.
     /// Meanwhile the replica is stopped, so the operation is refused if a group with three or more voters
-    /// would lack its majority. If the copy fails, the replica continues with its old state.
+    /// would lack its majority. If the copy fails, the replica starts from its own data, as after a restart.
     pub fn rebuild_from(&self, server: impl Display) -> Operation {
         self.group.begin([&self.server, &server], |group, [server, from]| AdminCommand::Rebuild {
             group,

@@ -2,7 +2,7 @@
 //!
 //! The server with the wrong replica stops it, stores a copy of the right state as its snapshot, as a
 //! [repair](crate::repair) does, and starts it again. The log and the membership stay as they are. If the
-//! copy fails, the replica continues with the state that it had.
+//! copy fails, the replica starts from its own snapshot and log.
 //!
 //! The entries that have caused the difference could cause another one if they were applied again. So the
 //! source of the copy also makes a snapshot, and both discard these entries.
@@ -180,10 +180,12 @@ pub(super) fn store_state(replica: &Replica, at_least: LogIndex) -> Result<(), R
     let node = &replica.node;
     // Each request waits for its result. It is repeated only if the node refuses it, because it is busy or
     // slow.
-    let caught_up = retry(replica, CATCH_UP_TIMEOUT, |rest| {
-        block_on(timeout(rest, replica.barrier_at(at_least)))?.applied().map(Ok)
-    });
-    caught_up.map_err(|_| RebuildError::Behind)?;
+    if node.last_applied() < at_least {
+        let caught_up = retry(replica, CATCH_UP_TIMEOUT, |rest| {
+            block_on(timeout(rest, replica.barrier_at(at_least)))?.applied().map(Ok)
+        });
+        caught_up.map_err(|_| RebuildError::Behind)?;
+    }
     let last = node.last_applied().max(at_least);
     let failed_before = node.status().counters.snapshots_failed;
     let stored = retry(replica, OPERATION_TIMEOUT, |rest| {

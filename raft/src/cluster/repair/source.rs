@@ -3,6 +3,7 @@
 use std::{
     io::{self, Write},
     sync::Arc,
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -10,18 +11,21 @@ use bytes::Bytes;
 use super::{rebuild::store_state, state_copy};
 use crate::{
     backup::export_of,
-    cluster::RESPONSE_TIMEOUT,
+    cluster::retry,
     consensus::{LogIndex, Snapshot, Storage as _, StorageError, wire},
     group::GroupId,
     log::DiskLog,
-    node::{Consistency, Outcome, internals::checkpoint_index},
+    node::{Consistency, Export, Outcome, RefusalReason, internals::checkpoint_index},
     protocol::{LogSummaries, ReplicaSummary},
-    replica::Replicas,
+    replica::{Replica, Replicas},
     task::{block_on, timeout},
 };
 
 /// The size of the entries in one response, in bytes, unless the first one is larger.
 const RESPONSE_BYTES: usize = 256 << 10;
+
+/// How long a running replica may take to finish its current work, and to clone its state.
+const COPY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The data of a server, which may still be starting.
 pub(crate) struct RepairSource {
@@ -94,12 +98,7 @@ impl RepairSource {
         {
             export_of(stored)
         } else {
-            let export = replica.and_then(|replica| {
-                block_on(timeout(RESPONSE_TIMEOUT, replica.node.export_at(Consistency::Local)))
-            });
-            export
-                .and_then(Outcome::applied)
-                .ok_or_else(|| io::Error::other("it has no such state any more"))?
+            copy_state(&*replica.ok_or_else(|| io::Error::other("it has no such state any more"))?)?
         };
         state_copy::write(export, output)
     }
@@ -109,4 +108,14 @@ impl RepairSource {
         let snapshot = self.log().ok()?.reader(group).ok()??.snapshot().ok()??;
         matches!(checkpoint_index(&snapshot), Ok(None)).then_some(snapshot)
     }
+}
+
+fn copy_state(replica: &Replica) -> io::Result<Export> {
+    let outcome = retry(replica, COPY_TIMEOUT, |rest| {
+        let outcome = block_on(timeout(rest, replica.node.export_at(Consistency::Local)))?;
+        let is_slow = matches!(&outcome, Outcome::Refused(it) if it.reason == RefusalReason::ReadTimeout);
+        if is_slow { None } else { Some(Ok(outcome)) }
+    });
+    let outcome = outcome.map_err(|_| io::Error::other("its state machine hangs or is slow: try again"))?;
+    outcome.into_result().map_err(io::Error::other)
 }

@@ -326,3 +326,41 @@ fn a_difference_is_found_while_another_digest_hangs_on_all_servers() {
 fn a_difference_is_found_while_the_digests_of_three_groups_hang() {
     simulate(|| find_difference_while_digests_hang(&["a", "b", "c"], [true; 3]));
 }
+
+/// Its clones take as long as the last command has said.
+#[derive(Default, Serialize, Deserialize)]
+struct SlowClone(Duration);
+
+impl Clone for SlowClone {
+    fn clone(&self) -> Self {
+        sleep(self.0);
+        Self(self.0)
+    }
+}
+
+impl Replicated for SlowClone {
+    type Command = Duration;
+    type Reply = ();
+
+    fn apply(&mut self, time: Duration) {
+        self.0 = time;
+    }
+}
+
+#[test]
+fn a_state_with_a_slow_clone_is_compared_once_and_can_be_rebuilt() {
+    for time in [3 * SECOND, 12 * SECOND] {
+        simulate(|| {
+            let (_, servers, admin) = comparing_cluster(None);
+            let named = groups(&servers, "slow", &SlowClone::default());
+            named[0].call(time).unwrap();
+            let begin = Instant::now();
+            assert_eq!(states(&admin.group("slow").verify().unwrap()), [[1, 2, 3]]);
+            named[0].call(time).unwrap();
+            assert_between(begin.elapsed(), time, time + 2 * SECOND);
+            admin.group("slow").replica("n2").rebuild_from("n3").wait(100 * SECOND).unwrap();
+            // A rebuild ends with a comparison.
+            sleep(time);
+        });
+    }
+}
