@@ -3,6 +3,7 @@
 use std::{io, path::PathBuf, time::Duration};
 
 use crate::{
+    consensus::NodeId,
     log::OpenError,
     node::{StartError, StopReason},
     protocol::VersionSupport,
@@ -90,7 +91,7 @@ pub enum ServerError {
     /// The data need a later [version](crate::Replicated::VERSION) of the program.
     #[error("{}the servers have switched to version {needed} of the state, and this program supports it only up to version {supported}: start a program that supports version {needed}", name_group(group.as_deref()))]
     ProgramTooOld {
-        /// The name of the group, or `None` if the server itself does not start.
+        /// The name of the group, or `None` for the main group.
         group: Option<String>,
         /// The active version of the state.
         needed: u32,
@@ -230,7 +231,15 @@ pub enum JoinError {
         /// The difference.
         apart: Duration,
     },
-    /// The cluster does not accept this server.
+    /// A member that is not running is listed at this server's address.
+    #[error(
+        "{by} is already listed at the address of this server. If {by} is this server, and its data are lost, start it with `take_over`; if it is another server, use another address for this one"
+    )]
+    AddressTaken {
+        /// That member.
+        by: NodeId,
+    },
+    /// The cluster does not accept this server for another reason.
     #[error("{address} does not let this server join the cluster: {reason}")]
     Refused {
         /// The address of the other server.
@@ -249,7 +258,8 @@ pub enum JoinError {
 }
 
 quorate_consensus::debug_with_message! {
-    JoinError: ListChanged, ClusterExists, DataLost, MemberEmptied, MemberJoins, ClockSkew, Refused, Handshake
+    JoinError: ListChanged, ClusterExists, DataLost, MemberEmptied, MemberJoins, ClockSkew, AddressTaken,
+    Refused, Handshake
 }
 
 fn name_group(group: Option<&str>) -> String {

@@ -441,6 +441,6 @@ impl ReplicaAdmin {
 
 impl fmt::Debug for Admin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Admin").field("addresses", &self.pool.seeds()).finish_non_exhaustive()
+        f.debug_struct("Admin").field("cluster", &self.cluster_id()).finish_non_exhaustive()
     }
 }

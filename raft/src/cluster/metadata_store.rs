@@ -161,7 +161,14 @@ impl MetadataStore {
         if let Some(node) = by_address.or(by_id) {
             return Ok(node);
         }
-        let known: Vec<_> = addresses.iter().map(|(node, address)| format!("{node} at {address}")).collect();
+        let known: Vec<_> = addresses
+            .iter()
+            .map(
+                |(node, address)| {
+                    if address.is_empty() { node.to_string() } else { format!("{node} at {address}") }
+                },
+            )
+            .collect();
         refused(format!("no server {server} belongs to the cluster; its servers are {}", known.join(", ")))
     }
 

@@ -51,7 +51,7 @@ impl Registrar {
             when(|| (self.metadata.has_synced() && has_moved() && self.metadata.has_leader()).then_some(()))
                 .await;
             match timeout(RESPONSE_TIMEOUT, self.register(NewMember::new(address, dir_id))).await {
-                Some(Ok(_)) => {
+                Some(Ok(_)) if !address.is_empty() => {
                     info!(self.conditions.logger(), # "membership", "this server has moved to {address}, and the others know it");
                 }
                 Some(Err(Rejection::Failed(reason))) => {
@@ -93,10 +93,7 @@ impl Registrar {
         let replies = self.metadata.result_of(outcome)?;
         match replies.map_err(|error| Rejection::Failed(error.to_string()))?[..] {
             [MetadataReply::Members(MemberReply::Registered { node })] => Ok(self.member_info(node)),
-            [MetadataReply::Members(MemberReply::AddressTaken { by })] => Err(Rejection::Failed(format!(
-                "{by} is already listed at its address. If {by} is this server, and its data are lost, start it with \
-                `take_over`; if it is another server, use another address for this one"
-            ))),
+            [MetadataReply::Members(MemberReply::AddressTaken { by })] => Err(Rejection::AddressTaken(by)),
             [MetadataReply::Members(MemberReply::WasRemoved { .. })] => Err(Rejection::Removed),
             _ => Err(Rejection::Unknown),
         }

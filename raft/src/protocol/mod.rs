@@ -23,7 +23,7 @@ pub(crate) use self::{
     },
 };
 pub(crate) use crate::sessions::Reply;
-use crate::{group::GroupId, node::RefusalReason, transport::tcp::Role, util::codec};
+use crate::{group::GroupId, metadata::ServerId, node::RefusalReason, transport::tcp::Role, util::codec};
 
 /// A request to a server. The first two are those of clients.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -100,6 +100,8 @@ pub(crate) enum Response {
     Entries(Vec<Bytes>),
     /// The server that has sent the request was removed from the cluster.
     Removed,
+    /// This member is listed at the address of the server that wants to join.
+    AddressTaken(ServerId),
 }
 
 /// Why a server does not return what was requested. Each variant becomes the [`Response`] of the same name.
@@ -111,6 +113,7 @@ pub(crate) enum Rejection {
     NoReplica,
     GroupRemoved,
     Removed,
+    AddressTaken(ServerId),
 }
 
 impl From<RefusalReason> for Rejection {
@@ -129,6 +132,7 @@ impl From<Rejection> for Response {
             Rejection::NoReplica => Self::NoReplica,
             Rejection::GroupRemoved => Self::GroupRemoved,
             Rejection::Removed => Self::Removed,
+            Rejection::AddressTaken(by) => Self::AddressTaken(by),
         }
     }
 }

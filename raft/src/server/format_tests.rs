@@ -251,6 +251,7 @@ fn responses() -> Vec<Response> {
         Response::Chunk("chunk".into()),
         Response::Entries(vec!["entry".into()]),
         Response::Removed,
+        Response::AddressTaken(ServerId(4)),
         Response::of(&(BootstrapState::Created(initial_members()), CLOCK_MS)),
         Response::of(&member_info()),
         Response::of(&(ServerId(1), [None, Some(replica_summary())], [ServerId(3)])),

@@ -111,6 +111,9 @@ impl Settings {
         match self.advertise.as_ref().or(self.listen.as_ref()) {
             None if matches!(self.mode, BootstrapMode::Alone) => Ok(String::new()),
             None => wrong("listen", NO_ADDRESS),
+            Some(_) if self.listen.is_none() => {
+                wrong("listen", "`advertise` opens no port: call `listen` too")
+            }
             Some(address) if address.starts_with("0.0.0.0:") || address.starts_with("[::]:") => wrong(
                 "advertise",
                 format!(
@@ -119,7 +122,7 @@ impl Settings {
             ),
             Some(address) if !is_address(address) => {
                 let setting = if self.advertise.is_some() { "advertise" } else { "listen" };
-                wrong(setting, format!("{address} is not an address with a port: write it as host:port"))
+                wrong(setting, format!("`{address}` is not an address with a port: write it as host:port"))
             }
             Some(address) => Ok(address.clone()),
         }
@@ -143,6 +146,10 @@ impl Settings {
                 "join",
                 "a learner cannot create a cluster: name a server of an existing one with `join`",
             );
+        }
+        if let Some(other) = self.mode.addresses().iter().find(|other| !is_address(other)) {
+            let setting = if matches!(self.mode, BootstrapMode::Join(_)) { "join" } else { "cluster" };
+            return wrong(setting, format!("`{other}` is not an address with a port: write it as host:port"));
         }
         let service = Arc::new(Mutex::new(JoinService::default()));
         let shared = Arc::clone(&service);

@@ -226,6 +226,7 @@ impl Join<'_> {
             Some(Response::Failed(reason)) => {
                 Err(JoinError::Refused { address: address.to_owned(), reason }.into())
             }
+            Some(Response::AddressTaken(by)) => Err(JoinError::AddressTaken { by: by.node_id() }.into()),
             Some(Response::Removed) => Err(ServerError::Removed),
             response => Ok(response.and_then(|response| rpc::Join::decode(response).ok())),
         }

@@ -3,7 +3,11 @@
 use std::{cell::Cell, panic, time::Duration};
 
 use quorate::{
-    Replicated, Server, admin::ConditionKind, client::CallError, node::StopReason, server::ServerError,
+    NodeId, Replicated, Server, ServerBuilder,
+    admin::ConditionKind,
+    client::CallError,
+    node::StopReason,
+    server::{JoinError, ServerError},
 };
 use serde::{Deserialize, Serialize};
 
@@ -155,5 +159,30 @@ fn stop_gives_up_on_a_replica_that_hangs_while_it_starts() {
         wait_until("the replica starts", || hold.calls() > 0);
         let end = servers[0].spawn(Server::stop).join_timeout(60 * SECOND).expect("the stop has ended");
         assert!(matches!(end, Some(Err(StopReason::Hung(_)))), "{end:?}");
+    });
+}
+
+#[test]
+fn a_program_can_tell_why_a_start_has_failed() {
+    simulate(|| {
+        let addresses @ [first, _, third] = &addresses();
+        let error = |builder: ServerBuilder<Words>| builder.start(Words::default()).unwrap_err();
+        for (builder, wrong) in [
+            (server(first).join("localhost"), "join"),
+            (server(first).cluster([first, "localhost"]), "cluster"),
+            (Server::builder("/data").advertise(first), "listen"),
+        ] {
+            assert!(
+                matches!(error(builder), ServerError::InvalidSetting { setting, .. } if setting == wrong)
+            );
+        }
+        let [_first, _second, lost]: [Server<Words>; 3] = cluster_with(addresses, |_| {});
+        assert!(matches!(error(server(third)), ServerError::DirectoryInUse(_)));
+        drop(lost);
+        lose_directory(&directory(third));
+        assert!(matches!(
+            error(server(third).join(first)),
+            ServerError::Join(JoinError::AddressTaken { by: NodeId(3) })
+        ));
     });
 }

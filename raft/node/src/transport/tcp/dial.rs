@@ -15,7 +15,7 @@ pub(super) fn connect_tcp(
     is_stopping: impl Fn() -> bool,
 ) -> Result<Socket, ConnectError> {
     if !is_address(address) {
-        return Err(ConnectFailed.error("its address has no port: write it as host:port"));
+        return Err(ConnectFailed.error("its address is not of the form host:port"));
     }
     let unresolved = |error| ConnectFailed.error(format!("its address cannot be resolved: {error}"));
     let mut last = ConnectFailed.error("its address resolves to no IP address");

@@ -199,6 +199,8 @@ impl Operators {
                 return false;
             }
             self.bootstrap_again(hosts);
+        } else if text.contains("is already listed at") {
+            host.options.takes_over = true;
         } else if let Some((_, reason)) = text.split_once("does not let this server join") {
             // The program is too old, or the address belongs to the server that was here before.
             *(if reason.contains("version") {

@@ -128,7 +128,7 @@ fn an_address_without_a_port_is_named_at_once() {
             assert_eq!(takes_ms(0..1, || client.call(add("a"))), error);
             assert_eq!(takes_ms(0..1, || client.query(count("a"))), error);
             let status = takes_ms(0..1, || quorate::Admin::builder([address]).connect().status());
-            assert!(status.unwrap_err().to_string().contains("has no port"));
+            assert!(status.unwrap_err().to_string().contains("host:port"));
         }
     });
 }
