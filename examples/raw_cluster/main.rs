@@ -117,7 +117,9 @@ fn run_scenario(mut start: impl FnMut(NodeId, &Membership) -> Result<Running>) -
     cluster.execute(Request::Put(5, 500))?;
     assert_eq!((cluster.get(n3, 5)?, cluster.get(n4, 5)?), (Some(500), Some(500)));
     println!("{n2} was stopped too, and {n3} and {n4} still wrote and read: they are a majority now");
-    [n3, n4].into_iter().try_for_each(|id| cluster.stop(id).map(drop))
+    cluster.stop(n3)?;
+    cluster.stop(n4)?;
+    Ok(())
 }
 
 /// The nodes that are running, and their client.

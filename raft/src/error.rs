@@ -34,7 +34,11 @@ pub enum ServerError {
     #[error("another process uses the directory {}: each server needs one of its own", .0.display())]
     DirectoryInUse(PathBuf),
     /// The directory is not that of a server, and is not empty.
-    #[error("{} contains `{}`, but not the data of a server: check the path. A new server needs an empty directory", path.display(), entry.display())]
+    #[error(
+        "{} contains `{}`, but not the data of a server: check the path. A new server needs an empty \
+         directory",
+        path.display(), entry.display()
+    )]
     DirectoryNotEmpty {
         /// The directory.
         path: PathBuf,
@@ -53,7 +57,8 @@ pub enum ServerError {
     /// The metadata had no leader within the [timeout](crate::server::GroupBuilder::timeout). It is safe to
     /// try again.
     #[error(
-        "cannot find out whether the group {group} exists: check that this server and a majority of the servers are running, then try again"
+        "cannot find out whether the group {group} exists: check that this server and a majority of the \
+         servers are running, then try again"
     )]
     GroupTimedOut {
         /// The name of the group.
@@ -75,7 +80,8 @@ pub enum ServerError {
     },
     /// This program has already started the group with another type of state.
     #[error(
-        "the group {group} runs with a state of the type {running}, not {requested}: give each group a name of its own"
+        "the group {group} runs with a state of the type {running}, not {requested}: give each group a name \
+         of its own"
     )]
     TypeMismatch {
         /// The name of the group.
@@ -89,7 +95,11 @@ pub enum ServerError {
     #[error("a closure or a method of a state cannot start a group: return first, and start it afterwards")]
     WouldDeadlock,
     /// The data need a later [version](crate::Replicated::VERSION) of the program.
-    #[error("{}the servers have switched to version {needed} of the state, and this program supports it only up to version {supported}: start a program that supports version {needed}", name_group(group.as_deref()))]
+    #[error(
+        "{}the servers have switched to version {needed} of the state, and this program supports it only up \
+         to version {supported}: start a program that supports version {needed}",
+        name_group(group.as_deref())
+    )]
     ProgramTooOld {
         /// The name of the group, or `None` for the main group.
         group: Option<String>,
@@ -103,11 +113,16 @@ pub enum ServerError {
     UnknownFormat(PathBuf),
     /// The server was removed from its cluster.
     #[error(
-        "this server was removed from its cluster: to make it a new member, empty its directory and start it with `join`"
+        "this server was removed from its cluster: to make it a new member, empty its directory and start it \
+         with `join`"
     )]
     Removed,
     /// The directory cannot be used.
-    #[error("cannot use the directory {}: {cause}; check that the disk works and has free space, and that this process may write there", path.display())]
+    #[error(
+        "cannot use the directory {}: {cause}; check that the disk works and has free space, and that this \
+         process may write there",
+        path.display()
+    )]
     Directory {
         /// The directory.
         path: PathBuf,
@@ -133,8 +148,8 @@ pub enum ServerError {
     },
     /// The server cannot listen at its address.
     #[error(
-        "cannot listen at {address}: {cause}; check that the address belongs to this machine, and that no other \
-         program uses it"
+        "cannot listen at {address}: {cause}; check that the address belongs to this machine, and that no \
+         other program uses it"
     )]
     Listen {
         /// The address.
@@ -183,7 +198,9 @@ impl From<OpenError> for ServerError {
 pub enum JoinError {
     /// An earlier start has begun to create a cluster with another list of servers.
     #[error(
-        "this server has already begun to create a cluster of {}: start it with that list. If it has another address now, and the cluster exists, empty its directory and start it with `join`; if the cluster does not exist yet, empty the directories of all of them",
+        "this server has already begun to create a cluster of {}: start it with that list. If it has another \
+         address now, and the cluster exists, empty its directory and start it with `join`; if the cluster \
+         does not exist yet, empty the directories of all of them",
         list(earlier)
     )]
     ListChanged {
@@ -192,7 +209,9 @@ pub enum JoinError {
     },
     /// A server in the list belongs to a cluster, so this one must [join](crate::ServerBuilder::join).
     #[error(
-        "{address} belongs to a cluster already, and the directory of this server is new: start it with `join`. If it was a member, and its data are lost, add `take_over`, so that it replaces its old self under a new id"
+        "{address} belongs to a cluster already, and the directory of this server is new: start it with \
+         `join`. If it was a member, and its data are lost, add `take_over`, so that it replaces its old \
+         self under a new id"
     )]
     ClusterExists {
         /// The address of the other server.
@@ -201,7 +220,9 @@ pub enum JoinError {
     /// A cluster has a member at this address, which this server must [take
     /// over](crate::ServerBuilder::take_over).
     #[error(
-        "a server of the cluster {cluster:016x} regards this server as a member, but the directory of this server is new: it seems that its data are lost. Start it with `join` and `take_over`. If you want to give up that cluster instead, stop all its servers first"
+        "a server of the cluster {cluster:016x} regards this server as a member, but the directory of this \
+         server is new: it seems that its data are lost. Start it with `join` and `take_over`. If you want \
+         to give up that cluster instead, stop all its servers first"
     )]
     DataLost {
         /// The id of that cluster.
@@ -209,7 +230,8 @@ pub enum JoinError {
     },
     /// An initial member has lost its directory before the cluster existed.
     #[error(
-        "the cluster with {address} cannot be created, because the directory of a server was emptied meanwhile: stop all initial members, empty their directories, and start them again"
+        "the cluster with {address} cannot be created, because the directory of a server was emptied \
+         meanwhile: stop all initial members, empty their directories, and start them again"
     )]
     MemberEmptied {
         /// The address of the other server.
@@ -223,7 +245,8 @@ pub enum JoinError {
     },
     /// The clocks of two initial members differ too much.
     #[error(
-        "the clocks of this machine and of the one at {address} are {apart:.0?} apart: set both by NTP, then start again"
+        "the clocks of this machine and of the one at {address} are {apart:.0?} apart: set both by NTP, then \
+         start again"
     )]
     ClockSkew {
         /// The address of the other server.
@@ -233,7 +256,8 @@ pub enum JoinError {
     },
     /// A member that is not running is listed at this server's address.
     #[error(
-        "{by} is already listed at the address of this server. If {by} is this server, and its data are lost, start it with `take_over`; if it is another server, use another address for this one"
+        "{by} is already listed at the address of this server. If {by} is this server, and its data are \
+         lost, start it with `take_over`; if it is another server, use another address for this one"
     )]
     AddressTaken {
         /// That member.

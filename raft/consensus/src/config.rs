@@ -170,7 +170,8 @@ pub enum ConfigError {
     LeaseWithoutCheckQuorum,
     /// Followers would start an election between two heartbeats.
     #[error(
-        "election_ticks ({election_ticks}) must be greater than heartbeat_ticks ({heartbeat_ticks}): ten times is usual"
+        "election_ticks ({election_ticks}) must be greater than heartbeat_ticks ({heartbeat_ticks}): ten \
+         times is usual"
     )]
     ElectionNotAfterHeartbeat {
         /// The configured value.

@@ -38,7 +38,7 @@ enum Content {
 }
 
 impl Entry {
-    /// The size that each entry counts in addition to its payload, for the limits in
+    /// The size in bytes that each entry counts in addition to its payload, for the limits in
     /// [`Config`](super::Config). So these limits also work for many empty entries.
     pub const OVERHEAD: usize = 16;
 
@@ -88,7 +88,7 @@ impl Entry {
         }
     }
 
-    /// The size that the entry counts for the limits in [`Config`](super::Config).
+    /// The size in bytes that the entry counts for the limits in [`Config`](super::Config).
     #[must_use]
     pub fn size(&self) -> usize {
         match &self.content {
@@ -97,7 +97,7 @@ impl Entry {
         }
     }
 
-    /// The size that a command will count as an entry.
+    /// The size in bytes that a command will count as an entry.
     pub(super) fn size_of_command(data: &Bytes) -> usize {
         Self::OVERHEAD + data.len()
     }
@@ -124,7 +124,7 @@ impl Proposal {
         Self { kind: EntryKind::Normal, context: Context::NONE, data }
     }
 
-    /// The size that it will count as an entry.
+    /// The size in bytes that it will count as an entry.
     #[must_use]
     pub fn size(&self) -> usize {
         Entry::OVERHEAD + self.data.len() + self.context.len()

@@ -27,8 +27,8 @@ pub enum NewError {
     Usage(#[from] UsageError),
     /// The log lost entries that were committed, so this node may have forgotten what it promised.
     #[error(
-        "the hard state says that entry {commit} is committed, but the log ends at {last}: entries were lost; \
-         remove this node from the cluster and add it again with empty storage under a new id"
+        "the hard state says that entry {commit} is committed, but the log ends at {last}: entries were \
+         lost; remove this node from the cluster and add it again with empty storage under a new id"
     )]
     CommitBeyondLog {
         /// The commit index in the hard state.
@@ -49,8 +49,9 @@ pub enum NewError {
     },
     /// The state machine needs the snapshot, and storage does not return it.
     #[error(
-        "the state machine has applied entry {applied}, and needs the snapshot up to {snapshot}, which storage does not \
-         return: set Config::applied to what the state machine contains, or check Storage::snapshot"
+        "the state machine has applied entry {applied}, and needs the snapshot up to {snapshot}, which \
+         storage does not return: set Config::applied to what the state machine contains, or check \
+         Storage::snapshot"
     )]
     SnapshotMissing {
         /// [`Config::applied`](super::Config::applied).
@@ -60,8 +61,8 @@ pub enum NewError {
     },
     /// The log does not continue where the snapshot ends.
     #[error(
-        "the snapshot ends at entry {snapshot}, but the log goes from {first} to {last}: entries were lost, or \
-         Storage::initial_state does not return the index of the latest snapshot"
+        "the snapshot ends at entry {snapshot}, but the log goes from {first} to {last}: entries were lost, \
+         or Storage::initial_state does not return the index of the latest snapshot"
     )]
     SnapshotOutsideLog {
         /// [`RaftState::snapshot_index`](super::RaftState::snapshot_index).
@@ -128,7 +129,8 @@ pub enum UsageError {
     },
     /// A `Ready` was given back twice or to another node, or reported before the node had returned it.
     #[error(
-        "this node does not wait for Ready {number}: give each Ready back once, to the node that has returned it"
+        "this node does not wait for Ready {number}: give each Ready back once, to the node that has \
+         returned it"
     )]
     UnexpectedReady {
         /// The number that was given.
@@ -136,8 +138,9 @@ pub enum UsageError {
     },
     /// A write was reported as durable, and the node's storage does not have it.
     #[error(
-        "Ready {number} was reported as durable, but the storage of this node does not have it: write its snapshot, \
-         entries and hard state first (StorageWriter::write), to the storage that RawNode::new was given"
+        "Ready {number} was reported as durable, but the storage of this node does not have it: write its \
+         snapshot, entries and hard state first (StorageWriter::write), to the storage that RawNode::new was \
+         given"
     )]
     NotWritten {
         /// The number that was reported.
@@ -145,8 +148,8 @@ pub enum UsageError {
     },
     /// A `Ready` was given back with a snapshot in [`Ready::restore`](super::Ready::restore).
     #[error(
-        "the state machine was not restored from the snapshot up to entry {last}: call `ready.restore.take()`, and \
-         replace the state by the data of that snapshot"
+        "the state machine was not restored from the snapshot up to entry {last}: call \
+         `ready.restore.take()`, and replace the state by the data of that snapshot"
     )]
     NotRestored {
         /// The last entry of the snapshot.
@@ -154,8 +157,8 @@ pub enum UsageError {
     },
     /// An entry was reported as applied before a `Ready` had handed it out.
     #[error(
-        "entry {index} was reported as applied, but the entries were handed out only up to {dispatched}: apply \
-         Ready::committed_entries, and not Ready::entries"
+        "entry {index} was reported as applied, but the entries were handed out only up to {dispatched}: \
+         apply Ready::committed_entries, and not Ready::entries"
     )]
     NotDispatched {
         /// The index that was reported.
@@ -457,8 +460,8 @@ pub enum StepError {
     /// acknowledged entry. The node keeps its log, and refuses snapshots until a leader shows that it has the
     /// committed entries.
     #[error(
-        "this node has committed entries which the leader lacks ({ours} here, {theirs} on {leader}), because a node has \
-         voted after losing data: stop this node and keep its data, which may be the only copy"
+        "this node has committed entries which the leader lacks ({ours} here, {theirs} on {leader}), because \
+         a node has voted after losing data: stop this node and keep its data, which may be the only copy"
     )]
     CommittedDiffers {
         /// The leader.
@@ -470,8 +473,8 @@ pub enum StepError {
     },
     /// The leader's view of [`CommittedDiffers`](Self::CommittedDiffers).
     #[error(
-        "{from} has committed entries which the leader lacks (such as {theirs}), because a node has voted after losing \
-         data: stop {from} and keep its data, which may be the only copy"
+        "{from} has committed entries which the leader lacks (such as {theirs}), because a node has voted \
+         after losing data: stop {from} and keep its data, which may be the only copy"
     )]
     FollowerDiffers {
         /// The follower.
@@ -481,8 +484,8 @@ pub enum StepError {
     },
     /// The leader says that entries are committed here that this node does not have.
     #[error(
-        "{from} says that entry {commit} is committed here, but the log ends at {last}: entries were lost, and the leader \
-         must send them again"
+        "{from} says that entry {commit} is committed here, but the log ends at {last}: entries were lost, \
+         and the leader must send them again"
     )]
     CommitBeyondLog {
         /// The sender.

@@ -24,8 +24,8 @@ pub enum OpenError {
     GroupInUse(GroupId),
     /// This replica of the group was removed from the log, or one with a greater id was.
     #[error(
-        "{replica} was removed from {group} on this server, and its data was deleted: add the server to the group \
-         again, which gives the replica a new id"
+        "{replica} was removed from {group} on this server, and its data was deleted: add the server to the \
+         group again, which gives the replica a new id"
     )]
     GroupRemoved {
         /// The group.
@@ -50,8 +50,9 @@ pub enum OpenError {
     SegmentSize(u64),
     /// This file disappeared while the log was open.
     #[error(
-        "{} was deleted, moved or replaced while the server was running, so a restart would not find what it writes. If the \
-         data directory was moved, put it back. If it is lost, start the server with an empty one, as a replacement of itself",
+        "{} was deleted, moved or replaced while the server was running, so a restart would not find what it \
+         writes. If the data directory was moved, put it back. If it is lost, start the server with an empty \
+         one, as a replacement of itself",
         .0.display()
     )]
     Gone(PathBuf),
@@ -84,8 +85,8 @@ pub enum OpenError {
     /// A `Server` repairs damaged entries and snapshots. It gets this error only if the log does not
     /// know what the damaged place held, for example because a segment is missing.
     #[error(
-        "{0}; check the disk. If the other nodes can do without this one, remove it from the cluster, and add it again \
-         with an empty directory and a new id"
+        "{0}; check the disk. If the other nodes can do without this one, remove it from the cluster, and \
+         add it again with an empty directory and a new id"
     )]
     Damaged(Damage),
 }

@@ -36,9 +36,10 @@ pub enum StartError {
     /// The state machine stores its state itself, and the log was compacted because the state contained its
     /// entries. But now the state is missing, or is an older copy.
     #[error(
-        "the state machine has lost data: it contains the log up to index {applied}, but the log begins only after \
-         index {log}. Restore the latest data of the state machine. Or reset this node, so that it gets its data from \
-         the others (for a server: move its directory aside, and start it with `join` and `take_over`)"
+        "the state machine has lost data: it contains the log up to index {applied}, but the log begins only \
+         after index {log}. Restore the latest data of the state machine. Or reset this node, so that it \
+         gets its data from the others (for a server: move its directory aside, and start it with `join` and \
+         `take_over`)"
     )]
     StateLost {
         /// The index of the last entry that the state contains.
@@ -48,10 +49,10 @@ pub enum StartError {
     },
     /// The state machine stores its state itself, and this state does not belong to this log.
     #[error(
-        "the data of the state machine do not belong to this log: they contain it up to index {applied}, and the log, \
-         which ends at {log}, does not have that entry. One of them is an older copy, or belongs to another node. \
-         Restore both from the same moment. Or reset this node, so that it gets its data from the others (for a \
-         server: move its directory aside, and start it with `join` and `take_over`)"
+        "the data of the state machine do not belong to this log: they contain it up to index {applied}, and \
+         the log, which ends at {log}, does not have that entry. One of them is an older copy, or belongs to \
+         another node. Restore both from the same moment. Or reset this node, so that it gets its data from \
+         the others (for a server: move its directory aside, and start it with `join` and `take_over`)"
     )]
     StateOfAnotherLog {
         /// The index of the last entry that the state contains.
@@ -62,8 +63,9 @@ pub enum StartError {
     /// The storage is empty, but the node [has voted or replicated
     /// entries](crate::transport::Transport::has_participated) before.
     #[error(
-        "{node} has voted or replicated entries before, but its storage is empty, so acknowledged commands could be lost: \
-         start it with its old storage. Or remove it from the cluster, and add it under a new id"
+        "{node} has voted or replicated entries before, but its storage is empty, so acknowledged commands \
+         could be lost: start it with its old storage. Or remove it from the cluster, and add it under a new \
+         id"
     )]
     StorageLost {
         /// The id of the node.
@@ -71,8 +73,8 @@ pub enum StartError {
     },
     /// The node could append entries that are too large for a message of its transport.
     #[error(
-        "{name} is {bytes}, and the transport carries messages of {max} bytes at most: raise max_message_bytes of the \
-         transport to at least {needed} on all nodes, or lower {name}"
+        "{name} is {bytes}, and the transport carries messages of {max} bytes at most: raise \
+         max_message_bytes of the transport to at least {needed} on all nodes, or lower {name}"
     )]
     MessageTooLarge {
         /// The field of [`Config`](crate::consensus::Config) that is too large.
@@ -86,7 +88,8 @@ pub enum StartError {
     },
     /// [`Options::request_timeout`](crate::Options::request_timeout) is less than two election timeouts.
     #[error(
-        "request_timeout is {timeout:?}, so requests would fail at every election: raise it to at least {needed:?}"
+        "request_timeout is {timeout:?}, so requests would fail at every election: raise it to at least \
+         {needed:?}"
     )]
     RequestTimeoutTooShort {
         /// Its value.
@@ -130,8 +133,8 @@ pub enum StopReason {
     /// The cluster has committed a command that this node's version of the state machine does not know. The
     /// command stays in the log. It is applied when a version that knows it is started.
     #[error(
-        "stopped: the command at index {index} of the log is committed, but this version does not know it: update this \
-         server to the version that the others run, then start the node again ({error})"
+        "stopped: the command at index {index} of the log is committed, but this version does not know it: \
+         update this server to the version that the others run, then start the node again ({error})"
     )]
     UnknownCommand {
         /// The index of the command in the log.
@@ -143,8 +146,9 @@ pub enum StopReason {
     /// started again, and on every other node that applies the command. The replicas on a `Server` do not
     /// stop for this.
     #[error(
-        "stopped: the state machine panicked while it applied the command at index {index} of the log: {message}. The \
-         command is committed, so this happens again on every start: correct the state machine"
+        "stopped: the state machine panicked while it applied the command at index {index} of the log: \
+         {message}. The command is committed, so this happens again on every start: correct the state \
+         machine"
     )]
     CommandPanicked {
         /// The index of the command in the log.

@@ -126,7 +126,8 @@ impl Admin {
             {
                 return Comparison::of(name, u64::MAX, &replicas);
             }
-            // Each entry costs every replica a copy of its state, so add another one only if the last was lost.
+            // Each entry costs every replica a copy of its state, so add another one only if the last was
+            // lost.
             if best.applied >= best.last.min(*after.get_or_insert(best.last)) {
                 let request = rpc::AddDigest(group).into();
                 let response = self.call(best.server, status.asked_at(best.server), &request).await;
@@ -217,7 +218,8 @@ impl Comparison {
         }
     }
 
-    /// Returns whether the replicas have different states. This says nothing about [unchecked](Self::unchecked) ones.
+    /// Returns whether the replicas have different states. This says nothing about
+    /// [unchecked](Self::unchecked) ones.
     #[must_use]
     pub const fn differs(&self) -> bool {
         self.states.len() > 1

@@ -37,7 +37,8 @@ pub enum AdminError {
     /// The operation has failed because no leader has executed it in time, or because the server that
     /// executed it has stopped. Parts of it may have been done. It is safe to repeat it.
     #[error(
-        "the operation was not finished: check that this server and a majority of the servers are running, then try again"
+        "the operation was not finished: check that this server and a majority of the servers are running, \
+         then try again"
     )]
     Aborted,
     /// No server can be reached, or none that knows a leader. The text says what is wrong with each. An

@@ -25,7 +25,7 @@ pub struct ClusterStatus {
     /// term is lower.
     pub leader: Option<NodeId>,
     /// The address of every server that any of them lists. For one that has answered, it is the address that
-    /// was asked. It is `None` if another server has taken it.
+    /// was asked. It is `None` if the server does not listen, or if another server has taken it.
     pub addresses: BTreeMap<NodeId, Option<String>>,
     /// The servers that have answered.
     pub servers: BTreeMap<NodeId, ServerStatus>,
@@ -56,17 +56,18 @@ pub struct ServerStatus {
     pub priority: u32,
     /// Its replica of the main group.
     pub main: ReplicaStatus,
-    /// The servers of the cluster as far as this one knows, including those that are joining or leaving.
+    /// The servers of the cluster as far as this one knows, including those that are joining or leaving, each
+    /// with its address if it has one.
     pub addresses: BTreeMap<NodeId, Option<String>>,
     /// The [read replicas](crate::ServerBuilder::learner) that have joined. Other learners are still joining,
     /// or are being promoted or removed.
     pub read_replicas: Vec<NodeId>,
     /// The size of the log's entries and of its snapshots, in bytes.
     pub log_bytes: u64,
-    /// The size of the log's files. They are created with their full size in advance, so even an empty log
-    /// has one segment.
+    /// The size of the log's files, in bytes. They are created with their full size in advance, so even an
+    /// empty log has one segment.
     pub allocated_bytes: u64,
-    /// The free space on the disk, or `None` if its file system does not tell.
+    /// The free space on the disk in bytes, or `None` if its file system does not tell.
     pub free_bytes: Option<u64>,
     /// Counters since the start of the server, for all its groups together.
     pub totals: Totals,

@@ -23,7 +23,7 @@ pub struct Manifest {
     pub cluster: u64,
     /// When the states were copied, in milliseconds since 1970.
     pub clock_ms: u64,
-    /// The address of each server, by node id.
+    /// The address of each server, by node id, or `None` if it had none.
     pub servers: BTreeMap<NodeId, Option<String>>,
     /// The version of this library that wrote the backup.
     pub library_version: String,

@@ -19,7 +19,8 @@ pub enum CallError {
     /// A [`Client`](crate::Client) could not reach any server that accepts the request, so nothing was done.
     /// The text says what is wrong with each server.
     #[error(
-        "the cluster does not answer, and nothing was done ({0}): check that more than half of its servers are running"
+        "the cluster does not answer, and nothing was done ({0}): check that more than half of its servers \
+         are running"
     )]
     Unreachable(Arc<str>),
     /// The [`Client`](crate::Client) was given this address, which lacks a host or a port. Nothing was done.
@@ -29,7 +30,8 @@ pub enum CallError {
     /// (`docs/guide/security.md`), or only one side has any. Nothing was done. The text says what is wrong
     /// with each server.
     #[error(
-        "this program cannot authenticate itself or the servers, and nothing was done ({0}): check its `secret_file` or `tls`"
+        "this program cannot authenticate itself or the servers, and nothing was done ({0}): check its \
+         `secret_file` or `tls`"
     )]
     Unauthenticated(Arc<str>),
     /// It is unknown whether the command has taken effect. To be able to try again without applying a command
@@ -49,8 +51,8 @@ pub enum CallError {
     /// All servers that the client knows belong to another cluster, which was not restored from the client's.
     /// Nothing was sent to them.
     #[error(
-        "the servers belong to cluster {found:016x}, and this program to cluster {expected:016x}: correct the \
-         addresses, or create a new client if the cluster was replaced on purpose{}",
+        "the servers belong to cluster {found:016x}, and this program to cluster {expected:016x}: correct \
+         the addresses, or create a new client if the cluster was replaced on purpose{}",
         if *was_sent { ". The command may have taken effect in this program's cluster" } else { "" }
     )]
     OtherCluster {
@@ -96,7 +98,8 @@ pub enum CallError {
     /// The servers do not know the command, or their reply has another type than this program expects. The
     /// command may have taken effect.
     #[error(
-        "this program and the servers use different types of commands or replies: run versions with the same types"
+        "this program and the servers use different types of commands or replies: run versions with the same \
+         types"
     )]
     TypeMismatch,
     /// The awaited change of the state has not happened before the timeout. Wait again, or for longer.
@@ -107,7 +110,8 @@ pub enum CallError {
     /// The state's own thread has begun to wait for its group, for example in the closure of a read, or a
     /// main loop has in a callback. Only that thread could answer.
     #[error(
-        "a closure or a method of a state cannot wait for its own group: return first, and make the call afterwards"
+        "a closure or a method of a state cannot wait for its own group: return first, and make the call \
+         afterwards"
     )]
     WouldDeadlock {
         /// Whether a command was sent before, with [`call_async`](crate::Group::call_async). It goes on.

@@ -159,7 +159,8 @@ impl Upgrader {
 
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the group needs version {needed} of its state, and the program on {server} supports it only up to version {known}: start a later program there, which must start this group too"
+    "the group needs version {needed} of its state, and the program on {server} supports it only up to \
+     version {known}: start a later program there, which must start this group too"
 )]
 pub(super) struct UnsupportedVersion {
     server: ServerId,

@@ -45,8 +45,8 @@ pub enum SessionRefusal {
     /// The command **was applied** when it came for the first time, but its response was discarded to stay
     /// within the limit (`docs/guide/limits.md`).
     #[error(
-        "the command was applied, so do not send it again, but its reply is no longer stored: reply with less, and read \
-         the rest with a query"
+        "the command was applied, so do not send it again, but its reply is no longer stored: reply with \
+         less, and read the rest with a query"
     )]
     ResponseDiscarded,
 }

@@ -128,7 +128,7 @@ impl Store for Quorate {
         let servers = Admin::builder(self.addresses()).secret(self.secret.clone()).connect().status().ok()?;
         let reports = &servers.servers;
         let leader = reports.get(&servers.leader?)?;
-        let server = self.addresses().iter().position(|address| Some(address) == leader.address.as_ref())?;
+        let server = self.addresses().iter().position(|address| Some(*address) == leader.address.as_deref())?;
         let followers = reports.values().filter(|report| report.main.leader == Some(leader.id));
         (followers.count() == SERVERS).then_some(Leader { server, term: leader.main.term })
     }

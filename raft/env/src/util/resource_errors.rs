@@ -26,7 +26,7 @@ pub fn is_damage(error: &io::Error) -> bool {
 
 /// Returns whether a call failed because the process or the system has no free file descriptor.
 pub fn lacks_descriptor(error: &io::Error) -> bool {
-    // `ErrorKind` has no name for this, so an error that adds the file's name has it only as its source.
+    // `ErrorKind` has no name for this, so the error of a user's database has it only as its source.
     is_out_of_descriptors(error)
         || error.source().and_then(<dyn Error>::downcast_ref).is_some_and(lacks_descriptor)
 }

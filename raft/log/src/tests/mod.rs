@@ -11,7 +11,6 @@ mod hazards;
 mod hazards_damage;
 mod hazards_durable;
 mod inspection;
-#[allow(dead_code, reason = "the tests of repairs in `quorate` use more of it")]
 mod snapshot_files;
 
 use std::{

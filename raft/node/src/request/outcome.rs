@@ -73,8 +73,8 @@ pub enum RefusalReason {
     /// ([`StateMachine::check`](crate::StateMachine::check)). A `Client` returns this only after its
     /// timeout, because the servers may be updated meanwhile.
     #[error(
-        "the server's program does not know such a command: update the program on all servers, or check that the \
-         client has the same command type"
+        "the server's program does not know such a command: update the program on all servers, or check that \
+         the client has the same command type"
     )]
     UnknownCommand,
     /// Too many requests are waiting already. Send fewer.
@@ -93,8 +93,8 @@ pub enum RefusalReason {
     /// This node forwarded the command, and the leader refused it or was replaced. The leader may be busy, or
     /// run a version that does not know a command of the batch.
     #[error(
-        "the leader refused it, or was replaced: try again; if that fails too, send fewer commands, or update \
-         the leader if it runs an older version"
+        "the leader refused it, or was replaced: try again; if that fails too, send fewer commands, or \
+         update the leader if it runs an older version"
     )]
     RefusedByLeader,
     /// No leader has confirmed in time that the answer is current
@@ -111,8 +111,8 @@ pub enum RefusalReason {
     /// The command belongs to a newer version of the state, which the cluster does not use yet
     /// ([`Replicated::introduced_in`](crate::Replicated::introduced_in)).
     #[error(
-        "not all servers support the command yet: update the program on all of them (see `quorate status`, and \
-         the warnings of the leader)"
+        "not all servers support the command yet: update the program on all of them (see `quorate status`, \
+         and the warnings of the leader)"
     )]
     VersionPending,
     /// The replica no longer applies commands, because its state has failed.

@@ -195,8 +195,8 @@ impl UnknownCommand {
 /// still there, and the log contains all later commands.
 #[derive(thiserror::Error)]
 #[error(
-    "the state machine cannot read or write its data: check that its disk has room and works, then start the node again; \
-     nothing that was acknowledged is lost ({reason})"
+    "the state machine cannot read or write its data: check that its disk has room and works, then start the \
+     node again; nothing that was acknowledged is lost ({reason})"
 )]
 pub struct StateError {
     reason: BoxError,

@@ -8,7 +8,7 @@
 //! decided for each page, each file size and each name on its own.
 //!
 //! All of this is in the memory of one process. To test with real processes that are killed and started
-//! again, use `lin-kv --lose-unsynced`, which has its own file system for this.
+//! again, use the feature `lose-unsynced` of `maelstrom-adapter`.
 //!
 //! | to test what happens if | use |
 //! |---|---|

@@ -57,7 +57,8 @@ pub enum PlanError {
     },
     /// An action would begin after the fault phase, when all faults have ended.
     #[error(
-        "actions[{number}] begins at {at:?}, after the fault phase: leave it out, or have the fault phase last longer"
+        "actions[{number}] begins at {at:?}, after the fault phase: leave it out, or have the fault phase \
+         last longer"
     )]
     AfterFaultPhase {
         /// Its position in the list of actions, counted from 0.

@@ -42,7 +42,10 @@ use crate::{
 /// The server at this address does not agree with this one's list.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ListMismatch {
-    #[error("{} has another list of the cluster's servers ({}): start all of them with the same list", .0, list(.1))]
+    #[error(
+        "{} has another list of the cluster's servers ({}): start all of them with the same list",
+        .0, list(.1)
+    )]
     OtherList(String, BTreeSet<String>),
     #[error("the server at {0} uses the address {1} itself: use the same address in the list")]
     OtherAddress(String, String),

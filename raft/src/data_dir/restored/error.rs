@@ -34,7 +34,10 @@ pub enum RecoveryError {
     #[error("{0}")]
     LossNotAccepted(String),
     /// Another process is writing a backup to this file.
-    #[error("another backup is being written to {}: wait until it is finished, or choose another name", .0.display())]
+    #[error(
+        "another backup is being written to {}: wait until it is finished, or choose another name",
+        .0.display()
+    )]
     BackupInUse(PathBuf),
     /// The servers did not provide their whole state for a backup.
     #[error("the backup failed: {0}")]
@@ -49,27 +52,33 @@ pub enum RecoveryError {
     BackupDamaged(PathBuf, String),
     /// The directory does not contain the data of a member of a cluster.
     #[error(
-        "{} is not the directory of a member of a cluster: use the directories that were given to `Server::builder`, \
-         and only those of members", .0.display()
+        "{} is not the directory of a member of a cluster: use the directories that were given to \
+         `Server::builder`, and only those of members",
+        .0.display()
     )]
     NoMember(PathBuf),
     /// The identity of the server cannot be read.
     #[error(transparent)]
     Server(#[from] ServerError),
     /// These two directories belong to different clusters.
-    #[error("{} and {} belong to different clusters: recover one cluster at a time", .0.display(), .1.display())]
+    #[error(
+        "{} and {} belong to different clusters: recover one cluster at a time",
+        .0.display(), .1.display()
+    )]
     OtherCluster(PathBuf, PathBuf),
     /// These two directories belong to this server, so one is a copy of the other.
     #[error(
-        "{} and {} are both directories of {}, and one is a copy: use only the one with which the server ran last",
+        "{} and {} are both directories of {}, and one is a copy: use only the one with which the server ran \
+         last",
         .0.display(), .1.display(), .2
     )]
     SameServer(PathBuf, PathBuf, NodeId),
     /// Two servers have committed different entries. That is only possible if a server has voted after it had
     /// lost entries without noticing, for example because its directory was replaced by an older copy.
     #[error(
-        "{} and {} have committed different entries at index {index} of {group}, so no cluster can keep both: leave out the \
-         directories with the history that you give up", one.display(), other.display()
+        "{} and {} have committed different entries at index {index} of {group}, so no cluster can keep \
+         both: leave out the directories with the history that you give up",
+        one.display(), other.display()
     )]
     Diverged {
         /// The group.
@@ -83,7 +92,8 @@ pub enum RecoveryError {
     },
     /// The metadata cannot be recovered, without which no cluster can run.
     #[error(
-        "cannot create a new cluster from these directories: {0}. If there is no other survivor, restore a backup"
+        "cannot create a new cluster from these directories: {0}. If there is no other survivor, restore a \
+         backup"
     )]
     MetadataLost(String),
     /// A server is running with this data.

@@ -139,7 +139,9 @@ impl<D: OnDiskStateMachine> OnDisk<D> {
         input: &mut dyn Read,
     ) -> Result<D, DatabaseError> {
         if format == FILES {
-            (0..read_number(input)?).try_for_each(|_| restore_file(files, directory, input))?;
+            for _ in 0..read_number(input)? {
+                restore_file(files, directory, input)?;
+            }
             return self.open(directory);
         }
         let mut state = self.open(directory)?;

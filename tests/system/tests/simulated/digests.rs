@@ -356,11 +356,16 @@ fn a_state_with_a_slow_clone_is_compared_once_and_can_be_rebuilt() {
             named[0].call(time).unwrap();
             let begin = Instant::now();
             assert_eq!(states(&admin.group("slow").verify().unwrap()), [[1, 2, 3]]);
-            named[0].call(time).unwrap();
             assert_between(begin.elapsed(), time, time + 2 * SECOND);
+            // Such a slow entry may make a snapshot due, which needs one more clone.
+            named[0].with_timeout(100 * SECOND).call(time).unwrap();
+            let took = begin.elapsed();
+            sleep(SECOND);
+            let snapshots = u32::from(named[0].status().unwrap().counters.snapshots_made > 0);
+            assert!(took < time * (1 + snapshots) + 2 * SECOND, "one entry was added");
             admin.group("slow").replica("n2").rebuild_from("n3").wait(100 * SECOND).unwrap();
             // A rebuild ends with a comparison.
-            sleep(time);
+            sleep(3 * time);
         });
     }
 }

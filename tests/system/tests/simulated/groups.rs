@@ -199,10 +199,11 @@ fn invalid_groups_are_refused_with_a_reason() {
     simulate(|| {
         let server = start_one(server("127.0.0.1:7000"));
         start_on(&server, "orders");
+        let error = server.group("orders").start(()).unwrap_err();
+        assert!(matches!(error, ServerError::TypeMismatch { .. }));
+        assert_contains(&error, "Words, not ()");
         let too_long = "x".repeat(201);
-        for (name, why) in
-            [("orders", "Words, not ()"), ("", "cannot have the name"), (&too_long, "201 bytes")]
-        {
+        for (name, why) in [("", "cannot have the name"), (&too_long, "201 bytes")] {
             let error = server.group(name).start(()).unwrap_err();
             assert!(
                 matches!(&error, ServerError::InvalidSetting { setting: "group", reason } if reason.contains(why)),

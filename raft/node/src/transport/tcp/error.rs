@@ -27,24 +27,26 @@ pub enum TcpError {
     },
     /// The transport cannot listen on the address.
     #[error(
-        "cannot listen for peers: {0}; check that the address belongs to this machine, and that no other program \
-         uses it"
+        "cannot listen for peers: {0}; check that the address belongs to this machine, and that no other \
+         program uses it"
     )]
     Listen(io::Error),
     /// Other machines can reach the address, and neither a secret nor TLS protects it.
     #[error(
-        "{0} can be reached from other machines, which could pretend to be nodes of the cluster. Give all nodes the \
-         same secret (`TcpOptions::secret`); or use certificates (`TcpOptions::tls`, with the feature `tls`); or, \
-         if only the cluster's nodes can reach this network, set `TcpOptions::insecure`"
+        "{0} can be reached from other machines, which could pretend to be nodes of the cluster. Give all \
+         nodes the same secret (`TcpOptions::secret`); or use certificates (`TcpOptions::tls`, with the \
+         feature `tls`); or, if only the cluster's nodes can reach this network, set `TcpOptions::insecure`"
     )]
     Unprotected(SocketAddr),
     /// The operating system cannot start a thread.
     #[error("cannot start a thread: {0}; raise the limit on threads, or stop other programs")]
     Thread(io::Error),
     /// The directory for snapshots cannot be used.
-    #[error("cannot store arriving snapshots in {}: {cause}; create the directory, and allow this process to write \
-        to it",
-            path.display())]
+    #[error(
+        "cannot store arriving snapshots in {}: {cause}; create the directory, and allow this process to \
+         write to it",
+        path.display()
+    )]
     SnapshotDirectory {
         /// The directory.
         path: PathBuf,
@@ -53,13 +55,16 @@ pub enum TcpError {
     },
     /// The options name no file for the peers' incarnations.
     #[error(
-        "after a restart, this node could not recognize a peer that has lost its data, and acknowledged commands could \
-         be lost. Set `TcpOptions::incarnations` to a file in the node's data directory"
+        "after a restart, this node could not recognize a peer that has lost its data, and acknowledged \
+         commands could be lost. Set `TcpOptions::incarnations` to a file in the node's data directory"
     )]
     NoIncarnationsFile,
     /// The file with the peers' incarnations cannot be read.
-    #[error("cannot read the peers' incarnations in {}: {cause}; if the file is damaged, restore it, or delete it if \
-             no peer has lost its data", path.display())]
+    #[error(
+        "cannot read the peers' incarnations in {}: {cause}; if the file is damaged, restore it, or delete \
+         it if no peer has lost its data",
+        path.display()
+    )]
     Incarnations {
         /// The file.
         path: PathBuf,

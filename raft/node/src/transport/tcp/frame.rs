@@ -92,7 +92,8 @@ pub enum FrameError {
     Broken(io::Error),
     /// The frame is larger than the limit.
     #[error(
-        "a frame of {bytes} bytes is above the limit of {max}: raise max_message_bytes here, or lower it there"
+        "a frame of {bytes} bytes is above the limit of {max}: raise max_message_bytes here, or lower it \
+         there"
     )]
     TooLarge {
         /// The size in the frame's header.

@@ -17,7 +17,8 @@ pub enum EncodingError {
     /// The bytes are not a valid value of the type. Either the type has changed since they were encoded, or
     /// they are damaged. The text says what does not match.
     #[error(
-        "the bytes are not a value of the expected type ({0}): decode them with the version that has encoded them"
+        "the bytes are not a value of the expected type ({0}): decode them with the version that has encoded \
+         them"
     )]
     OtherType(Arc<str>),
     /// There are more bytes after the end of the value.
@@ -39,19 +40,20 @@ pub enum EncodingError {
     /// Decoding the value would fail, or would return [another value](crate::typed#which-types). The text
     /// says which.
     #[error(
-        "the value would not be the same after decoding ({0}): check the serde attributes of its type, such as \
-         `untagged`, or `skip_serializing_if` without `default`"
+        "the value would not be the same after decoding ({0}): check the serde attributes of its type, such \
+         as `untagged`, or `skip_serializing_if` without `default`"
     )]
     NotPreserved(Arc<str>),
     /// The state is stored on the disks of other servers, and is too large to be sent as a whole.
     #[error(
-        "a state on disk is not sent as a whole to a program without a replica: read a part of it with `query`"
+        "a state on disk is not sent as a whole to a program without a replica: read a part of it with \
+         `query`"
     )]
     StaysOnDisk,
     /// A reply or a state is too large to be sent to another process.
     #[error(
-        "it has more than the {max} bytes that fit into a message: ask for less at a time (`Replicated::query`), or raise \
-         `tcp.max_message_bytes` on all servers"
+        "it has more than the {max} bytes that fit into a message: ask for less at a time \
+         (`Replicated::query`), or raise `tcp.max_message_bytes` on all servers"
     )]
     TooLarge {
         /// The maximum size in bytes.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate::{
     log::OpenError,
     node::{StartError, StopReason},
-    server::ServerError,
+    server::{JoinError, ServerError},
     transport::tcp::TcpError,
 };
 
@@ -125,7 +125,7 @@ impl Operators {
                 host.options.is_latest = true;
                 self.context.lock().earlier_programs.contains(&host.machine.host())
             }
-            Exit::NotStarted(ServerError::Join(_)) => self.on_refusal(hosts, at, &text),
+            Exit::NotStarted(ServerError::Join(error)) => self.on_refusal(hosts, at, error),
             Exit::NotStarted(error)
                 if matches!(error, ServerError::TimedOut { .. })
                     || text.contains("servers does not contain") =>
@@ -179,29 +179,27 @@ impl Operators {
     }
 
     /// Handles a server that cannot create or join its cluster. Returns whether that can have a reason.
-    fn on_refusal(&mut self, hosts: &mut Hosts, at: usize, text: &str) -> bool {
+    fn on_refusal(&mut self, hosts: &mut Hosts, at: usize, error: &JoinError) -> bool {
         let (members, was_settled, host) = (hosts.members_except(at), hosts.was_settled, &mut hosts[at]);
-        if let Some((list, _)) = text.split_once(": start it with that list") {
-            let before: Vec<_> =
-                list.split([' ', ',']).filter(|word| word.contains(':')).map(str::to_owned).collect();
-            if before.contains(&host.options.address) {
-                host.options.bootstrap = Bootstrap::Create(before);
+        if let JoinError::ListChanged { earlier } = error {
+            if earlier.contains(&host.options.address) {
+                host.options.bootstrap = Bootstrap::Create(earlier.clone());
             } else {
                 self.start_as_new_member(hosts, at);
             }
-        } else if let Some((address, _)) = text.split_once(" belongs to a cluster already") {
+        } else if let JoinError::ClusterExists { address } = error {
             (host.options.bootstrap, host.options.takes_over) =
                 (Bootstrap::Join(vec![address.to_owned()]), host.was_member);
-        } else if text.contains("regards this server as a member") && !members.is_empty() {
+        } else if matches!(error, JoinError::DataLost { .. }) && !members.is_empty() {
             (host.options.bootstrap, host.options.takes_over) = (Bootstrap::Join(members), true);
-        } else if text.contains("stop all initial members") {
+        } else if let JoinError::MemberEmptied { .. } = error {
             if was_settled {
                 return false;
             }
             self.bootstrap_again(hosts);
-        } else if text.contains("is already listed at") {
+        } else if let JoinError::AddressTaken { .. } = error {
             host.options.takes_over = true;
-        } else if let Some((_, reason)) = text.split_once("does not let this server join") {
+        } else if let JoinError::Refused { reason, .. } = error {
             // The program is too old, or the address belongs to the server that was here before.
             *(if reason.contains("version") {
                 &mut host.options.is_latest

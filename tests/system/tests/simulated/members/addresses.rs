@@ -14,7 +14,8 @@ fn moved(old: &str, new: &str, list: &[String]) -> Server<Words> {
 fn wait_for_table<'a>(servers: impl IntoIterator<Item = &'a Server<Words>>, addresses: &[String]) {
     for server in servers {
         wait_until("it has the new addresses", || {
-            server.addresses().iter().map(|it| it.1.as_ref()).eq(addresses.iter().map(Some))
+            let expected = addresses.iter().map(|it| if it.is_empty() { None } else { Some(it) });
+            server.addresses().iter().map(|it| it.1.as_ref()).eq(expected)
         });
     }
 }

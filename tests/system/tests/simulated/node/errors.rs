@@ -29,7 +29,7 @@ fn main_prints_the_variant_and_the_message_of_an_error() {
         let options = Options { max_pending_requests: 0, ..Options::default() };
         assert_eq!(of_start(N1, options), "Options: max_pending_requests is 0: give it at least one");
         let options = Options { request_timeout: Some(999 * MILLISECOND), ..Options::default() };
-        let advice = "Options: request_timeout is 999ms, so requests would fail at every election: raise it to at least 1s";
+        let advice = "RequestTimeoutTooShort: request_timeout is 999ms, so requests would fail at every election: raise it to at least 1s";
         assert_eq!(of_start(N1, options), advice);
         assert_eq!(
             of_start(NodeId(0), Options::default()),

@@ -120,7 +120,8 @@ pub(crate) enum ReceiveError {
     #[error("an arriving snapshot cannot be stored: {0}; check the free space in snapshot_directory")]
     Spool(io::Error),
     #[error(
-        "the checksum of a snapshot does not match: the received data is dropped, and the snapshot is sent again"
+        "the checksum of a snapshot does not match: the received data is dropped, and the snapshot is sent \
+         again"
     )]
     SnapshotDamaged,
 }

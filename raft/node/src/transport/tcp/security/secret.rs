@@ -68,7 +68,8 @@ pub enum SecretError {
     },
     /// The secret is empty, or so short that it could be guessed.
     #[error(
-        "the secret{} has {bytes} bytes, and needs at least {MIN_BYTES}: create one with `quorate secret new`",
+        "the secret{} has {bytes} bytes, and needs at least {MIN_BYTES}: create one with `quorate secret \
+         new`",
         place(path.as_deref())
     )]
     TooShort {
@@ -79,7 +80,8 @@ pub enum SecretError {
     },
     /// A line is damaged or incomplete, or has another role than the first one.
     #[error(
-        "line {line} of the secret{} is damaged, or is for another role than the lines before it: copy it again",
+        "line {line} of the secret{} is damaged, or is for another role than the lines before it: copy it \
+         again",
         place(path.as_deref())
     )]
     Damaged {
@@ -99,8 +101,8 @@ pub enum SecretError {
     /// A secret that is in use can be replaced only by one with a checksum. Otherwise, any text that gets
     /// into the file by mistake would cut the server off.
     #[error(
-        "the new secret has no checksum, so it may be damaged: create it with `quorate secret new`, or convert it with \
-         `quorate secret derive --role server`"
+        "the new secret has no checksum, so it may be damaged: create it with `quorate secret new`, or \
+         convert it with `quorate secret derive --role server`"
     )]
     NoChecksum,
 }
