@@ -294,6 +294,19 @@ mod tests {
     }
 
     #[test]
+    fn the_end_of_a_marked_call_is_synced_also_in_a_group_without_suspects() {
+        let directory = tempfile::tempdir().unwrap();
+        run(directory.path(), Some(7));
+        let files = env::observed::Observed::default();
+        let applying = ApplyingFile::open(Arc::new(files.clone()), directory.path().join("applying"));
+        let mut detector = Arc::new(applying.unwrap()).detector(GroupId::MAIN, 10);
+        assert!(detector.begin(Call { index: 1, method: Method::Apply }));
+        files.take_calls();
+        detector.end_batch();
+        assert_eq!(files.take_calls().last().unwrap(), "sync applying");
+    }
+
+    #[test]
     fn the_applied_index_only_grows() {
         let directory = tempfile::tempdir().unwrap();
         let open = || ApplyingFile::open(env::file_system(), directory.path().join("applying")).unwrap();

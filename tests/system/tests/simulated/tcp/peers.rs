@@ -46,6 +46,23 @@ fn full_queue_drops_the_oldest_messages_and_reports_it() {
     });
 }
 
+#[test]
+fn a_burst_of_small_messages_does_not_wait_for_pongs() {
+    simulate(|| {
+        let latency = 100 * MILLISECOND;
+        os().set_default_link(Link {
+            min_latency: latency,
+            max_latency: latency,
+            buffer_bytes: 1 << 20,
+            ..Link::default()
+        });
+        let (one, two) = apart(defaults(), defaults());
+        one.send_all((0..20_000).map(|number| notice(1, 2, number)).collect());
+        sleep(latency * 3 / 2);
+        assert_eq!(two.messages().len(), 20_000);
+    });
+}
+
 /// Some messages are written, one of them in part, and the others wait. With a secret, the rest is already encrypted.
 #[test]
 fn messages_for_a_full_connection_arrive_later_whole_and_in_order() {
