@@ -10,7 +10,11 @@ mod prompt;
 use std::{error::Error, panic::resume_unwind, path::PathBuf, process::ExitCode, thread};
 
 use clap::{Args, Parser, Subcommand};
-use quorate::{Client, Server, logging::{self, Level}, state::OnDisk};
+use quorate::{
+    Client, Server,
+    logging::{self, Level},
+    state::OnDisk,
+};
 use sqlite_example::Database;
 
 const CLUSTER: [&str; 3] = ["127.0.0.1:7401", "127.0.0.1:7402", "127.0.0.1:7403"];

@@ -82,7 +82,7 @@ pub enum CallError {
     /// have discarded the reply, to stay within their limit (`docs/guide/limits.md`).
     #[error("{}", SessionRefusal::ResponseDiscarded)]
     ReplyDiscarded,
-    /// [`Replicated::query`](super::Replicated::query) does not answer this command, for example because it
+    /// [`Replicated::query`](crate::Replicated::query) does not answer this command, for example because it
     /// changes the state. Nothing was done.
     #[error("`Replicated::query` does not answer this command: use `call`, or answer the command there")]
     NotReadOnly,

@@ -72,8 +72,10 @@ impl ServerProcess {
     /// # Errors
     /// Returns the error of the server.
     pub fn run(&self) -> Result<(), Failure> {
-        let server =
-            Server::builder(&self.data).listen(&self.listen).advertise(&self.advertise).cluster(&self.cluster);
+        let server = Server::builder(&self.data)
+            .listen(&self.listen)
+            .advertise(&self.advertise)
+            .cluster(&self.cluster);
         let server = server.secret_file(&self.secret_file)?.start(kv_store::Store::default())?;
         server.group(Batches::GROUP).start(Batches::default())?;
         Ok(server.run_until_signal()?)
@@ -128,7 +130,8 @@ impl Store for Quorate {
         let servers = Admin::builder(self.addresses()).secret(self.secret.clone()).connect().status().ok()?;
         let reports = &servers.servers;
         let leader = reports.get(&servers.leader?)?;
-        let server = self.addresses().iter().position(|address| Some(*address) == leader.address.as_deref())?;
+        let server =
+            self.addresses().iter().position(|address| Some(*address) == leader.address.as_deref())?;
         let followers = reports.values().filter(|report| report.main.leader == Some(leader.id));
         (followers.count() == SERVERS).then_some(Leader { server, term: leader.main.term })
     }

@@ -12,7 +12,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use quorate::{Client, admin::Admin, transport::tcp::Secret, state::{OnDisk, OnDiskStateMachine as _}};
+use quorate::{
+    Client,
+    admin::Admin,
+    state::{OnDisk, OnDiskStateMachine as _},
+    transport::tcp::Secret,
+};
 use quorate_simulator::Random;
 use sqlite_example::{Command, Database, Sql, Value};
 

@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeSet, path::Path, time::Duration};
 
-use quorate::{Consistency, state::{Commit, DatabaseError, DatabaseSnapshot, Digest, OnDisk, OnDiskStateMachine}};
+use quorate::{
+    Consistency,
+    state::{Commit, DatabaseError, DatabaseSnapshot, Digest, OnDisk, OnDiskStateMachine},
+};
 use quorate_simulator::{
     Random, Simulation,
     typed::{Done, Step, TypedWorkload, on_disk},

@@ -2,7 +2,10 @@
 
 use std::{env, fs, process, sync::Arc};
 
-use quorate::{Server, state::{Commit, Digest, OnDisk, OnDiskStateMachine as _}};
+use quorate::{
+    Server,
+    state::{Commit, Digest, OnDisk, OnDiskStateMachine as _},
+};
 use sqlite_example::{Command, Database};
 use tempfile::TempDir;
 

@@ -40,7 +40,7 @@ fn main_prints_the_variant_and_the_message_of_an_error() {
         let options = TcpOptions { max_connections: 0, ..TcpOptions::default() };
         assert_eq!(
             printed(options.validate().unwrap_err()),
-            "Zero: max_connections is 0: give it at least one"
+            "TcpOptionsError: max_connections is 0: give it at least one"
         );
     });
 }
