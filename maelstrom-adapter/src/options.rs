@@ -231,6 +231,8 @@ mod tests {
         ] {
             assert!(parse(&flags).is_err(), "{flags:?}");
         }
+        let lossy = parse(&["--data-dir", "d", "--lose-unsynced"]);
+        assert_eq!(lossy.is_ok(), cfg!(feature = "lose-unsynced"));
         assert!(parse(&["--lose-unsynced"]).is_err(), "in memory, everything is lost");
         assert!(parse(&["--data-dir", "d", "--sync-ms", "5"]).is_err(), "only a held back file can be slow");
         let hasty = parse(&["--heartbeat-ticks", "99"]).unwrap();

@@ -201,7 +201,9 @@ fn measure(
     // of the modest client.
     let client = cluster.client().with_timeout(BURST_TIME);
     client.call(Command::Get(0))?;
-    let (command, before, begin) = (&quorate::state::encode(&command)?, cluster.leader()?, Instant::now());
+    let command = &quorate::state::encode(&command)?;
+    let before = cluster.leader()?;
+    let begin = Instant::now();
     let clients = Clients {
         address: before.address.as_deref().ok_or("the leader does not listen")?,
         load,

@@ -211,7 +211,7 @@ fn replicas_are_rebuilt_from_the_chosen_one_and_stay_so_after_a_restart() {
 }
 
 #[test]
-fn a_replica_continues_with_its_own_state_if_the_copy_fails() {
+fn a_replica_keeps_its_state_if_its_rebuild_is_refused() {
     simulate(|| {
         let (_, servers, admin) = comparing_cluster(None);
         let named = groups(&servers[..2], "jobs", &Jobs::default());
