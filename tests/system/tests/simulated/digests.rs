@@ -3,6 +3,7 @@
 //! The states that must differ use the random order and hashes of the standard library, which no seed decides.
 
 use std::{
+    cell::Cell,
     collections::{HashMap, HashSet},
     hash::{BuildHasher as _, RandomState},
     time::Duration,
@@ -13,7 +14,7 @@ use quorate::{
     admin::{Admin, Comparison},
     state::Digest,
 };
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer, ser::Error as _};
 
 use crate::support::*;
 
@@ -224,6 +225,64 @@ fn a_replica_keeps_its_state_if_its_rebuild_is_refused() {
     });
 }
 
+thread_local! {
+    /// How often a [`Counter`] can still be encoded.
+    static ENCODINGS_LEFT: Cell<u64> = const { Cell::new(u64::MAX) };
+}
+
+/// A state whose encoding can fail after a megabyte.
+#[derive(Clone, Serialize, Deserialize)]
+struct Counter {
+    padding: String,
+    #[serde(serialize_with = "encode_or_fail")]
+    count: u64,
+}
+
+fn encode_or_fail<S: Serializer>(value: &impl Serialize, serializer: S) -> Result<S::Ok, S::Error> {
+    let left = ENCODINGS_LEFT.get().checked_sub(1).ok_or_else(|| S::Error::custom("it breaks off"))?;
+    ENCODINGS_LEFT.set(left);
+    value.serialize(serializer)
+}
+
+impl Replicated for Counter {
+    type Command = ();
+    type Reply = ();
+
+    fn apply(&mut self, (): ()) {
+        self.count += 1;
+    }
+}
+
+#[test]
+fn a_replica_starts_from_its_own_data_if_the_copy_for_its_rebuild_breaks_off() {
+    simulate(|| {
+        let (_, servers, admin) = comparing_cluster(None);
+        let [wrong, _, _] = [(0, 100), (1, 0), (2, 0)].map(|(at, count)| {
+            servers[at].group("counter").start(Counter { padding: "x".repeat(1 << 20), count }).unwrap()
+        });
+        let count = || wrong.read(|state| state.count).unwrap();
+        let mut copies_begun = 0;
+        // Each encoding fails in turn: first those for the source's snapshot, and then the copy.
+        for round in 1..10 {
+            wrong.call(()).unwrap();
+            assert_eq!(count(), 100 + round);
+            ENCODINGS_LEFT.set(round - 1);
+            let result = admin.group("counter").replica("n1").rebuild_from("n2").wait(TIMEOUT);
+            ENCODINGS_LEFT.set(u64::MAX);
+            let Err(error) = result else {
+                assert_eq!(count(), round);
+                assert!(copies_begun > 0, "no copy has broken off");
+                return;
+            };
+            assert_contains(&error.to_string(), "was not rebuilt");
+            if !error.to_string().contains("gives no copy") {
+                copies_begun += 1;
+            }
+        }
+        panic!("no rebuild succeeds");
+    });
+}
+
 #[test]
 fn an_idle_group_is_compared_and_quiesces_again() {
     simulate(|| {
@@ -368,4 +427,55 @@ fn a_state_with_a_slow_clone_is_compared_once_and_can_be_rebuilt() {
             sleep(3 * time);
         });
     }
+}
+
+#[test]
+#[ignore = "slow without optimization"]
+fn a_rebuild_fails_if_the_clone_takes_more_than_a_minute() {
+    simulate(|| {
+        let (_, servers, admin) = comparing_cluster(None);
+        let named = groups(&servers, "slow", &SlowClone::default());
+        named[0].call(70 * SECOND).unwrap();
+        let error = admin.group("slow").replica("n2").rebuild_from("n3").wait(300 * SECOND).unwrap_err();
+        assert_contains(&error.to_string(), "n3 gives no copy");
+        for replica in &named {
+            assert_eq!(replica.with_timeout(100 * SECOND).read(|state| state.0), Ok(70 * SECOND));
+        }
+    });
+}
+
+/// Each command takes this time.
+#[derive(Clone, Serialize, Deserialize)]
+struct SlowApply(Duration);
+
+impl Replicated for SlowApply {
+    type Command = ();
+    type Reply = ();
+
+    fn apply(&mut self, (): ()) {
+        sleep(self.0);
+    }
+
+    fn digest(&self) -> Option<Digest> {
+        Replicated::digest(&Jobs::default())
+    }
+}
+
+#[test]
+fn a_replica_with_a_long_backlog_is_reported_as_unchecked() {
+    simulate(|| {
+        let (_, servers, admin) = comparing_cluster(None);
+        let named = groups(&servers[..2], "slow", &SlowApply(Duration::ZERO));
+        named[0].call(()).unwrap();
+        let slow = servers[2].group("slow").start(SlowApply(SECOND)).unwrap();
+        for _ in 0..30 {
+            named[0].call(()).unwrap();
+        }
+        let comparison = admin.group("slow").verify().unwrap();
+        assert_eq!(states(&comparison), [[1, 2]]);
+        assert!(comparison.unchecked.contains_key(&NodeId(3)), "{comparison}");
+
+        slow.with_timeout(100 * SECOND).read(|_| ()).unwrap();
+        assert_eq!(states(&admin.group("slow").verify().unwrap()), [[1, 2, 3]]);
+    });
 }

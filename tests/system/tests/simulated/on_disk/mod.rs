@@ -249,13 +249,9 @@ fn a_recovery_that_succeeds_despite_a_disk_error_survives_a_power_failure() {
             let (is_done, is_last) = machine.start_process("recovery").spawn("main", recover).join().unwrap();
             if is_done {
                 machine.power_off(Unsynced::Lost);
-                let read = machine
-                    .start_process("check")
-                    .spawn("main", || files::contents(Path::new("/new/states")));
-                assert!(
-                    read.join().unwrap().keys().any(|path| path.ends_with("words")),
-                    "operation {operation}"
-                );
+                let read = || start(lone_server_in(Path::new("/new"))).read(written);
+                let count = machine.start_process("new").spawn("main", read).join().unwrap();
+                assert_eq!(count, Ok(100), "operation {operation}");
             }
             if is_last {
                 assert!(is_done);
