@@ -113,11 +113,15 @@ fn start(id: NodeId, directory: &Path, secret: &Secret) -> Result<Member> {
     let storage = log.group(GroupId::DEFAULT, id, Membership::of_voters(VOTERS))?;
 
     let identity = Identity { cluster: 7, node: id, incarnation: storage.incarnation() };
-    let secret = Some(secret.clone());
-    let incarnations = Some(directory.join("incarnations"));
-    let options = TcpOptions { secret, incarnations, ..TcpOptions::default() };
     // Port 0 means any free port. A real node needs a port that its peers know.
-    let transport = TcpTransport::bind("127.0.0.1:0", identity, options, logger.clone())?;
+    let address = "127.0.0.1:0";
+    let options = TcpOptions {
+        address: Some(address.into()),
+        secret: Some(secret.clone()),
+        incarnations: Some(directory.join("incarnations")),
+        ..TcpOptions::default()
+    };
+    let transport = TcpTransport::bind(address, identity, options, logger.clone())?;
 
     let config = Config::with_random_seed(id);
     let node =

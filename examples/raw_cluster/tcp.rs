@@ -10,8 +10,8 @@ use quorate_node::transport::{
 };
 
 use crate::{
-    Result, Running,
-    node::{Input, Node},
+    Cluster, Result, Running,
+    node::{Input, Node, Request},
     open_log, run_scenario,
 };
 
@@ -34,15 +34,17 @@ impl Inbox for ChannelInbox {
 fn start(id: NodeId, initial: &Membership, data: &Path, secret: Secret) -> Result<(Running, TcpTransport)> {
     let storage = open_log(&data.join("log"), id, initial)?;
     fs::create_dir_all(data.join("incoming"))?;
+    // Port 0 means any free port. A real node needs a port that its peers know.
+    let address = "127.0.0.1:0";
     let options = TcpOptions {
+        address: Some(address.into()),
         secret: Some(secret),
         incarnations: Some(data.join("incarnations")),
         snapshot_directory: Some(data.join("incoming")),
         ..TcpOptions::default()
     };
     let identity = Identity { cluster: 7, node: id, incarnation: storage.incarnation() };
-    // Port 0 means any free port. A real node needs a port that its peers know.
-    let transport = TcpTransport::bind("127.0.0.1:0", identity, options, discard_logger())?;
+    let transport = TcpTransport::bind(address, identity, options, discard_logger())?;
     let (sender, inbox) = bounded(4096);
     transport.attach(ChannelInbox(sender.clone()));
 
@@ -78,4 +80,22 @@ fn the_scenario_runs_with_disk_storage_and_tcp() {
         Ok(running)
     })
     .unwrap();
+}
+
+/// A node that was down during a join does not know the address of the new member.
+#[test]
+fn a_node_answers_a_peer_whose_address_it_was_not_given() {
+    let data = tempfile::tempdir().unwrap();
+    let secret = Secret::generate().unwrap();
+    let [n1, n2] = [1, 2].map(NodeId);
+    let members = Membership::of_voters([n1, n2]);
+    let (first, first_transport) = start(n1, &members, &data.path().join("1"), secret.clone()).unwrap();
+    let (second, second_transport) = start(n2, &members, &data.path().join("2"), secret).unwrap();
+    first_transport.set_peer(n2, second_transport.local_address().to_string());
+
+    let mut cluster = Cluster(BTreeMap::from([(n1, first), (n2, second)]));
+    cluster.execute(Request::Put(1, 10)).unwrap();
+    assert_eq!(cluster.get(n2, 1).unwrap(), Some(10));
+    cluster.stop(n1).unwrap();
+    cluster.stop(n2).unwrap();
 }
