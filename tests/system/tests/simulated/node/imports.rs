@@ -52,6 +52,21 @@ fn new_cluster_goes_on_after_a_lost_majority_and_ignores_its_return() {
     });
 }
 
+/// The guide lists this as a limitation: a commit index is stored only with the next write.
+#[test]
+fn export_without_a_majority_ends_earlier_after_a_restart() {
+    simulate(|| {
+        let mut nodes = Nodes::start_with(3, |nodes| nodes.has_writer = true);
+        nodes.apply_everywhere("a");
+        nodes.apply_everywhere("b");
+        nodes.network.isolate(N3);
+        let before = export(&nodes).last.index;
+        drop(nodes.take(N3));
+        nodes.start_node(N3);
+        assert_eq!(export(&nodes).last.index.0, before.0 - 1);
+    });
+}
+
 #[test]
 fn import_needs_empty_storage_new_ids_and_a_greater_epoch() {
     simulate(|| {
