@@ -11,5 +11,7 @@
 )]
 
 mod real;
+#[cfg(feature = "simulated")]
 mod simulated;
+#[cfg_attr(not(feature = "simulated"), allow(unused, reason = "most helpers are for the simulated tests"))]
 mod support;
