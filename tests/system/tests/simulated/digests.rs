@@ -226,13 +226,13 @@ fn a_replica_keeps_its_state_if_its_rebuild_is_refused() {
 }
 
 thread_local! {
-    /// How often a [`Counter`] can still be encoded.
+    /// How often a [`FailingEncoding`] can still be encoded.
     static ENCODINGS_LEFT: Cell<u64> = const { Cell::new(u64::MAX) };
 }
 
 /// A state whose encoding can fail after a megabyte.
 #[derive(Clone, Serialize, Deserialize)]
-struct Counter {
+struct FailingEncoding {
     padding: String,
     #[serde(serialize_with = "encode_or_fail")]
     count: u64,
@@ -244,7 +244,7 @@ fn encode_or_fail<S: Serializer>(value: &impl Serialize, serializer: S) -> Resul
     value.serialize(serializer)
 }
 
-impl Replicated for Counter {
+impl Replicated for FailingEncoding {
     type Command = ();
     type Reply = ();
 
@@ -258,7 +258,10 @@ fn a_replica_starts_from_its_own_data_if_the_copy_for_its_rebuild_breaks_off() {
     simulate(|| {
         let (_, servers, admin) = comparing_cluster(None);
         let [wrong, _, _] = [(0, 100), (1, 0), (2, 0)].map(|(at, count)| {
-            servers[at].group("counter").start(Counter { padding: "x".repeat(1 << 20), count }).unwrap()
+            servers[at]
+                .group("counter")
+                .start(FailingEncoding { padding: "x".repeat(1 << 20), count })
+                .unwrap()
         });
         let count = || wrong.read(|state| state.count).unwrap();
         let mut copies_begun = 0;

@@ -106,8 +106,7 @@ fn entries_of_all_groups_cross_a_link_in_their_order() {
     });
 }
 
-/// This is a limit that the guide lists: only entries and snapshots have flow control. The simulator shows it with the
-/// profile `heavy`, when a server that is still starting a group forwards a command for it.
+/// This is a limit that the guide lists: only entries and snapshots have flow control.
 #[test]
 fn a_large_command_delays_heartbeats_if_its_server_has_no_replica() {
     for (replicas, has_replica) in [(&ON_MACHINES[..2], true), (&ON_MACHINES[1..2], false)] {
