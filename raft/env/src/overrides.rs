@@ -26,9 +26,8 @@ pub struct Overrides {
     pub sync_state_after: Duration,
     /// Replaces the limits of a server for the sessions of a group, and for the bytes of their replies.
     pub session_limits: Option<(usize, u64)>,
-    /// Whether a node stores each new commit index at once, and not with its next entries. A server sets this
-    /// for its metadata, which it must know after a restart without a leader, and which may not change for
-    /// months.
+    /// Whether a node stores each new commit index at once, and not some time later. A server sets this for
+    /// its metadata, which it must know after a crash even if there is no leader.
     pub syncs_commit_index: bool,
 
     // In `TcpOptions`:

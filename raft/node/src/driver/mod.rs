@@ -162,6 +162,7 @@ impl Driver {
         let context = &mut self.context;
         self.proposals.on_tick(context);
         self.dispatch.on_tick(context);
+        self.writes.on_tick(context);
         self.reads.on_tick(raw, &self.dispatch, context);
         self.membership.on_tick(context.now());
         self.transfers.on_tick(context.now());

@@ -26,8 +26,11 @@ pub(crate) struct Writes {
     pub(super) pending: VecDeque<(u64, bool)>,
     /// The number of the last `Ready` that is durable.
     pub(crate) persisted: u64,
-    /// A commit index that need not be durable. It is written together with the next write that must be.
+    /// A commit index that need not be durable. It waits for the next write that must be, or for
+    /// [`sync_commit_index`](Self::sync_commit_index).
     unwritten: Option<HardState>,
+    /// The number of ticks since the last write.
+    idle_ticks: u64,
     /// Whether a write of only the commit index is postponed, because it would wake another thread.
     pub(super) defers_commit_writes: bool,
     /// See [`Overrides::syncs_commit_index`](crate::overrides::Overrides::syncs_commit_index).
@@ -67,6 +70,7 @@ impl Writes {
         ready.must_sync |= self.syncs_commit_index && ready.hard_state.is_some();
         if ready.must_sync || (ready.hard_state.is_some() && !self.defers_commit_writes) {
             self.jobs.push(WriteJob::Write(ready));
+            self.idle_ticks = 0;
         } else {
             self.unwritten = ready.hard_state;
         }
@@ -74,11 +78,26 @@ impl Writes {
 
     /// Has the writer install a snapshot. The latest commit index must be durable before that.
     pub(super) fn compact(&mut self, job: WriteJob) {
+        self.sync_commit_index();
+        self.jobs.push(job);
+    }
+
+    /// Stores the commit index if no write has done that for two election timeouts. An earlier sync could
+    /// delay a vote.
+    pub(super) fn on_tick(&mut self, context: &Context) {
+        self.idle_ticks += 1;
+        if self.idle_ticks >= 2 * context.election_ticks {
+            self.sync_commit_index();
+        }
+    }
+
+    /// Has the writer make a postponed commit index durable. Raft does not need that. But a node that
+    /// restarts after its majority is lost can only export what it knows to be committed.
+    pub(crate) fn sync_commit_index(&mut self) {
         if let Some(hard_state) = self.unwritten.take() {
             let ready = Ready { hard_state: Some(hard_state), must_sync: true, ..Ready::default() };
             self.jobs.push(WriteJob::Write(Box::new(ready)));
         }
-        self.jobs.push(job);
     }
 
     /// Removes the `Ready`s that need not wait any longer, given that all up to number `written` are durable.

@@ -296,6 +296,8 @@ impl RunningNode {
             self.driver.outbox.extend(mem::take(&mut self.notices).into_held());
             // If the transport panics now, there is nothing left to do about it.
             let _sent = self.send().and_then(|()| self.flush());
+            self.driver.writes.sync_commit_index();
+            let _queued = self.writer.write(&mut self.driver.writes.jobs, tasks, &self.shared.metrics);
         } else {
             error!(logger, "this node cannot continue, and has {reason}");
         }

@@ -2,6 +2,7 @@
 
 use quorate::{
     Consistency,
+    consensus::{Storage as _, StorageWriter as _},
     node::{Export, ImportError},
 };
 
@@ -52,18 +53,31 @@ fn new_cluster_goes_on_after_a_lost_majority_and_ignores_its_return() {
     });
 }
 
-/// The guide lists this as a limitation: a commit index is stored only with the next write.
 #[test]
-fn export_without_a_majority_ends_earlier_after_a_restart() {
+fn export_without_a_majority_has_all_applied_commands_after_a_stop() {
     simulate(|| {
         let mut nodes = Nodes::start_with(3, |nodes| nodes.has_writer = true);
         nodes.apply_everywhere("a");
-        nodes.apply_everywhere("b");
         nodes.network.isolate(N3);
-        let before = export(&nodes).last.index;
+        let before = export(&nodes).last;
         drop(nodes.take(N3));
         nodes.start_node(N3);
-        assert_eq!(export(&nodes).last.index.0, before.0 - 1);
+        assert_eq!(export(&nodes).last, before);
+    });
+}
+
+/// So a later crash does not lower it.
+#[test]
+fn idle_node_stores_its_commit_index_with_one_sync() {
+    simulate(|| {
+        let nodes = Nodes::start_with(3, |nodes| nodes.has_writer = true);
+        sleep(10 * SECOND);
+        nodes.apply_everywhere("a");
+        sleep(4 * TICK);
+        let before = nodes.status(N3);
+        sleep(10 * SECOND);
+        assert_eq!(nodes.disk(N3).reader().initial_state().unwrap().hard_state, before.core.hard_state);
+        assert_eq!(nodes.status(N3).counters.syncs, before.counters.syncs + 1);
     });
 }
 
