@@ -109,7 +109,7 @@ fn first_bytes(choices: &mut Choices<'_>, server: &Server<()>) -> Vec<u8> {
 
 /// Returns a frame of any kind with a valid checksum.
 fn frame(choices: &mut Choices<'_>) -> Vec<u8> {
-    let (kind, body) = (choices.byte() % 17, choices.bytes(40));
+    let (kind, body) = (choices.byte() % 18, choices.bytes(40));
     let length = u32::try_from(body.len()).expect("a short body");
     let rest = [&length.to_be_bytes()[..], &[kind], &body].concat();
     [&crc32fast::hash(&rest).to_be_bytes()[..], &rest].concat()

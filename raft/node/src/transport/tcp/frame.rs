@@ -50,6 +50,8 @@ pub enum Kind {
     Fragment = 14,
     /// The last part.
     LastFragment = 15,
+    /// The address at which the caller listens, if it has no `Address` to announce.
+    ListenAddress = 16,
 }
 
 impl Kind {
@@ -70,6 +72,7 @@ impl Kind {
             13 => Self::ServerHeartbeat,
             14 => Self::Fragment,
             15 => Self::LastFragment,
+            16 => Self::ListenAddress,
             _ => return None,
         })
     }

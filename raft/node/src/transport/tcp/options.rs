@@ -73,6 +73,9 @@ pub struct TcpOptions {
     ///
     /// The node sends this address to each peer that it connects to, and the peer uses it from then on. So
     /// the peer can answer even if it does not know this node yet, or knows an old address.
+    ///
+    /// Without it, a peer that knows no address tries the one at which this node listens. So set it if that
+    /// is behind a NAT or a proxy, or if the node may move.
     pub address: Option<String>,
 
     /// A secret that only the nodes of the cluster know. This is the simplest way to keep unauthorized

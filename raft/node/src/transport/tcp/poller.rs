@@ -182,8 +182,9 @@ impl Link {
     ) -> io::Result<Self> {
         let Connection { reading, writing } = connection.nonblocking()?;
         let mut writer = PeerWriter::new(writing, limits.max_message_bytes);
-        if let Some(address) = &shared.options.address {
-            writer.put(Kind::Address, address.as_bytes());
+        match &shared.options.address {
+            Some(address) => writer.put(Kind::Address, address.as_bytes()),
+            None => writer.put(Kind::ListenAddress, shared.local_address.to_string().as_bytes()),
         }
         *peer.writer.lock() = Some(writer);
         peer.record_connected();
@@ -336,6 +337,8 @@ impl Direction {
             shared.receive_server_heartbeat(caller.node, heartbeat);
         } else if kind == Kind::Address && body.len() <= ADDRESS_BYTES {
             shared.learn_address(caller.node, body);
+        } else if kind == Kind::ListenAddress && body.len() <= ADDRESS_BYTES {
+            shared.guess_address(caller.node, body, caller.ip);
         } else {
             return Err(FrameError::Misplaced(kind).into());
         }

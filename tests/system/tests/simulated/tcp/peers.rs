@@ -181,6 +181,40 @@ fn peer_is_reached_at_its_announced_address_if_the_set_one_fails() {
 }
 
 #[test]
+fn unknown_caller_is_answered_where_it_listens() {
+    for address in ["10.0.0.1:7000", "0.0.0.0:7000"] {
+        simulate(move || {
+            let one = move || bind(address, identity(1), secured(), log::to_trace()).unwrap();
+            let process = machine(1).start_process("one");
+            let one = process.spawn("bind", one);
+            let two = machine(2).start_process("two").spawn("bind", || bind_on_machine(2, secured()));
+            let [one, two] = [one, two].map(|transport| transport.join().unwrap());
+            let (one, two) = (Endpoint::of(one), Endpoint::of(two));
+            let transport = one.transport.clone();
+            process.spawn("connect", move || transport.set_peer(N2, ON_MACHINES[1])).join().unwrap();
+            two.send_until_heard(2, 1, &one);
+        });
+    }
+}
+
+#[test]
+fn listen_address_neither_replaces_a_known_one_nor_restores_a_removed_peer() {
+    simulate(|| {
+        let (one, two) = (Endpoint::with_defaults(1), Endpoint::with_defaults(2));
+        two.transport.set_peer(N1, NOWHERE);
+        one.connect(2, &two);
+        for _ in 0..2 {
+            one.send_until_heard(1, 2, &two);
+            two.send(notice(2, 1, 1));
+            sleep(10 * SECOND);
+            assert!(one.record(|record| record.messages.is_empty()));
+            two.transport.remove_peer(N1);
+            sleep(10 * SECOND);
+        }
+    });
+}
+
+#[test]
 fn broken_connection_is_opened_again() {
     simulate(|| {
         let (one, two) = apart(defaults(), defaults());

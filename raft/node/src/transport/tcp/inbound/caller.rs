@@ -86,7 +86,7 @@ fn serve(
         return Ok(());
     }
     unauthenticated.release();
-    let accepted = AcceptedCaller { node, peer: OnceCell::new() };
+    let accepted = AcceptedCaller { node, ip: socket.peer_addr()?.ip(), peer: OnceCell::new() };
     // The peer is running, so connect to it now instead of waiting for the next attempt.
     if let Some(peer) = accepted.peer(shared).filter(|peer| !peer.is_connected()) {
         peer.retry_now();
@@ -103,6 +103,8 @@ fn serve(
 /// An accepted caller.
 pub(crate) struct AcceptedCaller {
     pub(crate) node: NodeId,
+    /// Where its connection comes from.
+    pub(crate) ip: IpAddr,
     peer: OnceCell<Arc<Peer>>,
 }
 

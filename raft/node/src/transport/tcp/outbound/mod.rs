@@ -3,7 +3,10 @@
 
 pub(crate) mod snapshots;
 
-use std::sync::{Arc, atomic::Ordering};
+use std::{
+    net::{IpAddr, SocketAddr},
+    sync::{Arc, atomic::Ordering},
+};
 
 use slog::info;
 
@@ -93,10 +96,7 @@ impl Shared {
             // Other messages name only the id.
             info!(self.logger, "{node} is at {address}"; "peer" => %node, "address" => &address);
         }
-        let new = || {
-            Arc::new(Peer::new(node, address.clone(), &self.options, &self.conditions, self.backoff(node.0)))
-        };
-        let peer = Arc::clone(peers.entry(node).or_insert_with(new));
+        let peer = Arc::clone(peers.entry(node).or_insert_with(|| self.new_peer(node, address.clone())));
         drop(peers);
         peer.move_to(address);
         self.connect(&peer, false);
@@ -113,6 +113,29 @@ impl Shared {
         {
             peer.record_announced(address.to_owned());
         }
+    }
+
+    /// Adds a caller whose address is not known at all, with the one at which it listens. Otherwise a node
+    /// that has missed its join could not answer it. The guess is wrong behind a NAT, so it replaces nothing.
+    pub(super) fn guess_address(self: &Arc<Self>, node: NodeId, listens_at: &[u8], calls_from: IpAddr) {
+        let Ok(mut address) = String::from_utf8_lossy(listens_at).parse::<SocketAddr>() else { return };
+        if address.ip().is_unspecified() {
+            address.set_ip(calls_from.to_canonical());
+        }
+        let mut peers = self.peers.write();
+        let is_known = peers.contains_key(&node) || self.former_peers.read().contains(&node);
+        if is_known || peers.len() >= MAX_LEARNED_PEERS || self.threads.are_stopping() {
+            return;
+        }
+        info!(self.logger, "{node} seems to be at {address}"; "peer" => %node);
+        let peer = self.new_peer(node, address.to_string());
+        peers.insert(node, Arc::clone(&peer));
+        drop(peers);
+        self.connect(&peer, false);
+    }
+
+    fn new_peer(&self, node: NodeId, address: String) -> Arc<Peer> {
+        Arc::new(Peer::new(node, address, &self.options, &self.conditions, self.backoff(node.0)))
     }
 
     /// Starts the thread that connects to `peer`, unless there is one, or a connection. If that fails, the

@@ -58,7 +58,8 @@ pub(crate) struct Shared {
     pub(super) duplicates: DuplicateDetector,
     /// Nodes that are refused.
     pub(super) removed: RwLock<BTreeSet<NodeId>>,
-    /// Nodes that are no longer peers. They may not know that yet, so messages to them cause no warning.
+    /// Nodes that are no longer peers. They may not know that yet, so messages to them cause no warning, and
+    /// their addresses are not guessed.
     pub(super) former_peers: RwLock<BTreeSet<NodeId>>,
     /// Clusters that have ended, and whose state this cluster has taken over. Their nodes are refused.
     pub(super) predecessors: RwLock<BTreeSet<u64>>,
@@ -197,10 +198,11 @@ impl Shared {
 
     /// Stops sending to `node`, and closes its connections.
     pub(super) fn remove_peer(&self, node: NodeId) {
+        // This comes first, so that no guess adds the peer again.
+        self.former_peers.write().insert(node);
         if let Some(peer) = self.peers.write().remove(&node) {
             peer.close();
         }
-        self.former_peers.write().insert(node);
         self.incoming.close_of(node);
     }
 }
