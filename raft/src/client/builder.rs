@@ -1,6 +1,12 @@
 //! Configures how programs without a server connect to a cluster.
 
-use std::{fmt, marker::PhantomData, path::Path, sync::Arc, time::Duration};
+use std::{
+    fmt,
+    marker::PhantomData,
+    path::Path,
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use super::connection::{ClusterPin, ConnectionPool};
 use crate::transport::tcp::{Secret, SecretError, TcpOptions};
@@ -40,6 +46,7 @@ impl<T> ClientBuilder<T> {
     pub(crate) fn into_pool(self) -> Arc<ConnectionPool> {
         ConnectionPool::new(
             self.tcp,
+            Weak::new(),
             ClusterPin::of_client(self.cluster_id, self.follows_restores),
             move || self.addresses.clone(),
         )

@@ -22,7 +22,7 @@ use crate::{
 pub(crate) struct Peers {
     pub(crate) pool: Arc<ConnectionPool>,
     /// `None` for a server that is alone and does not listen for others.
-    pub(crate) transport: Option<TcpTransport>,
+    pub(crate) transport: Option<Arc<TcpTransport>>,
     metadata: Arc<MetadataCache>,
     /// Answers the requests to this server, which may have no address. This is the only reference upwards.
     local: OnceLock<Weak<dyn LocalServer>>,
@@ -42,7 +42,10 @@ impl Peers {
             addresses.into_values().collect()
         };
         let pin = ClusterPin::of_server(Some(metadata.initial_members.cluster()));
-        let pool = ConnectionPool::new(options, pin, others);
+        let transport = transport.map(Arc::new);
+        // The handles of the program keep the pool, even after the server has stopped.
+        let weak = transport.as_ref().map(Arc::downgrade).unwrap_or_default();
+        let pool = ConnectionPool::new(options, weak, pin, others);
         Self { pool, transport, metadata: Arc::clone(metadata), local: OnceLock::new() }
     }
 

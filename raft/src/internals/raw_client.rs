@@ -59,7 +59,8 @@ impl RawClient {
         #[cfg(feature = "tls")]
         let options =
             &TcpOptions { tls: options.tls.clone().map(|tls| tls.for_servers()), ..options.clone() };
-        let connection = connect_to_server(address, options, timeout, None).map_err(io::Error::other)?;
+        let connection =
+            connect_to_server(address, options, timeout, None, None).map_err(io::Error::other)?;
         Ok(Self {
             frames: FrameReader::new(connection.reading, options.max_message_bytes),
             writing: connection.writing,

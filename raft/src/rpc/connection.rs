@@ -4,6 +4,7 @@ use std::{
     io::{self, ErrorKind},
     mem,
     sync::atomic::Ordering,
+    task::{Context, Poll, Waker},
     time::Duration,
 };
 
@@ -62,6 +63,8 @@ pub(super) struct Connection {
     pub(super) reading: ReadHalf,
     /// It holds the next piece of the responses, or a pong.
     writing: WriteHalf,
+    /// Is woken when the next piece may be sent to another server.
+    waker: Waker,
     /// The role that the client has proved.
     pub(super) role: Role,
     /// Whether all bytes of the client were read. The connection is closed after the last response.
@@ -105,7 +108,7 @@ struct Responses {
 pub(super) enum Next {
     /// After other connections have had their turn.
     Yield,
-    /// When bytes have arrived, when the client reads more of a response, or when a request is woken.
+    /// When bytes have arrived, when more of a response may be sent, or when a request is woken.
     Wait,
     /// Never, because it must be closed.
     Close,
@@ -118,12 +121,12 @@ impl Connection {
             role: reading.codec.role(),
             reading,
             writing,
+            waker: requests.connection_waker(),
             has_ended: false,
             admitted: None,
             is_throttled: false,
             requests,
             responses: None,
-
             stalled_since: None,
             last_used: Instant::now(),
             is_incomplete: false,
@@ -342,7 +345,11 @@ impl Connection {
         if self.writing.unsent_bytes() == 0
             && let Some(Responses { rest, .. }) = &mut self.responses
         {
-            self.writing.push(&rest.split_to(rest.len().min(PIECE_BYTES)))?;
+            let context = &mut Context::from_waker(&self.waker);
+            let Poll::Ready(size) = self.writing.poll_piece(context, rest.len().min(PIECE_BYTES)) else {
+                return Ok(false);
+            };
+            self.writing.push(&rest.split_to(size))?;
         }
         let unsent = self.writing.unsent_bytes();
         let is_sent = self.writing.try_flush()?;

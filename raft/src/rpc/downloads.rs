@@ -1,7 +1,7 @@
 //! Downloads, for data that do not fit into one message: backups, and copies of states.
 //!
 //! A download is one request with many responses. A thread writes the data, and the connection takes the next
-//! chunk when it has sent the last one. So TCP controls the speed, and closing the connection cancels the
+//! chunk when it has sent the last one. So the link sets the speed, and closing the connection cancels the
 //! download.
 
 use std::{

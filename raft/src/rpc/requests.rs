@@ -196,6 +196,11 @@ impl Requests {
         frame::end(&mut self.output.0, start, Kind::Response);
     }
 
+    /// Returns a waker that has the connection run again. No task has its number.
+    pub(super) fn connection_waker(&self) -> Waker {
+        self.wakeups.waker(self.connection, 0)
+    }
+
     pub(super) fn wake(&mut self, number: u64) {
         self.woken.push_back(number);
     }

@@ -1,6 +1,10 @@
 //! Starts a server. If its directory is new, the server first creates or joins a cluster.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use slog::info;
 
@@ -168,7 +172,8 @@ impl Settings {
         let is_learner = self.is_learner;
         let own =
             NewMember { takes_over, is_learner, ..NewMember::new(address, directory.identity().dir_id) };
-        let pool = ConnectionPool::new(self.config.tcp.clone(), ClusterPin::of_server(None), Vec::new);
+        let pool =
+            ConnectionPool::new(self.config.tcp.clone(), Weak::new(), ClusterPin::of_server(None), Vec::new);
         let timeout = self.timeout;
         let logger = &self.logger;
         let known = self.known_version;

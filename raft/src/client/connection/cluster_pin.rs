@@ -17,7 +17,7 @@ use std::{
 use crate::{
     env::sync::Mutex,
     node::internals::{ConnectError, ServerConnection, connect_to_server},
-    transport::tcp::TcpOptions,
+    transport::tcp::{TcpOptions, TcpTransport},
 };
 
 /// The id of a client's cluster. All connections of the client and of its clones share it.
@@ -62,6 +62,7 @@ impl ClusterPin {
         address: &str,
         tcp: &TcpOptions,
         timeout: Duration,
+        transport: Option<&TcpTransport>,
     ) -> Result<(ServerConnection, u64), ConnectError> {
         if self.learns_id {
             // Unlike a server, a client has no thread that watches the files of its credentials.
@@ -69,7 +70,7 @@ impl ClusterPin {
         }
         loop {
             let expected = self.id();
-            let connection = connect_to_server(address, tcp, timeout, expected)?;
+            let connection = connect_to_server(address, tcp, timeout, expected, transport)?;
             let mut id = self.id.lock();
             // A server without a cluster has neither a log nor a state, so any client may talk to it.
             if let Some(found) = connection.cluster.filter(|found| *id != Some(*found)) {

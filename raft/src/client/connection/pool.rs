@@ -33,7 +33,7 @@ use crate::{
     },
     protocol::{Request, Response},
     task::timeout,
-    transport::tcp::{Role, TcpOptions},
+    transport::tcp::{Role, TcpOptions, TcpTransport},
 };
 
 /// A write fails if the server accepts no byte for this time, although it sends pongs.
@@ -61,6 +61,8 @@ pub(crate) struct ConnectionPool {
 /// What all connections of a pool have in common.
 struct Dialer {
     tcp: TcpOptions,
+    /// The transport of the server that owns the pool, if one does.
+    transport: Weak<TcpTransport>,
     pin: Arc<ClusterPin>,
     is_closed: AtomicBool,
     /// The addresses that the servers have reported.
@@ -133,12 +135,14 @@ pub(crate) fn value_in<T: DeserializeOwned>(response: Response) -> Result<T, Rpc
 impl ConnectionPool {
     pub(crate) fn new(
         tcp: TcpOptions,
+        transport: Weak<TcpTransport>,
         pin: Arc<ClusterPin>,
         seeds: impl Fn() -> Vec<String> + Send + Sync + 'static,
     ) -> Arc<Self> {
         Self::with(
             Arc::new(Dialer {
                 tcp,
+                transport,
                 pin,
                 is_closed: AtomicBool::default(),
                 members: Mutex::default(),
@@ -327,7 +331,9 @@ impl Connection {
 
     /// Connects to the server. Also returns the [generation](ClusterPin::generation) of its cluster.
     fn dial(&self, timeout: Duration) -> Result<(ServerConnection, u64), ConnectError> {
-        let (connection, generation) = self.dialer.pin.connect(&self.address, &self.dialer.tcp, timeout)?;
+        let Dialer { tcp, transport, pin, .. } = &*self.dialer;
+        let (connection, generation) =
+            pin.connect(&self.address, tcp, timeout, transport.upgrade().as_deref())?;
         match self.node.map(ServerId::node_id).filter(|node| Some(*node) != connection.node) {
             Some(expected) => Err(ConnectError::other_node(connection.node, expected)),
             None => Ok((connection, generation)),
@@ -416,7 +422,8 @@ mod tests {
         let server = Server::builder(directory.path()).listen("127.0.0.1:0").start(()).unwrap();
         let (node, address) = server.addresses().remove(0);
         let address = address.unwrap();
-        let pool = ConnectionPool::new(TcpOptions::default(), ClusterPin::of_server(None), Vec::new);
+        let pool =
+            ConnectionPool::new(TcpOptions::default(), Weak::new(), ClusterPin::of_server(None), Vec::new);
         let ask = |node| {
             block_on(
                 pool.to_node(node, &address)

@@ -6,7 +6,8 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    mem,
+    future::poll_fn,
+    io, mem,
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -29,7 +30,7 @@ use crate::{
         },
     },
     protocol::{self, BATCH_MAX, GroupRequest, Replies, Request, Response},
-    task::wake_after,
+    task::{block_on, wake_after},
 };
 
 /// The interval at which a client checks a server that owes responses. Silence is counted in checks and not
@@ -188,7 +189,7 @@ impl Stream {
         let writes_at_once = is_alone && requests.sent_bytes + outgoing.frame.len() <= BUFFERED_BYTES;
         requests.unsent.push_back(outgoing);
         drop(requests);
-        if !writes_at_once || self.write_batch() {
+        if !writes_at_once || self.write_batch(WriteHalf::send) {
             self.wake_writer();
         }
     }
@@ -197,7 +198,7 @@ impl Stream {
     fn wake_writer(self: &Arc<Self>) {
         let woken = self.writer.get_or_init(|| self.start_writer()).try_send(());
         if woken.is_err_and(|error| error.is_disconnected()) {
-            while self.write_batch() {}
+            while self.write_batch(WriteHalf::send) {}
         }
     }
 
@@ -210,7 +211,7 @@ impl Stream {
             // After the stream was dropped, the channel is closed and this loop ends.
             for () in wakeups.iter() {
                 if let Some(stream) = stream.upgrade() {
-                    while stream.write_batch() {}
+                    while stream.write_batch(send_paced) {}
                 }
             }
         };
@@ -220,7 +221,7 @@ impl Stream {
 
     /// Writes some of the waiting requests, unless another thread is writing. Returns whether the caller must
     /// see to it that more are written.
-    fn write_batch(self: &Arc<Self>) -> bool {
+    fn write_batch(self: &Arc<Self>, send: fn(&mut WriteHalf, &[u8]) -> io::Result<()>) -> bool {
         let mut requests = self.requests.lock();
         if requests.is_writing || requests.unsent.is_empty() {
             return false;
@@ -233,7 +234,7 @@ impl Stream {
             self.start_silence_timer();
         }
         let mut writing = self.writing.lock();
-        if writing.send(&bytes).is_err() {
+        if send(&mut writing, &bytes).is_err() {
             self.close();
         }
         drop(writing);
@@ -344,6 +345,17 @@ impl Stream {
         requests.has_timer = !requests.sent.is_empty() && !requests.is_over && !is_dead;
         requests.has_timer
     }
+}
+
+/// Like [`WriteHalf::send`], but waits for the pacer before each piece, which only the writer thread may do.
+fn send_paced(writing: &mut WriteHalf, mut bytes: &[u8]) -> io::Result<()> {
+    while !bytes.is_empty() {
+        let size = block_on(poll_fn(|context| writing.poll_piece(context, bytes.len())));
+        let (piece, rest) = bytes.split_at(size);
+        writing.send(piece)?;
+        bytes = rest;
+    }
+    Ok(())
 }
 
 impl Requests {

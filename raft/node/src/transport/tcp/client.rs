@@ -7,11 +7,13 @@
 use std::time::Duration;
 
 use super::{
+    TcpTransport,
     connect_error::ConnectError,
     connection::{Connection, ReadHalf, WriteHalf},
     dial::connect_tcp,
     hello::{ACCEPTED, CLIENT, Hello, Identity},
     options::TcpOptions,
+    pacer::Pacer,
     sockets::Socket,
     statistics::ConnectionRefusal,
 };
@@ -47,18 +49,22 @@ pub struct ServerConnection {
 /// reads and writes fail after `timeout`.
 ///
 /// If a cluster is `expected`, servers of other clusters refuse the connection, unless they were restored
-/// from it.
+/// from it. A caller that is a server itself passes its `transport`, so that both directions are
+/// [paced](Pacer).
 pub fn connect_to_server(
     address: &str,
     options: &TcpOptions,
     timeout: Duration,
     expected: Option<u64>,
+    transport: Option<&TcpTransport>,
 ) -> Result<ServerConnection, ConnectError> {
     let socket = connect_tcp(address, options.setup_timeout(), || false)?;
     let mut connection = Connection::initiate(options, socket.clone(), 0, NodeId(0))?;
+    let shared = transport.map(|transport| &transport.running.0);
+    let own_node = shared.map_or(NodeId(0), |shared| shared.identity.node);
     let hello = Hello {
         code: CLIENT,
-        own: Identity { cluster: expected.unwrap_or(0), ..Identity::default() },
+        own: Identity { cluster: expected.unwrap_or(0), node: own_node, incarnation: 0 },
         other: NodeId(0),
         max_message_bytes: options.max_message_bytes,
         idle: options.timeout,
@@ -69,6 +75,7 @@ pub fn connect_to_server(
     if code != ACCEPTED {
         return Err(explain_refusal(code, hello.own.cluster, server.cluster));
     }
+    connection.writing.pacer = shared.map(|shared| Box::new(Pacer::new(shared, server.node)));
     let Connection { reading, writing } = connection.blocking(timeout)?;
     let cluster = Some(server.cluster).filter(|cluster| *cluster != 0);
     let node = Some(server.node).filter(|node| *node != NodeId(0));

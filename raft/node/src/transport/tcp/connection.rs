@@ -6,6 +6,7 @@
 use std::{
     io::{self, ErrorKind, Read, Write as _},
     sync::Arc,
+    task::{Context, Poll},
     time::Duration,
 };
 
@@ -16,6 +17,7 @@ use super::{
     deadline::Deadline,
     frame::{self, Kind},
     options::TcpOptions,
+    pacer::Pacer,
     security::{Codec, PlainCodec, noise::NoiseCodec},
     sockets::{Socket, SocketWithDeadline},
 };
@@ -85,8 +87,13 @@ impl Connection {
         // The handshake of TLS may have read the hello too.
         let mut data = Vec::new();
         codec.open(&[], &mut data)?;
-        let writing =
-            WriteHalf { socket: socket.clone(), codec: Arc::clone(&codec), unsent: Vec::new(), sent: 0 };
+        let writing = WriteHalf {
+            socket: socket.clone(),
+            codec: Arc::clone(&codec),
+            unsent: Vec::new(),
+            sent: 0,
+            pacer: None,
+        };
         Ok(Self { reading: ReadHalf { socket, codec, data, is_readable: true, is_ending: false }, writing })
     }
 
@@ -188,9 +195,19 @@ pub struct WriteHalf {
     /// Encrypted data, of which the socket has accepted the first `sent` bytes.
     unsent: Vec<u8>,
     sent: usize,
+    /// Only a client connection between two servers has one.
+    pub(super) pacer: Option<Box<Pacer>>,
 }
 
 impl WriteHalf {
+    /// Returns how many of `wanted` bytes the caller may send next, as soon as the [`Pacer`] allows any.
+    pub fn poll_piece(&mut self, context: &mut Context<'_>, wanted: usize) -> Poll<usize> {
+        match &mut self.pacer {
+            Some(pacer) => pacer.poll_piece(context, wanted),
+            None => Poll::Ready(wanted),
+        }
+    }
+
     /// Sends `bytes`. Blocks until the socket has accepted them.
     pub fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
         let sent =

@@ -1,4 +1,4 @@
-//! Flow control for entries and snapshots: limits how much unacknowledged data is on its way.
+//! Flow control for large data between servers: limits how much unacknowledged data is on its way.
 //!
 //! The window should be as large as the link allows without building up a queue. If data filled the buffers
 //! of the socket and of the network, heartbeats could be delayed for longer than the election timeout. So the
@@ -15,14 +15,14 @@ const MAX_PIECE: u64 = 256 << 10;
 /// The maximum time that a piece may spend in queues on its way.
 const MAX_WAIT: Duration = Duration::from_millis(100);
 /// After this time without data, the link may have become slower, so the window begins small again.
-const IDLE_TIME: Duration = Duration::from_secs(1);
+pub(super) const IDLE_TIME: Duration = Duration::from_secs(1);
 
 /// The window of one connection. Positions count the bytes from its beginning.
 pub(crate) struct FlowControl {
     min_window: u64,
     window: u64,
     /// The time of the quickest acknowledgement.
-    quickest: Duration,
+    pub(super) quickest: Duration,
     /// The end of the last piece that was sent, and that of the last one that was acknowledged.
     pub(crate) sent: u64,
     pub(crate) arrived: u64,

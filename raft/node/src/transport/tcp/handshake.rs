@@ -4,12 +4,17 @@
 //! The caller sends its hello first, and the other side answers with its own. Each side closes the connection
 //! if it does not accept the other. The side that answers also checks clients here.
 
-use std::{io, sync::atomic::Ordering};
+use std::{
+    io,
+    sync::{Arc, atomic::Ordering},
+};
 
 use super::{
     connect_error::ConnectError,
     connection::Connection,
     hello::{ACCEPTED, CLIENT, Caller, Hello, Identity, Purpose, wrong_protocol},
+    pacer::Pacer,
+    role::Role,
     state::Shared,
     statistics::ConnectionRefusal,
 };
@@ -42,7 +47,10 @@ pub(super) fn initiate(
 }
 
 /// Exchanges hellos with a caller. Returns `None` if it is a client.
-pub(super) fn respond(shared: &Shared, connection: &mut Connection) -> Result<Option<Caller>, ConnectError> {
+pub(super) fn respond(
+    shared: &Arc<Shared>,
+    connection: &mut Connection,
+) -> Result<Option<Caller>, ConnectError> {
     let call = Hello::read(&mut connection.reading).inspect_err(|error| {
         // A node with another protection or version can read enough of this answer to report the reason.
         if let reason @ (ConnectionRefusal::SecurityMode | ConnectionRefusal::Version) = error.refusal() {
@@ -50,6 +58,9 @@ pub(super) fn respond(shared: &Shared, connection: &mut Connection) -> Result<Op
         }
     })?;
     let checked = if call.code == CLIENT {
+        if call.own.node != NodeId(0) && connection.reading.codec.role() == Role::Server {
+            connection.writing.pacer = Some(Box::new(Pacer::new(shared, call.own.node)));
+        }
         check_client(shared, call.own.cluster).map(|()| None)
     } else {
         check_node(shared, connection, &call).map(Some)

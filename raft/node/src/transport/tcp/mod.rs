@@ -136,6 +136,7 @@ pub(crate) mod inbound;
 mod metrics;
 mod options;
 pub(crate) mod outbound;
+mod pacer;
 mod peer;
 mod poller;
 mod role;

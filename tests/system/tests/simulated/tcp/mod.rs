@@ -6,6 +6,7 @@ mod forwards;
 mod groups;
 mod handshakes;
 mod inboxes;
+mod pacing;
 mod peers;
 mod quiesce;
 mod secret;

@@ -106,31 +106,6 @@ fn entries_of_all_groups_cross_a_link_in_their_order() {
     });
 }
 
-/// This is a limit that the guide lists: only entries and snapshots have flow control.
-#[test]
-fn a_large_command_delays_heartbeats_if_its_server_has_no_replica() {
-    for (replicas, has_replica) in [(&ON_MACHINES[..2], true), (&ON_MACHINES[1..2], false)] {
-        simulate(|| {
-            let link = Link { bytes_per_second: 10_000_000 / 8, buffer_bytes: 4 << 20, ..Link::default() };
-            os().set_default_link(link);
-            let servers = cluster_on_machines::<Words>(|builder| builder);
-            let starts = servers.each_ref().map(|server| {
-                server.spawn(move |server| {
-                    server.group("orders").on(replicas.iter().copied()).start(Words::default()).unwrap()
-                })
-            });
-            let [orders, _, _] = starts.map(|start| start.join().unwrap());
-            admin(&ON_MACHINES).group("main").transfer("n1").wait(10 * SECOND).unwrap();
-            let pre_votes = || servers[1].run(|server| server.status().unwrap().core.elections.pre_votes);
-            let before = pre_votes();
-
-            let command = add(&"x".repeat(3_000_000));
-            assert_eq!(servers[0].run(move |_| orders.with_timeout(30 * SECOND).call(command)), Ok(1));
-            assert_eq!(pre_votes() == before, has_replica);
-        });
-    }
-}
-
 /// The approximate size of the snapshot that the follower needs. It takes four seconds to cross the link.
 const SNAPSHOT_BYTES: u64 = 1 << 20;
 

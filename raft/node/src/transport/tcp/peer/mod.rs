@@ -15,6 +15,7 @@ use slog::{Logger, debug, info, o};
 use super::{
     connect_error::ConnectError,
     options::TcpOptions,
+    pacer::BaseDelay,
     sockets::{OpenSocket, Socket, Sockets},
     statistics::{Dropped, PeerCounters, add},
 };
@@ -49,6 +50,7 @@ pub(crate) struct Peer {
     /// Ends the current pause, or skips the next one.
     retry: (Sender<()>, Receiver<()>),
     pub(super) snapshot: SnapshotSlot,
+    pub(super) base_delay: Mutex<BaseDelay>,
     /// The open connections to the peer.
     pub(super) sockets: Sockets<()>,
     /// Whether a connection from the peer has ended since it was last reported as down.
@@ -114,6 +116,7 @@ impl Peer {
             retry: bounded(1),
             writer: Mutex::default(),
             snapshot: SnapshotSlot::default(),
+            base_delay: Mutex::default(),
             sockets: Sockets::new(),
             has_disconnected: AtomicBool::new(false),
             counters: PeerCounters::default(),

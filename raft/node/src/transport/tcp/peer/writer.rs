@@ -10,7 +10,7 @@
 //! pong acknowledges it. All of it uses one connection, so a link that loses large packets stops heartbeats
 //! too.
 
-use std::{io, sync::atomic::Ordering};
+use std::{collections::VecDeque, io, sync::atomic::Ordering};
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 
@@ -19,9 +19,11 @@ use super::{
     queue::{GroupMessage, Queued},
 };
 use crate::{
+    Outcome,
     consensus::wire,
     env::Instant,
     health::event,
+    request::ticket::Completion,
     transport::tcp::{
         connection::WriteHalf,
         flow_control::FlowControl,
@@ -49,6 +51,8 @@ pub(crate) struct PeerWriter {
     /// What is left of the message that is being sent in fragments.
     rest: Bytes,
     flow_control: FlowControl,
+    /// The positions of the unanswered [probes](super::super::pacer), and who waits for them.
+    probes: VecDeque<(u64, Completion<Instant>)>,
     max_message_bytes: usize,
 }
 
@@ -69,6 +73,7 @@ impl PeerWriter {
             body: BytesMut::new(),
             rest: Bytes::new(),
             flow_control: FlowControl::new(MIN_WINDOW, 0),
+            probes: VecDeque::new(),
             max_message_bytes,
         }
     }
@@ -87,9 +92,20 @@ impl PeerWriter {
         self.put(Kind::Ping, &self.position.to_be_bytes());
     }
 
+    /// Adds a ping, and passes the time of its pong to `completion`.
+    pub(crate) fn probe(&mut self, completion: Completion<Instant>) {
+        self.probes.push_back((self.position, completion));
+        self.put(Kind::Ping, &self.position.to_be_bytes());
+    }
+
     /// Handles the answer to the ping at `position`.
     pub(crate) fn on_pong(&mut self, peer: &Peer, position: u64) {
-        if let Some(time) = self.flow_control.on_answer(position, Instant::now()) {
+        let now = Instant::now();
+        let answered = self.probes.partition_point(|(sent, _)| *sent <= position);
+        for (_, completion) in self.probes.drain(..answered) {
+            completion.complete(Outcome::Applied(now));
+        }
+        if let Some(time) = self.flow_control.on_answer(position, now) {
             let micros = u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
             peer.counters.round_trip.store(micros.max(1), Ordering::Relaxed);
         }
