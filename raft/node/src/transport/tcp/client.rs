@@ -49,8 +49,7 @@ pub struct ServerConnection {
 /// reads and writes fail after `timeout`.
 ///
 /// If a cluster is `expected`, servers of other clusters refuse the connection, unless they were restored
-/// from it. A caller that is a server itself passes its `transport`, so that both directions are
-/// [paced](Pacer).
+/// from it. A caller that is a server itself passes its `transport`, so that both directions are paced.
 pub fn connect_to_server(
     address: &str,
     options: &TcpOptions,

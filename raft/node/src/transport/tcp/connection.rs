@@ -200,7 +200,7 @@ pub struct WriteHalf {
 }
 
 impl WriteHalf {
-    /// Returns how many of `wanted` bytes the caller may send next, as soon as the [`Pacer`] allows any.
+    /// Returns how many of `wanted` bytes the caller may send next, as soon as the pacer allows any.
     pub fn poll_piece(&mut self, context: &mut Context<'_>, wanted: usize) -> Poll<usize> {
         match &mut self.pacer {
             Some(pacer) => pacer.poll_piece(context, wanted),
