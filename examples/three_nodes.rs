@@ -116,6 +116,7 @@ fn start(id: NodeId, directory: &Path, secret: &Secret) -> Result<Member> {
     // Port 0 means any free port. A real node needs a port that its peers know.
     let address = "127.0.0.1:0";
     let options = TcpOptions {
+        address: Some(address.into()),
         secret: Some(secret.clone()),
         incarnations: Some(directory.join("incarnations")),
         ..TcpOptions::default()

@@ -37,6 +37,7 @@ fn start(id: NodeId, initial: &Membership, data: &Path, secret: Secret) -> Resul
     // Port 0 means any free port. A real node needs a port that its peers know.
     let address = "127.0.0.1:0";
     let options = TcpOptions {
+        address: Some(address.into()),
         secret: Some(secret),
         incarnations: Some(data.join("incarnations")),
         snapshot_directory: Some(data.join("incoming")),
