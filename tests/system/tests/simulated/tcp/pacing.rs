@@ -198,3 +198,16 @@ fn higher_latency_is_taken_for_a_queue_until_the_next_pause() {
         takes(Duration::ZERO..2 * SECOND, || cluster.add_large_word());
     });
 }
+
+/// This is a limit that the guide lists.
+#[test]
+fn large_window_delays_heartbeats_if_a_busy_link_becomes_slow() {
+    simulate(|| {
+        let cluster = Cluster::start(fast(), "n1");
+        cluster.add_large_word();
+        let before = cluster.pre_votes();
+        os().set_default_link(slow());
+        cluster.add_large_word();
+        assert_ne!(cluster.pre_votes(), before);
+    });
+}
