@@ -2,7 +2,7 @@
 
 use quorate::{
     Consistency,
-    consensus::{Storage as _, StorageWriter as _},
+    consensus::{Storage as _, StorageError, StorageWriter as _},
     node::{Export, ImportError},
 };
 
@@ -66,6 +66,25 @@ fn export_without_a_majority_has_all_applied_commands_after_a_stop() {
     });
 }
 
+/// This is a limit that the guide lists.
+#[test]
+fn export_without_a_majority_lacks_the_last_command_before_a_crash() {
+    simulate(|| {
+        let mut nodes = Nodes::start_with(3, |nodes| nodes.has_writer = true);
+        nodes.apply_everywhere("a");
+        nodes.apply_everywhere("b");
+        nodes.network.isolate(N3);
+        let before = export(&nodes).last;
+        // As in a crash, the node writes nothing more.
+        nodes.disk(N3).fail_with(|| StorageError::Other("the power is off".into()));
+        drop(nodes.take(N3));
+        nodes.disk(N3).stop_failing();
+        nodes.start_node(N3);
+        assert!(export(&nodes).last.index < before.index);
+        assert_eq!(nodes.journal(N3).lines(), ["a"]);
+    });
+}
+
 /// So a later crash does not lower it.
 #[test]
 fn idle_node_stores_its_commit_index_with_one_sync() {
@@ -95,5 +114,23 @@ fn import_needs_empty_storage_new_ids_and_a_greater_epoch() {
         assert!(matches!(import(&[], 6), Err(ImportError::Empty)));
         import(&NEW, 6).unwrap();
         assert!(matches!(import(&NEW, 7), Err(ImportError::StorageNotEmpty)));
+    });
+}
+
+/// This is a limit that the guide lists.
+#[test]
+fn imported_nodes_also_start_without_their_epoch() {
+    simulate(|| {
+        let old = Nodes::start(3);
+        old.apply_everywhere("old");
+        let mut new = Nodes::new(0);
+        for id in NEW {
+            let mut storage = MemStorage::new();
+            export(&old).import(&mut storage, &NEW, &Options { epoch: 1, ..Options::default() }).unwrap();
+            new.add_storage(id, storage);
+        }
+        new.start_all();
+        new.apply_everywhere("new");
+        assert_eq!(new.agree(), ["old", "new"]);
     });
 }

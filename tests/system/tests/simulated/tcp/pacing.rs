@@ -1,6 +1,6 @@
 //! Requests, replies and downloads between servers leave room for the heartbeats on their link.
 
-use std::array;
+use std::{array, io};
 
 use quorate::Group;
 
@@ -209,5 +209,31 @@ fn large_window_delays_heartbeats_if_a_busy_link_becomes_slow() {
         os().set_default_link(slow());
         cluster.add_large_word();
         assert_ne!(cluster.pre_votes(), before);
+    });
+}
+
+#[test]
+fn backup_to_a_file_starts_again_if_its_download_fails() {
+    simulate(|| {
+        let cluster = Cluster::start(slow(), "n1");
+        cluster.add_large_word();
+        let backup = cluster.servers[0].spawn(|server| server.admin().backup("/backup").wait(60 * SECOND));
+        sleep(SECOND);
+        os().reset_connections(host(N1), host(N2));
+        backup.join().unwrap().unwrap();
+    });
+}
+
+/// This is a limit that the guide lists.
+#[test]
+fn backup_to_a_stream_fails_with_its_download() {
+    simulate(|| {
+        let cluster = Cluster::start(slow(), "n1");
+        cluster.add_large_word();
+        let backup =
+            cluster.servers[0].spawn(|server| server.admin().backup_to(io::sink()).wait(60 * SECOND));
+        sleep(SECOND);
+        os().reset_connections(host(N1), host(N2));
+        takes(Duration::ZERO..SECOND, || backup.join().unwrap().unwrap_err());
     });
 }
