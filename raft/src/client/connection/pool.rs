@@ -259,7 +259,7 @@ impl Connection {
         let (completion, ticket) = Completion::ticket();
         let on_response =
             |result: RpcResult| drop(result.map(|response| completion.complete(Outcome::Applied(response))));
-        self.send_with(request, Box::new(on_response));
+        self.send_with(self.next_id(), request, Box::new(on_response));
         ticket
     }
 
@@ -280,9 +280,13 @@ impl Connection {
         timeout(limit, attempts).await.and_then(Outcome::applied).ok_or_else(|| self.last_error())
     }
 
+    /// Returns an id for one request.
+    pub(super) fn next_id(&self) -> u64 {
+        self.next_id.fetch_add(1, Ordering::Relaxed)
+    }
+
     /// Sends a request, and passes the outcome to `on_response`. Does not wait.
-    pub(crate) fn send_with(self: &Arc<Self>, request: &Request, on_response: OnResponse) {
-        let id = self.next_id.fetch_add(1, Ordering::Relaxed);
+    pub(super) fn send_with(self: &Arc<Self>, id: u64, request: &Request, on_response: OnResponse) {
         let outgoing = Outgoing::new(id, request, on_response, &self.dialer.pin);
         let mut state = self.state.lock();
         if let Some(outdated) = state.stream.take_if(|stream| stream.is_outdated()) {
@@ -297,6 +301,16 @@ impl Connection {
         } else {
             state.queue.push(outgoing);
             self.connect(state);
+        }
+    }
+
+    /// Drops a request whose response is no longer needed, unless writing it has begun. Its callback is
+    /// dropped while the connection is locked.
+    pub(super) fn cancel(&self, id: u64) {
+        let mut state = self.state.lock();
+        state.queue.retain(|outgoing| outgoing.id != id);
+        if let Some(stream) = &state.stream {
+            stream.cancel(id);
         }
     }
 

@@ -169,8 +169,9 @@ impl Router {
         let is_command = matches!(request.for_group(), Some(GroupRequest::Propose(_)));
         let is_watch = request.for_group().is_some_and(GroupRequest::is_watch);
         let expected_at = if is_watch { now + Read::WATCH_TIMEOUT } else { now };
+        let id = connection.next_id();
         let in_flight =
-            InFlight { connection: Arc::clone(&connection), is_command, expected_at, on_response };
+            InFlight { connection: Arc::clone(&connection), id, is_command, expected_at, on_response };
         state.in_flight.insert(number, in_flight);
         let starts_timer = !mem::replace(&mut state.has_timer, true);
         let interval = state.probe_after.unwrap_or(PROBE_INTERVAL);
@@ -204,7 +205,7 @@ impl Router {
             skipped.push((source.address.clone(), reason));
             router.attempt(&again, on_response, skipped);
         };
-        connection.send_with(request, Box::new(on_outcome));
+        connection.send_with(id, request, Box::new(on_outcome));
     }
 
     /// Returns the connection to the current server, or to the best other one. `None` if all of them were
@@ -308,7 +309,8 @@ impl Router {
             Probe::AtOnce => GroupRequest::Topology,
             Probe::AwaitLeader => GroupRequest::AwaitLeader,
         };
-        connection.send_with(&request.to(group.unwrap_or(GroupId::MAIN)), Box::new(on_outcome));
+        let request = request.to(group.unwrap_or(GroupId::MAIN));
+        connection.send_with(connection.next_id(), &request, Box::new(on_outcome));
     }
 
     /// Handles the response of the server at `source` to a probe. If the group's id was looked up meanwhile,
@@ -338,9 +340,9 @@ impl Router {
         }
         // Switch only to a server that has responded itself. It may name a leader that is dead, or that this
         // client cannot reach. A server without a replica knows no leader, but finds it when it forwards a
-        // command. That is of no use while the current server leads and is alive.
+        // command. That is of no use while the current server leads and is connected.
         let has_leader =
-            state.is_leader && state.current.as_ref().is_some_and(|current| !current.is_suspect());
+            state.is_leader && state.current.as_ref().is_some_and(|current| current.is_connected());
         let known_leader = if has_replica { leader.as_deref() } else { (!has_leader).then_some("") };
         let is_rerouted =
             follows && !leads && known_leader.is_some_and(|leader| state.should_reroute(source, leader));
@@ -372,6 +374,7 @@ impl Router {
         }
         drop(state);
         for request in moved {
+            request.connection.cancel(request.id);
             (request.on_response)(Err(CallError::UNDECIDED));
         }
         for address in better.iter().filter(|address| **address != source.address) {
@@ -437,6 +440,8 @@ enum Probe {
 /// A request to which a server has not responded yet.
 struct InFlight {
     connection: Arc<Connection>,
+    /// Its id on that connection.
+    id: u64,
     is_command: bool,
     /// When the response could have arrived, if the server were fast.
     expected_at: Instant,

@@ -62,7 +62,7 @@ pub(crate) type OnResponse = Box<dyn FnOnce(RpcResult) + Send>;
 
 /// A request that has not been sent yet.
 pub(super) struct Outgoing {
-    id: u64,
+    pub(super) id: u64,
     frame: Vec<u8>,
     /// The [generation](ClusterPin::generation) of the cluster in which the request is valid, if it is not
     /// valid in all.
@@ -191,6 +191,14 @@ impl Stream {
         drop(requests);
         if !writes_at_once || self.write_batch(WriteHalf::send) {
             self.wake_writer();
+        }
+    }
+
+    /// Drops a request without a response, unless writing it has begun.
+    pub(super) fn cancel(&self, id: u64) {
+        let mut requests = self.requests.lock();
+        if let Some(position) = requests.unsent.iter().position(|outgoing| outgoing.id == id) {
+            requests.unsent.remove(position);
         }
     }
 

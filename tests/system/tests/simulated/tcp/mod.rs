@@ -9,6 +9,7 @@ mod inboxes;
 mod pacing;
 mod peers;
 mod quiesce;
+mod resends;
 mod secret;
 mod slow_links;
 mod snapshots;
