@@ -500,7 +500,10 @@ impl RouterState {
                 }
             }
             None => {
-                self.errors.clear(&source.address);
+                // A server whose state machine hangs can still refuse requests as busy.
+                if !matches!(outcome, Ok(Response::Refused { reason: RefusalReason::Busy, .. })) {
+                    self.errors.clear(&source.address);
+                }
                 if is_current {
                     self.responded_at = Some(Instant::now());
                     // If all servers are slow, the client must stay patient, or it would leave a backlog of

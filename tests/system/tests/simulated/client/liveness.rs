@@ -117,6 +117,24 @@ fn a_slow_read_stays_with_its_server_while_other_requests_move_on() {
     });
 }
 
+/// The server refuses the reads in its window with a timeout, and then the others as busy.
+#[test]
+fn many_local_reads_leave_a_server_whose_state_is_blocked() {
+    simulate(|| {
+        let (addresses, state) = (addresses::<3>(), Costly::default());
+        let _servers = state.cluster(&addresses);
+        let client = client::<Costly>(&addresses).with_consistency(quorate::Consistency::Local);
+        let mut slow = client.query_async(Cost::Millis(20_000));
+        wait_until("the read has begun", || state.runs() > 0);
+        let reads: [_; 200] = std::array::from_fn(|_| {
+            let client = client.clone();
+            spawn(move || client.query(Cost::Free))
+        });
+        takes_ms(3_000..4_000, || reads.map(|read| read().unwrap()));
+        slow.wait(20 * SECOND).unwrap();
+    });
+}
+
 #[test]
 fn slow_reads_and_commands_run_once_and_succeed() {
     simulate(|| {

@@ -28,6 +28,7 @@ macro_rules! stored {
 stored! {
     /// All servers had damaged entries and new addresses, and only one was given the list. The others asked
     /// only at the old addresses, because a server began to look for its peers after its repair.
+    busy_refusal_hides_a_blocked_state,
     damaged_server_misses_new_addresses,
     /// A leader whose state on disk hung looked for a successor once in five election timeouts. Each time,
     /// its check for a quorum had just forgotten which followers had answered, so it found none.
