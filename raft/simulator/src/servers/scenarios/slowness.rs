@@ -47,6 +47,9 @@ pub(super) fn slow_query(cluster: &mut ServerCluster, group: usize, target: Targ
         cluster.context.lock().blocked = blocked;
         cluster.probe(ProbeKind::Call, groups.clone())?;
         check_service(cluster, &groups)?;
+        if groups.contains(&group) {
+            read_first_from(cluster, group, at)?;
+        }
         cluster.context.lock().blocked = None;
     }
     let runs = load::query_runs();
@@ -60,6 +63,15 @@ pub(super) fn slow_query(cluster: &mut ServerCluster, group: usize, target: Targ
     }
     cluster.await_one_shot(program, "a slow query")?;
     cluster.hosts.disturb();
+    Ok(())
+}
+
+/// Lets a new client send a local read to this server. No change of the leader moves such a read.
+fn read_first_from(cluster: &mut ServerCluster, group: usize, at: usize) -> Step {
+    let query = Request::Query(Consistency::Local, Command::Get);
+    let addresses = vec![cluster.hosts[at].address()];
+    let program = cluster.clients.start_one_shot(group, addresses, |caller| caller.send(query));
+    cluster.await_one_shot(program, "a local read")?;
     Ok(())
 }
 
