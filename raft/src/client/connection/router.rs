@@ -50,6 +50,10 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// response.
 const REROUTE_AFTER: Duration = Duration::from_secs(1);
 
+/// Reads leave a server that has refused all of them as busy for this time, because its state machine may
+/// hang. After a shorter overload they stay, so that those of a read replica do not move to a voter.
+const BUSY_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// The time until the next probe after a sign that the leader changes. It doubles with each probe.
 const PROBE_SOON: Duration = Duration::from_millis(20);
 
@@ -167,6 +171,7 @@ impl Router {
         let now = Instant::now();
         state.next_number += 1;
         let is_command = matches!(request.for_group(), Some(GroupRequest::Propose(_)));
+        let is_read = matches!(request.for_group(), Some(GroupRequest::Read { .. }));
         let is_watch = request.for_group().is_some_and(GroupRequest::is_watch);
         let expected_at = if is_watch { now + Read::WATCH_TIMEOUT } else { now };
         let id = connection.next_id();
@@ -195,7 +200,7 @@ impl Router {
             let mut state = router.state.lock();
             // The request may have been moved to another server meanwhile. Its response still shows that this
             // one works. Otherwise later requests, which wait behind it, would be moved too, again and again.
-            state.record(&source, &outcome, now.elapsed());
+            state.record(&source, &outcome, is_read, now.elapsed());
             let Some(InFlight { on_response, .. }) = state.in_flight.remove(&number) else { return };
             drop(state);
             if let Ok(Response::Refused { redirect: Some(address), .. }) = &outcome {
@@ -402,6 +407,8 @@ struct RouterState {
     current: Option<Arc<Connection>>,
     /// When that server last responded to a request.
     responded_at: Option<Instant>,
+    /// Since when all its responses have been refusals of reads as busy.
+    busy_since: Option<Instant>,
     /// Whether that server has said that it has no replica.
     is_forwarded: bool,
     /// Whether it has said that it leads.
@@ -471,6 +478,7 @@ impl RouterState {
         if connection.is_none_or(|connection| !self.is_current(connection)) {
             self.current = connection.cloned();
             self.responded_at = None;
+            self.busy_since = None;
             self.is_forwarded = false;
             self.is_leader = false;
         }
@@ -478,14 +486,18 @@ impl RouterState {
 
     /// Records whether and how a server has responded to a request that `took` this time.
     /// Leaves it if another one may do better.
-    fn record(&mut self, source: &Arc<Connection>, outcome: &RpcResult, took: Duration) {
+    fn record(&mut self, source: &Arc<Connection>, outcome: &RpcResult, is_read: bool, took: Duration) {
+        let is_current = self.is_current(source);
+        let is_busy = matches!(outcome, Ok(Response::Refused { reason: RefusalReason::Busy, .. }));
+        let busy_since = (is_busy && is_read).then(|| self.busy_since.unwrap_or_else(Instant::now));
+        let stays_busy = is_current && busy_since.is_some_and(|since| since.elapsed() >= BUSY_TIMEOUT);
         let error = match outcome {
+            Ok(_) if stays_busy => Some("it is busy".to_owned()),
             Ok(response) => error_in(response).map(str::to_owned),
             // The request was too large, or there were too many requests.
             Err(CallError::Refused(_)) => return,
             Err(_) => Some(source.last_error().to_string()),
         };
-        let is_current = self.is_current(source);
         let is_transferring =
             matches!(outcome, Ok(Response::Refused { reason: RefusalReason::TransferringLeadership, .. }));
         if is_current && (error.is_some() || is_transferring) {
@@ -501,11 +513,12 @@ impl RouterState {
             }
             None => {
                 // A server whose state machine hangs can still refuse requests as busy.
-                if !matches!(outcome, Ok(Response::Refused { reason: RefusalReason::Busy, .. })) {
+                if !is_busy {
                     self.errors.clear(&source.address);
                 }
                 if is_current {
                     self.responded_at = Some(Instant::now());
+                    self.busy_since = busy_since;
                     // If all servers are slow, the client must stay patient, or it would leave a backlog of
                     // copies on each.
                     self.reroutes = if took < REROUTE_AFTER { 0 } else { self.reroutes };

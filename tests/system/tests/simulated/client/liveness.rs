@@ -135,6 +135,24 @@ fn many_local_reads_leave_a_server_whose_state_is_blocked() {
     });
 }
 
+/// The server's own reads fill its queue, so that it refuses those of the client at once.
+#[test]
+fn local_reads_leave_a_server_only_if_it_stays_busy() {
+    simulate(|| {
+        let (addresses, state) = (addresses::<3>(), Costly::default());
+        let servers = state.cluster(&addresses);
+        let own = servers[0].with_consistency(quorate::Consistency::Local);
+        let client = client::<Costly>(&addresses).with_consistency(quorate::Consistency::Local);
+        let capacity = quorate::node::Options::default().max_pending_requests;
+        for (blocked, expected) in [(2_000, 1_900..2_600), (2_000, 1_900..2_600), (20_000, 3_000..4_000)] {
+            let mut slow = own.query_async(Cost::Millis(blocked));
+            let _queued: Vec<_> = (0..capacity).map(|_| own.query_async(Cost::Free)).collect();
+            takes_ms(expected, || client.query(Cost::Free).unwrap());
+            slow.wait(20 * SECOND).unwrap();
+        }
+    });
+}
+
 #[test]
 fn slow_reads_and_commands_run_once_and_succeed() {
     simulate(|| {
