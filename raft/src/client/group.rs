@@ -116,7 +116,7 @@ impl<S: State> Group<S> {
     ///
     /// A read that may be out of date is cheaper, and does not need a leader. If this process has no replica,
     /// such a read goes to the first server that the client was [given](super::Client::builder), for as long
-    /// as that answers. So put the nearest server first in the list.
+    /// as that keeps up. So put the nearest server first in the list.
     ///
     /// ```no_run
     /// # use quorate::{Consistency, Replicated, Server, client::CallError};

@@ -52,6 +52,7 @@ const REROUTE_AFTER: Duration = Duration::from_secs(1);
 
 /// Reads leave a server that has refused all of them as busy for this time, because its state machine may
 /// hang. After a shorter overload they stay, so that those of a read replica do not move to a voter.
+/// Reads that prefer the leader return to it with the next probe.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The time until the next probe after a sign that the leader changes. It doubles with each probe.
