@@ -24,6 +24,7 @@ use super::{
 use crate::{
     client::CallError,
     env::{
+        Instant,
         sync::{Mutex, MutexGuard, unlocked},
         thread,
     },
@@ -203,6 +204,7 @@ impl Reader {
         let route = &self.route;
         let mut pauses = None;
         loop {
+            let begun = Instant::now();
             let open = route.watermark.begin(consistency, route.pool.pin().generation());
             let options = ReadOptions { consistency: open.consistency, ..self.options };
             let outcome = match route.destination(self.preference) {
@@ -226,7 +228,10 @@ impl Reader {
                 Err(error) if route.is_retryable(&error) => self.set_error(error),
                 Err(error) => return Err(route.explain(error, self.preference)),
             }
-            sleep(pauses.get_or_insert_with(Backoff::default).next()).await;
+            // This runs only while the caller waits. If the pause began now, the pauses of many reads that
+            // are awaited in turn would add up.
+            let pause = pauses.get_or_insert_with(Backoff::default).next();
+            sleep(pause.saturating_sub(begun.elapsed())).await;
         }
     }
 

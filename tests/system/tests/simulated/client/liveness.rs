@@ -153,6 +153,36 @@ fn local_reads_leave_a_server_only_if_it_stays_busy() {
     });
 }
 
+/// A read is repeated only while its caller waits for it, so their pauses must not add up.
+#[test]
+fn reads_that_are_awaited_in_turn_leave_a_blocked_server_without_pauses() {
+    simulate(|| {
+        let (addresses, state) = (addresses::<3>(), Costly::default());
+        let _servers = state.cluster(&addresses);
+        let client = client::<Costly>(&addresses).with_consistency(quorate::Consistency::Local);
+        let mut slow = client.query_async(Cost::Millis(20_000));
+        wait_until("the read has begun", || state.runs() > 0);
+        let reads: [_; 200] = std::array::from_fn(|_| client.query_async(Cost::Free));
+        takes_ms(3_000..4_000, || reads.map(|mut read| read.wait(TIMEOUT).unwrap()));
+        slow.wait(20 * SECOND).unwrap();
+    });
+}
+
+/// A known limit: a client cannot tell a query that hangs on one server from one that is slow on all.
+#[test]
+fn background_reads_stay_with_their_server_after_timeouts() {
+    simulate(|| {
+        let (addresses, states) = (addresses::<2>(), [Costly::default(), Costly::default()]);
+        let servers = [0, 1].map(|at| (server(&addresses[at]).cluster(&addresses), states[at].clone()));
+        let _servers = start_with(servers).map(Result::unwrap);
+        let client = client::<Costly>(&addresses).with_follower_reads().with_background_reads();
+        for _ in 0..2 {
+            client.with_timeout(6 * SECOND).query(Cost::Millis(13_000)).unwrap_err();
+        }
+        assert_eq!(states.each_ref().map(Costly::runs), [2, 0]);
+    });
+}
+
 #[test]
 fn slow_reads_and_commands_run_once_and_succeed() {
     simulate(|| {
