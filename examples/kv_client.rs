@@ -31,7 +31,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     if let Some(path) = arguments.secret_file {
         builder = builder.secret_file(path)?;
     }
-    let client = builder.connect();
+    let client = builder.build();
 
     let consistency = if arguments.local { Consistency::Local } else { Consistency::Linearizable };
     let reply = match &arguments.command {

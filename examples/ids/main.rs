@@ -22,7 +22,7 @@ const LEASE: Duration = Duration::from_secs(10);
 
 fn main() -> Result<(), Box<dyn Error>> {
     let mut cluster = ThreeServers::start(7440, || Ids::new(LEASE))?;
-    let client = Client::connect(cluster.addresses());
+    let client = Client::new(cluster.addresses());
 
     println!("Three workers generate ids in turn:");
     let mut workers = [1, 2, 3].map(|_| Worker::new(&client));

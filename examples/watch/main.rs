@@ -15,7 +15,7 @@ use watch::{Command, News, Store, next_news};
 
 fn main() -> Result<(), Box<dyn Error>> {
     let mut cluster = ThreeServers::start(7431, || Store::keeping(1_000))?;
-    let client = Client::connect(cluster.addresses());
+    let client = Client::new(cluster.addresses());
     let watcher = client.clone();
     let mut known = None;
     let watching = thread::spawn(move || -> Result<(), CallError> {

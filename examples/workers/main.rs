@@ -83,7 +83,7 @@ fn work(changes: impl Iterator<Item = LeadershipChange>, server: &str, client: &
 
 fn main() -> Result<(), Box<dyn Error>> {
     let mut cluster = ThreeServers::start(7449, Tasks::default)?;
-    let client = Client::connect(cluster.addresses());
+    let client = Client::new(cluster.addresses());
     for (address, server) in cluster.addresses().to_vec().into_iter().zip(&cluster.servers) {
         let changes = server.leadership();
         let client = client.clone();

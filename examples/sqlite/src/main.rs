@@ -98,7 +98,7 @@ fn run_all() -> Result<(), Box<dyn Error>> {
     for thread in starting {
         servers.push(thread.join().unwrap_or_else(|panic| resume_unwind(panic))?);
     }
-    let result = prompt::run(&Client::<OnDisk<Database>>::builder(CLUSTER).connect());
+    let result = prompt::run(&Client::<OnDisk<Database>>::builder(CLUSTER).build());
     for server in &servers {
         server.stop()?;
     }
@@ -135,5 +135,5 @@ fn run_prompt(arguments: PromptArguments) -> Result<(), Box<dyn Error>> {
     if let Some(path) = arguments.secret_file {
         builder = builder.secret_file(path)?;
     }
-    prompt::run(&builder.connect())
+    prompt::run(&builder.build())
 }

@@ -94,7 +94,7 @@ impl Options {
             }
             _ => return usage("use either --secret-file, or all of --authority, --certificate and --key"),
         };
-        Ok(builder.connect())
+        Ok(builder.build())
     }
 }
 

@@ -82,6 +82,7 @@ counts! {
     OperationsRepeated = "operations repeated on another server",
     ConnectionsBroken = "connections of clients broken",
     GreedyClients = "greedy clients that caused evictions of sessions",
+    Pipelines = "programs whose many outstanding requests ended in time",
     Comparisons = "groups whose digests were compared",
     DifferencesFound = "commands that were not deterministic, and were found",
     Rebuilds = "wrong replicas rebuilt",

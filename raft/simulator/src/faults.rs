@@ -69,7 +69,7 @@ impl Faults {
             Action::CheckHealth { .. } => self.network && self.processes && self.disks,
             Action::LargeCommand | Action::GreedyClient => self.network && self.operators,
             Action::Corrupt(_) => self.disks && self.processes,
-            Action::Quiet { .. } | Action::CatchUp => self.network && self.processes,
+            Action::Quiet { .. } | Action::CatchUp | Action::Pipeline(_) => self.network && self.processes,
         }
     }
 

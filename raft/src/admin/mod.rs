@@ -8,7 +8,7 @@
 //!
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! // Or `server.admin()`, or `client.admin()`.
-//! let admin = Admin::builder(["10.0.0.1:7000"]).secret_file("admin.secret")?.connect();
+//! let admin = Admin::builder(["10.0.0.1:7000"]).secret_file("admin.secret")?.build();
 //!
 //! let status = admin.status()?;
 //! for server in status.servers.values() {
@@ -122,7 +122,7 @@ pub struct ReplicaAdmin {
 impl ClientBuilder<Admin> {
     /// Returns the [`Admin`]. It opens a connection only when it is used for the first time.
     #[must_use]
-    pub fn connect(self) -> Admin {
+    pub fn build(self) -> Admin {
         let timeout = self.timeout;
         Admin::remote(&self.into_pool(), timeout)
     }

@@ -14,7 +14,7 @@ use crate::transport::tcp::{Secret, SecretError, TcpOptions};
 /// Configures how a [`Client`](super::Client) or an [`Admin`](crate::admin::Admin) connects to its cluster.
 /// [`Client::builder`](super::Client::builder) and [`Admin::builder`](crate::admin::Admin::builder) return
 /// one.
-#[must_use = "call `connect` to use it"]
+#[must_use = "call `build` to use it"]
 pub struct ClientBuilder<T> {
     addresses: Vec<String>,
     tcp: TcpOptions,

@@ -38,10 +38,17 @@ pub enum CallError {
     /// twice, use keys (`docs/guide/clients.md`).
     #[error("it is unknown whether the command has taken effect: {0}")]
     Unknown(UnknownReason),
-    /// The timeout has passed without a result. The command may have taken effect, or may still do so. To be
-    /// able to try again without applying a command twice, use keys (`docs/guide/clients.md`).
+    /// The timeout of a command has passed without a result. It may have taken effect, or may still do so. To
+    /// be able to try again without applying a command twice, use keys (`docs/guide/clients.md`).
     #[error("the timeout has passed without a result: the command may have taken effect, or may still do so")]
     TimedOut,
+    /// The timeout of a read has passed without an answer, and not because servers are down. The text says what
+    /// the client has seen of each server.
+    #[error(
+        "the read has got no answer before the timeout ({0}): wait longer (`with_timeout`), or look for the \
+         cause with `quorate status`"
+    )]
+    ReadTimedOut(Arc<str>),
     /// No server that answers knows a [group](crate::Client::group) with this name. Nothing was done.
     #[error("there is no group {0}: check the name, and that the programs of the servers start this group")]
     NoGroup(Arc<str>),
@@ -123,9 +130,9 @@ pub enum CallError {
 }
 
 quorate_consensus::debug_with_message! {
-    CallError: Refused, Unreachable, InvalidAddress, Unauthenticated, Unknown, TimedOut, NoGroup,
-    GroupRemoved, OtherCluster, Forbidden, Encoding, ReplyNotEncoded, ReplyDiscarded, NotReadOnly, ReadFailed,
-    Skipped, TypeMismatch, WaitTimedOut, WouldDeadlock, AlreadyReturned
+    CallError: Refused, Unreachable, InvalidAddress, Unauthenticated, Unknown, TimedOut, ReadTimedOut,
+    NoGroup, GroupRemoved, OtherCluster, Forbidden, Encoding, ReplyNotEncoded, ReplyDiscarded, NotReadOnly,
+    ReadFailed, Skipped, TypeMismatch, WaitTimedOut, WouldDeadlock, AlreadyReturned
 }
 
 impl CallError {
@@ -177,6 +184,7 @@ impl CallError {
             | Self::Encoding(_)
             | Self::NotReadOnly
             | Self::ReadFailed(_)
+            | Self::ReadTimedOut(_)
             | Self::Skipped
             | Self::WaitTimedOut => false,
         }

@@ -13,16 +13,17 @@ use super::{
     connection::{ConnectionPool, GroupRef, Preference},
     leadership::GroupLeadership,
     pending::{Pending, Waitable},
-    read::Reader,
+    queue::{CloseBarrier, RequestQueue},
+    read,
     route::GroupRoute,
-    session::{Call, CloseBarrier, Session},
+    session::{Call, Session},
 };
 use crate::{
     client::CallError,
-    env,
+    env::{self, sync::Mutex},
     group::GroupId,
     node::{Consistency, NodeStatus},
-    protocol::Reply,
+    protocol::{Read, Reply},
     replica::{ReadOptions, ReplicaSlot},
     sessions::{SessionOptions, SystemCommand},
     state::{self, State},
@@ -58,7 +59,7 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
 /// When the last one is dropped, their session (`docs/guide/limits.md`) is closed.
 pub struct Group<S> {
     pub(super) route: Arc<GroupRoute>,
-    session: Arc<Session>,
+    pub(super) session: Arc<Session>,
     /// Shared by all handles of a [`Client`](super::Client). It must be dropped after the session.
     barrier: Option<Arc<CloseBarrier>>,
 
@@ -78,11 +79,10 @@ impl<S: State> Group<S> {
 
     pub(super) fn new(route: GroupRoute, timeout: Duration, barrier: Option<Arc<CloseBarrier>>) -> Self {
         let route = Arc::new(route);
-        let session =
-            Arc::new(Session::new(Arc::clone(&route) as _, SessionOptions::default(), barrier.as_deref()));
+        let queue = RequestQueue::new(Arc::clone(&route) as _, SessionOptions::default(), barrier.as_deref());
         Self {
             route,
-            session,
+            session: Arc::new(Session { queue }),
             barrier,
             timeout,
             reads: ReadOptions { consistency: Consistency::Linearizable, in_background: false },
@@ -178,8 +178,12 @@ impl<S: State> Group<S> {
     }
 
     /// Like [`call`](Self::call), but does not wait. Up to 1,024 commands are in flight, and further ones
-    /// wait in this process. You can collect the replies in any order, late, or never. The commands of a
-    /// handle and its clones go to the server in batches, also those of threads that each wait in `call`.
+    /// wait in this process. The commands of a handle and its clones go to the server in batches, also those
+    /// of threads that each wait in `call`.
+    ///
+    /// You can collect the replies in any order, and as late as you like. But keep each [`Pending`] until you
+    /// have its reply, because **dropping it cancels a command that was not sent**, and one that has to be sent
+    /// again. The guide shows how to send many commands (`docs/guide/clients.md`).
     pub fn call_async(&self, command: impl Borrow<S::Command>) -> Pending<S::Reply> {
         let decode = |reply| match reply {
             Reply::User(reply) => state::decode(&reply).map_err(|_| CallError::TypeMismatch),
@@ -187,8 +191,7 @@ impl<S: State> Group<S> {
         };
         match state::encode_to_vec::<S::Command>(command.borrow(), usize::MAX) {
             Ok(command) => self.write(command, decode),
-            // Nothing is sent, so this ends like a query that cannot be encoded.
-            Err(error) => Reader::start(self, |_| async { Err(error.into()) }),
+            Err(error) => Pending::new(CallError::Encoding(error)),
         }
     }
 
@@ -196,15 +199,18 @@ impl<S: State> Group<S> {
     /// cheaper than [`call`](Self::call), because nothing is written to the log (thesis §6.4).
     ///
     /// # Errors
-    /// [`CallError`], which is [`NotReadOnly`](CallError::NotReadOnly) if the command would change the state.
+    /// [`CallError`], which is [`NotReadOnly`](CallError::NotReadOnly) if the command would change the state,
+    /// and [`ReadTimedOut`](CallError::ReadTimedOut) if the servers are too slow.
     pub fn query(&self, command: impl Borrow<S::Command>) -> Result<S::Reply, CallError> {
         self.query_async(command).wait(self.timeout)
     }
 
     /// Like [`query`](Self::query), but does not wait.
     pub fn query_async(&self, command: impl Borrow<S::Command>) -> Pending<S::Reply> {
-        let command = state::encode(command.borrow());
-        Reader::start(self, |reader| async move { Ok(Ok(state::decode(&reader.query(command?).await?)?)) })
+        match state::encode(command.borrow()) {
+            Ok(command) => read::query(self, Read::Query(command)),
+            Err(error) => Pending::new(CallError::Encoding(error)),
+        }
     }
 
     /// Like [`query`](Self::query), but returns only when the reply differs from `seen`. This way, the
@@ -242,12 +248,10 @@ impl<S: State> Group<S> {
 
     /// Like [`watch`](Self::watch), but does not wait.
     pub fn watch_async(&self, command: impl Borrow<S::Command>, seen: &S::Reply) -> Pending<S::Reply> {
-        let command = state::encode(command.borrow());
-        let seen = state::encode(seen);
-        Reader::start(
-            self,
-            |reader| async move { Ok(Ok(state::decode(&reader.watch(command?, seen?).await?)?)) },
-        )
+        match (state::encode(command.borrow()), state::encode(seen)) {
+            (Ok(command), Ok(seen)) => read::query(self, Read::Watch { command, seen }),
+            (Err(error), _) | (_, Err(error)) => Pending::new(CallError::Encoding(error)),
+        }
     }
 
     /// Passes the state to `read`, and returns its result. By default, `read` sees the effect of every
@@ -272,7 +276,13 @@ impl<S: State> Group<S> {
         &self,
         read: impl FnOnce(&S::View) -> T + Send + 'static,
     ) -> Pending<T> {
-        Reader::start(self, |reader| async move { reader.read::<S, T>(read).await })
+        // A refused attempt has not run the closure, so the next one takes it.
+        let read = Mutex::new(Some(read));
+        let once = move |state: &S::View| {
+            let read = read.lock().take()?;
+            Some(read(state))
+        };
+        read::run_closure(self, once, false)
     }
 
     /// Waits until `check` returns `Some` for the state, and returns the value. For example, a worker can
@@ -309,12 +319,13 @@ impl<S: State> Group<S> {
         self.wait_until_async(check).wait(self.timeout)
     }
 
-    /// Like [`wait_until`](Self::wait_until), but does not wait.
+    /// Like [`wait_until`](Self::wait_until), but does not wait. If this process has no replica, `check` runs
+    /// on the thread that waits for the result, and so only while one does.
     pub fn wait_until_async<T: Send + 'static>(
         &self,
         check: impl Fn(&S::View) -> Option<T> + Send + Sync + 'static,
     ) -> Pending<T> {
-        Reader::start(self, |reader| async move { reader.wait_until::<S, T>(check).await })
+        read::run_closure(self, check, true)
     }
 
     /// Begins a new [epoch](crate::FencingToken::epoch), and returns its number. All later fencing tokens of

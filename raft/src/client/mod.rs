@@ -9,7 +9,9 @@ mod error;
 mod group;
 mod leadership;
 mod pending;
+mod queue;
 mod read;
+mod read_table;
 mod route;
 mod session;
 mod watermark;
@@ -26,7 +28,7 @@ pub(crate) use self::{
     },
     pending::Waitable,
 };
-use self::{route::GroupRoute, session::CloseBarrier};
+use self::{queue::CloseBarrier, route::GroupRoute};
 pub use crate::sessions::SessionUsage;
 use crate::state::State;
 
@@ -45,7 +47,7 @@ use crate::state::State;
 /// ```no_run
 /// # use quorate::{Client, Replicated};
 /// # fn example<R: Replicated>(command: R::Command) -> Result<(), Box<dyn std::error::Error>> {
-/// let client = Client::<R>::builder(["10.0.0.1:7000", "10.0.0.2:7000"]).secret_file("client.secret")?.connect();
+/// let client = Client::<R>::builder(["10.0.0.1:7000", "10.0.0.2:7000"]).secret_file("client.secret")?.build();
 /// let reply = client.call(command)?;
 /// # drop(reply);
 /// # Ok(())
@@ -58,7 +60,7 @@ pub struct Client<S> {
 impl<S: State> ClientBuilder<Client<S>> {
     /// Returns the client. It opens a connection only when it is used for the first time.
     #[must_use]
-    pub fn connect(self) -> Client<S> {
+    pub fn build(self) -> Client<S> {
         let timeout = self.timeout;
         let pool = self.into_pool();
 
@@ -76,8 +78,8 @@ impl<S: State> Client<S> {
 
     /// Returns a client for servers that run without a secret. For other servers, use
     /// [`builder`](Self::builder).
-    pub fn connect<A: Into<String>>(addresses: impl IntoIterator<Item = A>) -> Self {
-        Self::builder(addresses).connect()
+    pub fn new<A: Into<String>>(addresses: impl IntoIterator<Item = A>) -> Self {
+        Self::builder(addresses).build()
     }
 
     /// Returns the id of the client's cluster. It is `None` until a server has answered, unless it was

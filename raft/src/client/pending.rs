@@ -16,15 +16,14 @@ use crate::client::CallError;
 /// A thread can [wait](Self::wait) for it, or a task can await it as a future, with any executor. The future
 /// has no timeout. If you need one, use that of your executor.
 ///
-/// The request has been sent when you get this value. What happens if you do not wait, or drop it, depends on
-/// the request:
+/// The request does not depend on your waiting for it. But **dropping this cancels what was not sent**:
 ///
-/// | request | while you do not wait | if you drop this |
+/// | request | while you keep this | if you drop this |
 /// |---|---|---|
-/// | [`call_async`](super::Group::call_async) | It is repeated if necessary, and its reply is stored here | It takes effect once or not at all |
-/// | a read | It is not repeated | Its result is discarded |
+/// | [`call_async`](super::Group::call_async) | It is sent and repeated, and its reply is stored here | It is not sent again, and not at all if 1,024 commands are before it. So it takes effect once or never |
+/// | a read or a watch | It is sent and repeated, and its answer is stored here | It is cancelled |
 /// | an operation | It continues | It continues |
-#[must_use = "only this tells the result"]
+#[must_use = "dropping this cancels a command or a read that was not sent yet: keep it, and wait for it"]
 pub struct Pending<T, E = CallError>(Box<dyn Waitable<T, E>>);
 
 /// A request in progress. Threads and tasks wait for it in different ways, because a thread can decide better
@@ -32,6 +31,17 @@ pub struct Pending<T, E = CallError>(Box<dyn Waitable<T, E>>);
 pub(crate) trait Waitable<T, E>: Send {
     fn wait(&mut self, timeout: Duration) -> Result<T, E>;
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<T, E>>;
+}
+
+/// A request that has failed before it was sent.
+impl<T> Waitable<T, CallError> for CallError {
+    fn wait(&mut self, _timeout: Duration) -> Result<T, CallError> {
+        Err(self.clone())
+    }
+
+    fn poll(&mut self, _context: &mut Context<'_>) -> Poll<Result<T, CallError>> {
+        Poll::Ready(Err(self.clone()))
+    }
 }
 
 impl<T, E> Pending<T, E> {

@@ -9,16 +9,18 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    connection::{ConnectionPool, GroupRef, Preference, Router, RpcResult},
-    read::QueryQueue,
-    session::{OnReplies, Route},
-    watermark::ReadWatermark,
+    connection::{Attempt, ConnectionPool, GroupRef, Preference, Router, RpcResult},
+    queue::{OnOutcomes, OnReplies, Route},
+    read::Answer,
+    read_table::{ReadBatch, ReadOutcome},
+    watermark::{OpenRead, ReadWatermark},
 };
 use crate::{
     client::CallError,
-    node::{RefusalReason, StopReason, Ticket},
-    protocol::{Batch, GroupRequest, Replies, Response},
-    replica::{CloseReason, Replica, ReplicaSlot},
+    node::{Refusal, RefusalReason, StopReason, Ticket, internals::Completion},
+    protocol::{Batch, GroupRequest, ReadResult, Replies, Response},
+    replica::{CloseReason, ReadOptions, Replica, ReplicaSlot},
+    task::spawn,
     util::is_address,
 };
 
@@ -31,13 +33,11 @@ pub(super) struct GroupRoute {
     /// The routers, by their preference. They are created when they are first needed, because there may be
     /// thousands of groups.
     routers: [OnceLock<Arc<Router>>; 2],
-    /// The queries for the leader.
-    pub(super) queries: Arc<QueryQueue>,
     pub(super) watermark: ReadWatermark,
 }
 
 /// Where the next request goes.
-pub(super) enum Destination<'a> {
+enum Destination<'a> {
     Local(Arc<Replica>),
     Remote(&'a Arc<Router>),
 }
@@ -48,14 +48,7 @@ impl GroupRoute {
         pool: Arc<ConnectionPool>,
         slot: Option<Arc<ReplicaSlot>>,
     ) -> Self {
-        Self {
-            target,
-            pool,
-            slot,
-            routers: Default::default(),
-            queries: Arc::default(),
-            watermark: ReadWatermark::default(),
-        }
+        Self { target, pool, slot, routers: Default::default(), watermark: ReadWatermark::default() }
     }
 
     /// Returns the replica in this process, if there is one.
@@ -71,7 +64,7 @@ impl GroupRoute {
 
     /// Returns the destination for a request, or the reason why this group takes no more requests in this
     /// process.
-    pub(super) fn destination(&self, preference: Preference) -> Result<Destination<'_>, CallError> {
+    fn destination(&self, preference: Preference) -> Result<Destination<'_>, CallError> {
         if let Some(replica) = self.replica() {
             return Ok(Destination::Local(replica));
         }
@@ -97,7 +90,7 @@ impl GroupRoute {
 
     /// Returns the error that says what is wrong with each server. `None` if requests do not go to other
     /// servers.
-    pub(super) fn unreachable(&self, preference: Preference) -> Option<CallError> {
+    fn unreachable(&self, preference: Preference) -> Option<CallError> {
         let Ok(Destination::Remote(router)) = self.destination(preference) else { return None };
         if router.is_group_unknown() {
             return Some(CallError::NoGroup(self.target.name.as_str().into()));
@@ -119,10 +112,77 @@ impl GroupRoute {
         }
         .unwrap_or(error)
     }
+
+    /// Returns the error for a read whose timeout has passed. `last_error` is that of its last attempt, unless
+    /// the first one is still in progress.
+    pub(super) fn explain_read(&self, last_error: Option<CallError>, preference: Preference) -> CallError {
+        let error = last_error.map(|error| match error {
+            // A read has no effect that could be in doubt.
+            CallError::Unknown(_) => self.explain(CallError::unreachable(), preference),
+            error => self.explain(error, preference),
+        });
+        match (error, self.destination(preference)) {
+            (Some(error @ CallError::Unreachable(_)), Ok(Destination::Remote(router)))
+                if router.lacks_majority() =>
+            {
+                error
+            }
+            (None | Some(CallError::Unreachable(_)), Ok(Destination::Remote(router))) => {
+                CallError::ReadTimedOut(router.last_errors())
+            }
+            (
+                None
+                | Some(CallError::Refused(Refusal { reason: RefusalReason::ReadTimeout, leader: Some(_) })),
+                _,
+            ) => CallError::ReadTimedOut(
+                "this server's state machine is slow, or no leader confirms the read".into(),
+            ),
+            (Some(error), _) => error,
+        }
+    }
+
+    /// Returns the outcomes of the reads of a batch, from the response of another server.
+    fn outcomes_in(
+        &self,
+        response: RpcResult,
+        open: &OpenRead,
+        count: usize,
+        preference: Preference,
+    ) -> Vec<ReadOutcome> {
+        let error = match response {
+            Ok(Response::Read { results, index }) if !results.is_empty() => {
+                self.watermark.end(open, index);
+                let outcome_of = |result| match result {
+                    // The client may be newer than the servers, and then waits for their update.
+                    ReadResult::UnknownCommand => {
+                        ReadOutcome::Retry(CallError::refused(RefusalReason::UnknownCommand))
+                    }
+                    result => ReadOutcome::Answered(Answer::Encoded(result)),
+                };
+                return results.into_iter().map(outcome_of).collect();
+            }
+            Ok(response) => error_in(&response),
+            Err(error) => error,
+        };
+        if count > 1 && matches!(error.refusal_reason(), Some(RefusalReason::TooLarge { .. })) {
+            // The messages of this cluster are smaller than a batch, so each read is sent alone.
+            return Vec::new();
+        }
+        (0..count).map(|_| self.failed_read(error.clone(), preference)).collect()
+    }
+
+    /// Returns the outcome of a read whose attempt has ended with this error.
+    fn failed_read(&self, error: CallError, preference: Preference) -> ReadOutcome {
+        if matches!(error, CallError::Unknown(_)) || self.is_retryable(&error) {
+            ReadOutcome::Retry(error)
+        } else {
+            ReadOutcome::Failed(self.explain(error, preference))
+        }
+    }
 }
 
 impl Route for GroupRoute {
-    fn propose(&self, commands: Vec<Bytes>, on_replies: OnReplies) {
+    fn propose(&self, commands: Vec<Bytes>, attempt: Attempt, on_replies: OnReplies) {
         match self.destination(Preference::Leader) {
             Ok(Destination::Local(replica)) => {
                 // The replica checks the commands with code of the user, whose panic must not block the
@@ -133,15 +193,53 @@ impl Route for GroupRoute {
             }
             Ok(Destination::Remote(router)) => {
                 let on_response = |result: RpcResult| on_replies(result.and_then(replies_in));
-                router.send_to_group(GroupRequest::Propose(Batch(commands)), Box::new(on_response));
+                router.send_to_group(GroupRequest::Propose(Batch(commands)), attempt, Box::new(on_response));
             }
             Err(error) => on_replies(Err(error)),
         }
     }
 
+    fn read(self: Arc<Self>, batch: Arc<ReadBatch>, on_outcomes: OnOutcomes) {
+        let reader = batch.first();
+        let preference = reader.preference;
+        let count = batch.readers.len();
+        let open = self.watermark.begin(batch.consistency, self.pool.pin().generation());
+        let options = ReadOptions { consistency: open.consistency, ..reader.options };
+        let route = Arc::clone(&self);
+        match self.destination(preference) {
+            // If the replica is new, this may be a batch. Its other reads are then sent alone.
+            Ok(Destination::Local(replica)) => {
+                let reader = Arc::clone(reader);
+                let task = spawn(async move {
+                    let outcome = match CallError::check(reader.run_on(&replica, options).await) {
+                        Ok(answer) => {
+                            route.watermark.end(&open, replica.node.last_applied().0);
+                            ReadOutcome::Answered(answer)
+                        }
+                        Err(error) => route.failed_read(error, preference),
+                    };
+                    on_outcomes(vec![outcome]);
+                });
+                *batch.first().task.lock() = Some(task);
+            }
+            Ok(Destination::Remote(router)) => {
+                let ReadOptions { consistency, in_background } = options;
+                let request = GroupRequest::Read { reads: Batch(batch.reads()), consistency, in_background };
+                let on_response =
+                    move |response| on_outcomes(route.outcomes_in(response, &open, count, preference));
+                router.send_to_group(request, batch.attempt, Box::new(on_response));
+            }
+            Err(error) => on_outcomes(self.outcomes_in(Err(error), &open, count, preference)),
+        }
+    }
+
     fn await_leader(&self) -> Ticket<()> {
         match self.destination(Preference::Leader) {
-            Ok(Destination::Local(replica)) => replica.read_barrier(),
+            Ok(Destination::Local(replica)) => {
+                let (completion, ticket) = Completion::ticket();
+                spawn(async move { completion.complete(replica.await_leader().await) });
+                ticket
+            }
             Ok(Destination::Remote(router)) => router.await_leader(),
             Err(_) => Ticket::refused(RefusalReason::Stopped),
         }
@@ -169,7 +267,7 @@ fn replies_in(response: Response) -> Result<Replies, CallError> {
 
 /// Converts the response of one server that has not served a command or a read into an error of the cluster.
 /// If this server cannot serve it, another one may.
-pub(super) const fn error_in(response: &Response) -> CallError {
+const fn error_in(response: &Response) -> CallError {
     use RefusalReason::{NoLeader, NotLeader, ReadTimeout, Stopped, UnknownCommand};
     match *response {
         Response::Refused { reason: NotLeader | Stopped | ReadTimeout, .. } | Response::NoReplica => {

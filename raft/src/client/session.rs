@@ -1,25 +1,18 @@
-//! The client's side of a [session](crate::sessions): one queue with all commands that wait for their
-//! replies.
+//! The client's side of a [session](crate::sessions): the table of the commands in a [queue](super::queue).
 //!
-//! Each command has a sequence number, which it keeps when it is sent again. It goes through these steps:
-//!
-//! 1. It is **ready**, and waits for a session, for room in the window, or until a [batch is
-//!    due](is_batch_due).
-//! 2. It is **in flight**, in one request with the other commands that were ready.
-//! 3. It ends. Or it is **paused**, if there was no reply and another attempt may get one. After the pause,
-//!    it is ready again.
-//!
-//! A refused command that holds up the window [gives up its number](SessionState::unblock_window).
+//! Each command has a sequence number, which it keeps when it is sent again. It is sent when the session is
+//! open, and the window has room for its number. A refused command that holds up the window [gives up its
+//! number](SessionState::unblock_window).
 //!
 //! The first command opens the session. If the cluster has ended the session, the next command opens another
-//! one. No thread runs the queue: the thread that has changed it sends what is due.
+//! one.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     mem,
     pin::Pin,
     sync::{
-        Arc, Weak,
+        Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     task::{Context, Poll, Waker, ready},
@@ -28,61 +21,29 @@ use std::{
 
 use bytes::Bytes;
 
+use super::{connection::Attempt, queue::RequestQueue};
 use crate::{
     client::CallError,
-    env::{
-        Instant, random_u64,
-        sync::{Mutex, MutexGuard, unlocked},
-    },
+    env::{Instant, random_u64},
     node::{
         Outcome, Refusal, RefusalReason, Ticket, UnknownReason,
-        internals::{Completion, ThreadRole, WakeUp},
+        internals::{Completion, WakeUp},
     },
     protocol::{BATCH_BYTES, Replies, Reply, batch_len, is_batch_due},
     sessions::{SessionCommand, SessionId, SessionOptions, SessionRefusal, SessionResponse},
-    task::{block_on_timeout, wake_after},
-    util::{
-        backoff::{Backoff, RETRY_PAUSE},
-        latch::{Latch, LatchGuard},
-    },
+    task::block_on_timeout,
+    util::backoff::RETRY_PAUSE,
 };
-
-/// The first pause if the leader may be transferring its leadership, which takes only two flushes and a few
-/// messages.
-const TRANSFER_PAUSE: Duration = Duration::from_millis(2);
-
-/// How many pauses in a row end early because a leader was elected. A server that has just started refuses
-/// commands although it knows a leader, so without a limit, the attempts would follow each other without any
-/// pause.
-const SHORT_PAUSES_MAX: u8 = 3;
-
-/// How long dropping a [`CloseBarrier`] waits for a cluster that does not answer.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// The way to a group: through a replica in this process, or to another server.
-pub(super) trait Route: Send + Sync {
-    /// Proposes encoded [`SessionCommand`]s. Does not wait.
-    ///
-    /// An error must be [`CallError::Unknown`] unless none of them will ever be applied, because they may be
-    /// sent in another session then.
-    fn propose(&self, commands: Vec<Bytes>, on_replies: OnReplies);
-
-    /// Returns a ticket that is applied as soon as a quorum has confirmed a leader.
-    fn await_leader(&self) -> Ticket<()>;
-
-    /// Returns whether the same command may be accepted later, after it was refused with this error.
-    fn is_retryable(&self, error: &CallError) -> bool;
-}
-
-pub(super) type OnReplies = Box<dyn FnOnce(Result<Replies, CallError>) + Send>;
 
 /// Sends commands so that each is applied at most once. It is closed when this is dropped and its commands
 /// have ended.
-pub(super) struct Session(Arc<SessionQueue>);
+pub(super) struct Session {
+    pub(super) queue: Arc<RequestQueue>,
+}
 
 /// A command whose reply the caller has not collected yet. If this is dropped, the command is not sent again.
 pub(super) struct Call {
-    queue: Arc<SessionQueue>,
+    queue: Arc<RequestQueue>,
     /// See [`Command::sequence`].
     sequence: Arc<AtomicU64>,
     stage: CallState,
@@ -102,16 +63,9 @@ enum CommandResult {
     Refused(CallError, Command),
 }
 
-struct SessionQueue {
-    route: Arc<dyn Route>,
-    options: SessionOptions,
-    /// See [`CloseBarrier`].
-    barrier: Weak<LatchGuard>,
-    state: Mutex<SessionState>,
-}
-
 #[derive(Default)]
-struct SessionState {
+pub(super) struct SessionState {
+    options: SessionOptions,
     /// The session for new commands. The cluster may have ended it without this client's knowledge.
     id: Option<SessionId>,
     is_opening: bool,
@@ -125,13 +79,6 @@ struct SessionState {
     ready: BTreeSet<u64>,
     paused: BTreeSet<u64>,
     in_flight: usize,
-    /// Whether a thread is sending. Only one does, so that the commands keep their order, and so that a
-    /// request which fails at once does not send the next one recursively.
-    is_sending: bool,
-    has_timer: bool,
-    awaits_leader: bool,
-    short_pauses: u8,
-    backoff: Backoff,
 }
 
 /// A command in the queue.
@@ -157,46 +104,29 @@ struct Command {
     is_in_doubt: bool,
 }
 
-/// The end of one request.
-struct Attempt {
-    /// The commands in the request. Empty if it opens a session.
+/// The commands that are sent in one request.
+pub(super) struct CommandBatch {
+    /// Empty if the request opens a session.
     sequences: Vec<u64>,
-    took: Duration,
-    /// Whether waiting may help, if it was refused.
-    is_retryable: bool,
+    pub(super) attempt: Attempt,
+    sent_at: Instant,
 }
 
 impl Session {
-    /// Returns a session, which its first command opens.
-    pub(super) fn new(
-        route: Arc<dyn Route>,
-        options: SessionOptions,
-        barrier: Option<&CloseBarrier>,
-    ) -> Self {
-        let state = Mutex::new(SessionState { next_sequence: 1, ..SessionState::default() });
-        let barrier =
-            barrier.and_then(|barrier| barrier.token.as_ref()).map(Arc::downgrade).unwrap_or_default();
-        Self(Arc::new(SessionQueue { route, options, barrier, state }))
-    }
-
     /// Sends a command, and repeats it until there is a reply. Does not wait.
     pub(super) fn call(&self, payload: Vec<u8>) -> Call {
         let sequence = Arc::default();
-        let ticket = self.0.push(Command {
-            payload,
-            sequence: Arc::clone(&sequence),
-            session: None,
-            is_in_doubt: false,
-        });
-        Call { queue: Arc::clone(&self.0), sequence, stage: CallState::Queued(ticket) }
+        let command = Command { payload, sequence: Arc::clone(&sequence), session: None, is_in_doubt: false };
+        let ticket = push(&self.queue, command);
+        Call { queue: Arc::clone(&self.queue), sequence, stage: CallState::Queued(ticket) }
     }
 }
 
 impl Drop for Session {
     fn drop(&mut self) {
-        let mut state = self.0.state.lock();
-        state.is_dropped = true;
-        self.0.send_due(state);
+        let mut state = self.queue.state.lock();
+        state.session.is_dropped = true;
+        self.queue.send_due(state);
     }
 }
 
@@ -207,11 +137,13 @@ impl Call {
         if let Poll::Ready(result) = self.poll(&mut Context::from_waker(Waker::noop())) {
             return result;
         }
-        if let Some(slot) = self.queue.state.lock().slots.get_mut(&self.sequence.load(Relaxed)) {
+        if let Some(slot) = self.queue.state.lock().session.slots.get_mut(&self.sequence.load(Relaxed)) {
             slot.wait = Some((Instant::now(), timeout));
         }
         block_on_timeout(std::future::poll_fn(|context| self.poll(context)), timeout).unwrap_or_else(|| {
-            self.queue.on_timeout(&self.sequence);
+            let mut state = self.queue.state.lock();
+            state.session.on_timeout(self.sequence.load(Relaxed));
+            self.queue.send_due(state);
             let Poll::Ready(result) = self.poll(&mut Context::from_waker(Waker::noop())) else {
                 return Err(CallError::TimedOut);
             };
@@ -230,7 +162,7 @@ impl Call {
                         sequence: Arc::clone(&self.sequence),
                         ..*command
                     };
-                    self.stage = CallState::Queued(self.queue.push(command));
+                    self.stage = CallState::Queued(push(&self.queue, command));
                     continue;
                 }
             };
@@ -257,13 +189,33 @@ impl Drop for Call {
     fn drop(&mut self) {
         let CallState::Queued(_) = self.stage else { return };
         let mut state = self.queue.state.lock();
+        let session = &mut state.session;
         let sequence = self.sequence.load(Relaxed);
-        let is_beyond_window = sequence >= state.window_end(self.queue.options);
-        if state.paused.remove(&sequence) || (is_beyond_window && state.ready.remove(&sequence)) {
-            state.slots.remove(&sequence);
+        let is_beyond_window = sequence >= session.window_end();
+        if session.paused.remove(&sequence) || (is_beyond_window && session.ready.remove(&sequence)) {
+            session.slots.remove(&sequence);
             self.queue.send_due(state);
         }
     }
+}
+
+/// Adds a command to a queue.
+fn push(queue: &Arc<RequestQueue>, command: Command) -> Ticket<CommandResult> {
+    let (caller, ticket) = Completion::ticket();
+    let mut state = queue.state.lock();
+    if state.session.slots.is_empty() {
+        state.reset_backoff();
+    }
+    let session = &mut state.session;
+    // Only with the same number do the servers recognize a command that they may have applied.
+    let sequence =
+        if command.is_in_doubt { command.sequence.load(Relaxed) } else { session.assign_sequence(&command) };
+    session
+        .slots
+        .insert(sequence, QueuedCommand { command, caller, refusal: None, wait: None, is_alone: false });
+    session.ready.insert(sequence);
+    queue.send_due(state);
+    ticket
 }
 
 /// Returns the error for a command that is refused, after an earlier attempt may have been applied.
@@ -286,132 +238,31 @@ fn may_concern_one(refusal: &CallError) -> bool {
         || matches!(refusal, CallError::Forbidden { .. })
 }
 
-impl SessionQueue {
-    /// Adds a command.
-    fn push(self: &Arc<Self>, command: Command) -> Ticket<CommandResult> {
-        let (caller, ticket) = Completion::ticket();
-        let mut state = self.state.lock();
-        if state.slots.is_empty() {
-            state.reset_pauses();
-        }
-        // Only with the same number do the servers recognize a command that they may have applied.
-        let sequence = if command.is_in_doubt {
-            command.sequence.load(Relaxed)
-        } else {
-            state.assign_sequence(&command)
-        };
-        state
-            .slots
-            .insert(sequence, QueuedCommand { command, caller, refusal: None, wait: None, is_alone: false });
-        state.ready.insert(sequence);
-        self.send_due(state);
-        ticket
-    }
-
-    /// Sends the requests that are due, begins a pause if commands need one, and closes the session if it is
-    /// no longer used.
-    fn send_due(self: &Arc<Self>, mut state: MutexGuard<'_, SessionState>) {
-        while let Some(caller) = state.unblock_window(self.options) {
-            unlocked(&mut state, || drop(caller));
-        }
-        if !mem::replace(&mut state.is_sending, true) {
-            while let Some((sequences, commands)) = state.take_request(self.options) {
-                unlocked(&mut state, || self.send(sequences, commands));
-            }
-            state.is_sending = false;
-        }
-        let is_unused = state.is_dropped && state.slots.is_empty();
-        if let Some(id) = state.id.take_if(|_| is_unused) {
-            drop(state);
-            // If this is lost, the session ends after its timeout.
-            let barrier = self.barrier.upgrade();
-            self.route.propose(vec![SessionCommand::Close(id).encode()], Box::new(|_| drop(barrier)));
-        } else if !state.paused.is_empty() && !mem::replace(&mut state.has_timer, true) {
-            let length = state.backoff.next();
-            drop(state);
-            let queue = Arc::clone(self);
-            let end = Instant::now() + length;
-            wake_after(length, move || queue.on_pause_end(end));
-        }
-    }
-
-    /// Ends a pause.
-    fn on_pause_end(self: &Arc<Self>, end: Instant) {
-        let mut state = self.state.lock();
-        state.has_timer = false;
-        // Otherwise the system cannot start the timer's thread. The next change of the queue tries again.
-        if Instant::now() >= end {
-            state.end_pause();
-            self.send_due(state);
-        }
-    }
-
-    fn send(self: &Arc<Self>, sequences: Vec<u64>, commands: Vec<Bytes>) {
-        let queue = Arc::clone(self);
-        let begin = Instant::now();
-        let on_replies = move |outcome: Result<_, _>| {
-            let is_retryable = outcome.as_ref().is_err_and(|error| queue.route.is_retryable(error));
-            queue.on_outcome(&Attempt { sequences, took: begin.elapsed(), is_retryable }, outcome);
-        };
-        self.route.propose(commands, Box::new(on_replies));
-    }
-
-    fn on_outcome(self: &Arc<Self>, attempt: &Attempt, outcome: Result<Replies, CallError>) {
-        let lacks_leader = outcome.as_ref().is_err_and(|error| {
-            *error == CallError::UNANSWERED || error.refusal_reason() == Some(RefusalReason::NoLeader)
-        });
-        let mut state = self.state.lock();
-        let callers = state.on_outcome(attempt, outcome, self.options);
-        let awaits_leader = lacks_leader
-            && state.short_pauses < SHORT_PAUSES_MAX
-            && !mem::replace(&mut state.awaits_leader, true);
-        self.send_due(state);
-        // All tickets are filled before any thread is woken, so a caller that waits for many replies finds
-        // all of them.
-        drop(callers);
-        if awaits_leader {
-            let queue = Arc::downgrade(self);
-            let elected = self.route.await_leader();
-            elected.on_done(move |elected| {
-                if let Some(queue) = queue.upgrade() {
-                    queue.on_leader(&elected);
-                }
-            });
-        }
-    }
-
-    fn on_leader(self: &Arc<Self>, elected: &Outcome<()>) {
-        let mut state = self.state.lock();
-        state.awaits_leader = false;
-        if *elected == Outcome::Applied(()) {
-            state.short_pauses += 1;
-            state.end_pause();
-            self.send_due(state);
-        }
-    }
-
-    /// Takes a command out of the queue if it is certain that it has not been applied.
-    fn on_timeout(self: &Arc<Self>, sequence: &AtomicU64) {
-        let mut state = self.state.lock();
-        let sequence = sequence.load(Relaxed);
-        let Some(slot) = state.slots.get_mut(&sequence) else { return };
-        slot.wait = None;
-        if let Some((refusal, _)) = slot.refusal.clone()
-            && !slot.command.is_in_doubt
-            && (state.paused.remove(&sequence) || state.ready.remove(&sequence))
-        {
-            drop(state.end(sequence, |command| CommandResult::Refused(refusal, command)));
-            self.send_due(state);
-        }
-    }
+/// Returns whether a request for these commands is the first attempt of one of them.
+fn attempt_of<'a>(mut slots: impl Iterator<Item = &'a QueuedCommand>) -> Attempt {
+    let is_new = slots.any(|slot| slot.refusal.is_none() && !slot.command.is_in_doubt);
+    if is_new { Attempt::First } else { Attempt::Retry }
 }
 
 impl SessionState {
+    pub(super) fn new(options: SessionOptions) -> Self {
+        Self { options, next_sequence: 1, ..Self::default() }
+    }
+
+    pub(super) fn has_paused(&self) -> bool {
+        !self.paused.is_empty()
+    }
+
+    /// Returns the session that must be closed, because no command can use it any more.
+    pub(super) fn take_unused(&mut self) -> Option<SessionId> {
+        if self.is_dropped && self.slots.is_empty() { self.id.take() } else { None }
+    }
+
     /// Returns the first sequence number after the window.
-    fn window_end(&self, options: SessionOptions) -> u64 {
+    fn window_end(&self) -> u64 {
         self.slots
             .first_key_value()
-            .map_or(u64::MAX, |(first, _)| first.saturating_add(options.window.max(1)))
+            .map_or(u64::MAX, |(first, _)| first.saturating_add(self.options.window.max(1)))
     }
 
     /// Gives the next sequence number to a command that has certainly not been applied.
@@ -425,13 +276,13 @@ impl SessionState {
     /// Moves refused commands from the front of the window to the end of the queue, while others wait for
     /// room. A command that may have been applied cannot get another number. It ends with an unknown outcome
     /// instead, and this returns its caller.
-    fn unblock_window(&mut self, options: SessionOptions) -> Option<WakeUp> {
-        while *self.ready.last()? >= self.window_end(options) {
+    pub(super) fn unblock_window(&mut self) -> Option<WakeUp> {
+        while *self.ready.last()? >= self.window_end() {
             let (&first, slot) = self.slots.first_key_value()?;
             let (refusal, _) = slot.refusal.clone()?;
             // If the cluster refuses all commands, the window must still limit how many are sent.
-            let remaining = self.slots.range(..self.window_end(options)).count() as u64;
-            let is_overtaken = remaining <= options.window / 2 && !slot.command.is_in_doubt;
+            let remaining = self.slots.range(..self.window_end()).count() as u64;
+            let is_overtaken = remaining <= self.options.window / 2 && !slot.command.is_in_doubt;
             if !(may_concern_one(&refusal) || is_overtaken) || !self.paused.remove(&first) {
                 break;
             }
@@ -446,18 +297,22 @@ impl SessionState {
         None
     }
 
-    /// Returns the next request, with the sequence numbers of its commands, if one is due.
-    fn take_request(&mut self, options: SessionOptions) -> Option<(Vec<u64>, Vec<Bytes>)> {
+    /// Returns the next batch and its encoded commands, if one is due.
+    pub(super) fn take_batch(&mut self) -> Option<(CommandBatch, Vec<Bytes>)> {
         let first_outstanding = *self.slots.first_key_value()?.0;
-        let window = ..self.window_end(options);
+        let window = ..self.window_end();
         let mut ready = self.ready.range(window).filter_map(|sequence| self.slots.get(sequence)).peekable();
         let first = *ready.peek()?;
         if first.command.session.or(self.id).is_none() {
-            if mem::replace(&mut self.is_opening, true) {
+            if self.is_opening {
                 return None;
             }
+            self.is_opening = true;
             let nonce = *self.nonce.get_or_insert_with(random_u64);
-            return Some((Vec::new(), vec![SessionCommand::Open { nonce, options }.encode()]));
+            let open = SessionCommand::Open { nonce, options: self.options };
+            let batch =
+                CommandBatch { sequences: Vec::new(), attempt: attempt_of(ready), sent_at: Instant::now() };
+            return Some((batch, vec![open.encode()]));
         }
         if !is_batch_due(self.ready.len(), first.command.payload.len(), self.in_flight) {
             return None;
@@ -474,30 +329,30 @@ impl SessionState {
             sequences.push(sequence);
         }
         self.in_flight += count;
-        Some((sequences, commands))
+        let slots = sequences.iter().filter_map(|sequence| self.slots.get(sequence));
+        let attempt = attempt_of(slots);
+        Some((CommandBatch { sequences, attempt, sent_at: Instant::now() }, commands))
     }
 
-    /// Handles the outcome of a request. Returns the callers to wake.
-    fn on_outcome(
+    /// Handles the outcome of a request. `is_retryable` says whether waiting may help, if it was refused.
+    /// Returns the callers to wake.
+    pub(super) fn on_outcome(
         &mut self,
-        attempt: &Attempt,
+        batch: &CommandBatch,
         outcome: Result<Replies, CallError>,
-        options: SessionOptions,
+        is_retryable: bool,
     ) -> Vec<WakeUp> {
-        if attempt.sequences.is_empty() {
-            return self.on_opened(attempt, outcome, options);
+        if batch.sequences.is_empty() {
+            return self.on_opened(batch, outcome, is_retryable);
         }
-        self.in_flight -= attempt.sequences.len();
-        let sequences = attempt.sequences.iter().copied();
+        self.in_flight -= batch.sequences.len();
+        let sequences = batch.sequences.iter().copied();
         match outcome {
-            Err(refusal) if !refusal.may_have_taken_effect() => {
-                sequences.filter_map(|sequence| self.on_refusal(sequence, refusal.clone(), attempt)).collect()
-            }
+            Err(refusal) if !refusal.may_have_taken_effect() => sequences
+                .filter_map(|sequence| self.on_refusal(sequence, refusal.clone(), batch, is_retryable))
+                .collect(),
             outcome => {
                 let mut responses = outcome.unwrap_or_default().into_iter();
-                if self.paused.is_empty() && responses.as_slice().iter().any(Option::is_some) {
-                    self.reset_pauses();
-                }
                 sequences
                     .filter_map(|sequence| self.on_response(sequence, responses.next().flatten()))
                     .collect()
@@ -508,9 +363,9 @@ impl SessionState {
     /// If no session was opened, that counts as an attempt of the commands that have waited for it.
     fn on_opened(
         &mut self,
-        attempt: &Attempt,
+        batch: &CommandBatch,
         outcome: Result<Replies, CallError>,
-        options: SessionOptions,
+        is_retryable: bool,
     ) -> Vec<WakeUp> {
         self.is_opening = false;
         let (refusal, is_retryable) = match outcome.map(|mut responses| responses.pop().flatten()) {
@@ -519,30 +374,32 @@ impl SessionState {
                 self.nonce = None;
                 return Vec::new();
             }
-            Err(refusal) if !refusal.may_have_taken_effect() => (refusal, attempt.is_retryable),
+            Err(refusal) if !refusal.may_have_taken_effect() => (refusal, is_retryable),
             // The session may have been opened. The next attempt replaces it.
             _ => (CallError::Unreachable("the request to open a session has got no answer".into()), true),
         };
-        let later = self.ready.split_off(&self.window_end(options));
-        let attempt = Attempt { sequences: Vec::new(), is_retryable, ..*attempt };
+        let later = self.ready.split_off(&self.window_end());
         let waiting = mem::replace(&mut self.ready, later).into_iter();
-        waiting.filter_map(|sequence| self.on_refusal(sequence, refusal.clone(), &attempt)).collect()
+        waiting
+            .filter_map(|sequence| self.on_refusal(sequence, refusal.clone(), batch, is_retryable))
+            .collect()
     }
 
-    fn on_refusal(&mut self, sequence: u64, refusal: CallError, attempt: &Attempt) -> Option<WakeUp> {
-        use RefusalReason::{RefusedByLeader, TransferringLeadership};
+    fn on_refusal(
+        &mut self,
+        sequence: u64,
+        refusal: CallError,
+        batch: &CommandBatch,
+        is_retryable: bool,
+    ) -> Option<WakeUp> {
         let slot = self.slots.get_mut(&sequence)?;
-        let reason = refusal.refusal_reason();
-        let is_refused_again = reason == Some(RefusedByLeader) && slot.refusal.is_some();
-        if attempt.sequences.len() > 1 && (may_concern_one(&refusal) || is_refused_again) {
+        let is_refused_again =
+            refusal.refusal_reason() == Some(RefusalReason::RefusedByLeader) && slot.refusal.is_some();
+        if batch.sequences.len() > 1 && (may_concern_one(&refusal) || is_refused_again) {
             slot.is_alone = true;
             self.ready.insert(sequence);
-        } else if attempt.is_retryable {
-            // A follower does not learn why its leader has refused a command.
-            let may_transfer = matches!(reason, Some(TransferringLeadership | RefusedByLeader));
-            if slot.refusal.replace((refusal, attempt.took)).is_none() && may_transfer && !self.has_timer {
-                self.backoff.restart_at(TRANSFER_PAUSE);
-            }
+        } else if is_retryable {
+            slot.refusal = Some((refusal, batch.sent_at.elapsed()));
             self.paused.insert(sequence);
         } else {
             return self.end(sequence, |command| CommandResult::Refused(refusal, command));
@@ -563,8 +420,10 @@ impl SessionState {
                 Some(Err(CallError::UNDECIDED))
             }
             Some(SessionResponse::Refused(Expired)) => {
-                let ended = command.session.take();
-                self.id.take_if(|id| Some(*id) == ended);
+                if self.id == command.session {
+                    self.id = None;
+                }
+                command.session = None;
                 None
             }
             Some(SessionResponse::Refused(WindowFull)) => None,
@@ -582,6 +441,18 @@ impl SessionState {
         self.end(sequence, |_| CommandResult::Final(end))
     }
 
+    /// Takes a command out of the queue if it is certain that it has not been applied. Its caller is awake.
+    fn on_timeout(&mut self, sequence: u64) {
+        let Some(slot) = self.slots.get_mut(&sequence) else { return };
+        slot.wait = None;
+        if let Some((refusal, _)) = slot.refusal.clone()
+            && !slot.command.is_in_doubt
+            && (self.paused.remove(&sequence) || self.ready.remove(&sequence))
+        {
+            drop(self.end(sequence, |command| CommandResult::Refused(refusal, command)));
+        }
+    }
+
     /// Takes a command out of the queue, and tells its caller.
     fn end(&mut self, sequence: u64, end: impl FnOnce(Command) -> CommandResult) -> Option<WakeUp> {
         let QueuedCommand { command, caller, .. } = self.slots.remove(&sequence)?;
@@ -589,7 +460,7 @@ impl SessionState {
     }
 
     /// Makes the paused commands ready, except those for which nobody waits any more.
-    fn end_pause(&mut self) {
+    pub(super) fn resume(&mut self) {
         for sequence in mem::take(&mut self.paused) {
             let Some(QueuedCommand { command, caller, refusal, wait, .. }) = self.slots.get(&sequence) else {
                 continue;
@@ -605,36 +476,6 @@ impl SessionState {
             } else {
                 self.ready.insert(sequence);
             }
-        }
-    }
-
-    fn reset_pauses(&mut self) {
-        self.backoff.reset();
-        self.short_pauses = 0;
-    }
-}
-
-/// When this is dropped, it waits until the cluster has answered the requests that close its sessions.
-/// Without it, a process that exits right after its last call would leave its sessions open.
-pub(super) struct CloseBarrier {
-    /// Each of these requests holds a reference.
-    token: Option<Arc<LatchGuard>>,
-    ended: Latch,
-}
-
-impl CloseBarrier {
-    pub(super) fn new() -> Self {
-        let (token, ended) = LatchGuard::new();
-        Self { token: Some(Arc::new(token)), ended }
-    }
-}
-
-impl Drop for CloseBarrier {
-    fn drop(&mut self) {
-        self.token = None;
-        // A closure of the user may own a client, and be dropped by a thread of its node.
-        if !ThreadRole::is_any() {
-            self.ended.wait(CLOSE_TIMEOUT);
         }
     }
 }

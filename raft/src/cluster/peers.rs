@@ -37,7 +37,7 @@ impl Peers {
     ) -> Self {
         let cache = Arc::clone(metadata);
         let others = move || {
-            let mut addresses = cache.latest_addresses();
+            let mut addresses = cache.known_addresses();
             addresses.remove(&cache.server);
             addresses.into_values().collect()
         };

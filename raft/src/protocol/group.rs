@@ -19,8 +19,8 @@ pub(crate) enum GroupRequest {
     Read { reads: Batch<Read>, consistency: Consistency, in_background: bool },
     /// Asks where the group runs. Every member of the cluster responds at once, with a [`Topology`].
     Topology,
-    /// Like `Topology`, but a replica responds only when a quorum has confirmed a leader, or after two
-    /// seconds. So during an election, the client learns the result as soon as there is one.
+    /// Like `Topology`, but a replica responds only when a quorum has confirmed or elected a leader, or after
+    /// two seconds. So during an election, the client learns the result as soon as there is one.
     AwaitLeader,
 }
 

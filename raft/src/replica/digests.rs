@@ -199,13 +199,12 @@ impl Digests {
             let begin = Instant::now();
             let digest = catch_unwind(AssertUnwindSafe(|| (state_type.digest)(&*view?)));
             let result = match digest.unwrap_or_else(|_| Err("it has panicked".into())) {
-                Ok(Some(digest)) => Ok(StateHash {
+                Ok(digest) => Ok(digest.map(|digest| StateHash {
                     value: digest.value(),
                     program: digests.executable ^ u64::from(checksum(0, state_type.name.as_bytes())),
                     version: state_type.version,
                     layout: digest.layout(),
-                }),
-                Ok(None) => Err(NO_DIGEST.to_owned()),
+                })),
                 Err(error) => Err(format!("its digest has failed ({error})")),
             };
             digests.finish(group, index, result, viewing + begin.elapsed());
@@ -215,7 +214,14 @@ impl Digests {
         }
     }
 
-    fn finish(&self, group: GroupId, index: LogIndex, result: Result<StateHash, String>, took: Duration) {
+    /// Records the hash of a state, which is `None` if the state supplies no digest.
+    fn finish(
+        &self,
+        group: GroupId,
+        index: LogIndex,
+        result: Result<Option<StateHash>, String>,
+        took: Duration,
+    ) {
         let State { digests, computing, fresh, pause_end, without_digest, .. } = &mut *self.state.lock();
         *pause_end = self.after(took.saturating_mul(PAUSE_FACTOR).min(PAUSE_MAX)).max(*pause_end);
         if let Some(position) = computing.iter().position(|(other, _)| *other == group) {
@@ -227,12 +233,12 @@ impl Digests {
         else {
             return;
         };
-        if result.as_ref().is_err_and(|reason| reason == NO_DIGEST) {
+        if matches!(result, Ok(None)) {
             without_digest.insert(group);
         } else {
             without_digest.remove(&group);
         }
-        digest.result = Some(result);
+        digest.result = Some(result.and_then(|hash| hash.ok_or_else(|| NO_DIGEST.to_owned())));
         if !fresh.contains(&group) {
             fresh.push_back(group);
         }
@@ -257,11 +263,11 @@ mod tests {
     #[test]
     fn a_digest_that_takes_long_delays_the_next_comparison() {
         let digests = Digests::new(Some(Duration::ZERO));
-        digests.finish(GROUP, LogIndex(1), Ok(StateHash::default()), Duration::from_secs(3));
+        digests.finish(GROUP, LogIndex(1), Ok(Some(StateHash::default())), Duration::from_secs(3));
         digests.on_changed(GROUP);
         assert_eq!(digests.take_due(|_| true), None);
         assert!(digests.state.lock().pause_end >= 600_000);
-        digests.finish(GROUP, LogIndex(2), Ok(StateHash::default()), PAUSE_MAX);
+        digests.finish(GROUP, LogIndex(2), Ok(Some(StateHash::default())), PAUSE_MAX);
         assert!(digests.state.lock().pause_end <= digests.after(PAUSE_MAX));
     }
 

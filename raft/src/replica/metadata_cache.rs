@@ -195,7 +195,7 @@ impl MetadataCache {
             Outcome::Applied(result) => Ok(result),
             Outcome::Refused(Refusal { reason, leader }) => Err(Rejection::Refused {
                 reason,
-                redirect: leader.and_then(|leader| self.address_of(ServerId::of(leader))),
+                redirect: leader.and_then(|leader| known_address(self.address_of(ServerId::of(leader))?)),
             }),
             Outcome::Unknown(_) => Err(Rejection::Unknown),
         }
@@ -330,6 +330,12 @@ impl MetadataCache {
     /// Returns the address book. Unlike the table, it is never older than the start of this server.
     pub(crate) fn latest_addresses(&self) -> BTreeMap<ServerId, String> {
         self.book.lock().clone()
+    }
+
+    /// Returns the [latest addresses](Self::latest_addresses) of the servers that have one.
+    pub(crate) fn known_addresses(&self) -> BTreeMap<ServerId, String> {
+        let addresses = self.latest_addresses().into_iter();
+        addresses.filter_map(|(server, address)| Some((server, known_address(address)?))).collect()
     }
 
     /// Returns the [latest addresses](Self::latest_addresses) for a status or a manifest.

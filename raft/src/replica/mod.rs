@@ -121,6 +121,14 @@ impl Replica {
         self.node.query_at(ReplicaQuery(Box::new(|_, _| {})), Consistency::Linearizable)
     }
 
+    /// Waits until a quorum has confirmed the leader, or has elected another one. A new leader accepts commands
+    /// at once, but confirms a read only when it has committed an entry.
+    pub(crate) async fn await_leader(&self) -> Outcome<()> {
+        let elected = self.node.next_leader();
+        let confirmed = until(async { drop(elected.await) }, self.read_barrier()).await;
+        confirmed.unwrap_or(Outcome::Applied(()))
+    }
+
     /// Waits until the replica has applied what it knows to be committed. This needs no leader.
     pub(crate) fn local_barrier(&self) -> Ticket<()> {
         self.barrier_at(self.node.status().core.hard_state.commit)
@@ -137,7 +145,7 @@ impl Replica {
     pub(crate) async fn wait_until<T: Send + 'static>(
         &self,
         mut options: ReadOptions,
-        check: Arc<impl Fn(&dyn Any) -> Option<T> + Send + Sync + 'static>,
+        check: Arc<impl Fn(&dyn Any) -> Option<T> + Send + Sync + ?Sized + 'static>,
         limit: Duration,
         on_waiting: impl Fn(),
     ) -> Outcome<Option<Result<T, ReadFailure>>> {
@@ -164,25 +172,6 @@ impl Replica {
                 None => return Outcome::Applied(None),
             }
         }
-    }
-
-    /// Serves a read for a caller in this process. Returns the result, and an index of the log after which
-    /// the state contained no command.
-    pub(crate) async fn serve(&self, read: Read, options: ReadOptions) -> Outcome<(ReadResult, u64)> {
-        let is_watch = matches!(read, Read::Watch { .. });
-        let evaluate = self.evaluator(read, usize::MAX);
-        let outcome = if is_watch {
-            let check = move |state: &dyn Any| {
-                Some(evaluate(state)).filter(|result| *result != ReadResult::Unchanged)
-            };
-            self.wait_until(options, Arc::new(check), Read::WATCH_TIMEOUT, || {}).await
-        } else {
-            self.run_read(options, None, evaluate).await.map(Some)
-        };
-        outcome.map(|result| {
-            let result = result.map_or(ReadResult::Unchanged, |result| result.unwrap_or_else(Into::into));
-            (result, self.node.last_applied().0)
-        })
     }
 
     /// Returns the function that answers a read from a state. It gives up on a value of much more than

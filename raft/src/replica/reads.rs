@@ -48,6 +48,13 @@ pub(crate) struct ReadOptions {
     pub(crate) in_background: bool,
 }
 
+impl ReadOptions {
+    /// Returns whether a leader must confirm that the state is current.
+    pub(crate) const fn needs_leader(self) -> bool {
+        matches!(self.consistency, Consistency::Linearizable | Consistency::Lease)
+    }
+}
+
 /// Why a read that has reached the state has no result.
 pub(crate) enum ReadFailure {
     /// The user's code has panicked with this payload.

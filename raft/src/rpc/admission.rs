@@ -46,6 +46,9 @@ const READS_MAX: usize = 2_048;
 /// A lane that was not used for this number of ticks (10 s) is forgotten.
 const IDLE_TICKS: u64 = 40;
 
+/// When a request has waited in its lane for this number of ticks (3 s), all that wait there [expire](Permit::is_expired).
+const EXPIRY_TICKS: u64 = 12;
+
 /// A request that has waited in its lane for this number of ticks (5 s) is a sign of overload.
 const OVERLOAD_TICKS: u64 = 20;
 
@@ -118,6 +121,8 @@ pub(super) struct Lanes<T> {
 
 struct Lane<T> {
     queue: VecDeque<Waiting<T>>,
+    /// How many of the first requests in `queue` have expired.
+    expired: usize,
     in_flight: Arc<Account>,
     window: Arc<Window>,
     /// The last tick in which it had a request.
@@ -140,6 +145,9 @@ pub(crate) struct Permit {
     pub(super) window: Arc<Window>,
     /// Whether its lane had nothing in flight when it began.
     pub(super) is_first: bool,
+    /// Whether it, or a request before it, has waited too long. A read is refused then, because its caller may
+    /// have given up. The whole lane expires together, so that the client sends the rest again in their order.
+    pub(super) is_expired: bool,
     pub(super) request: Arc<Charge>,
     replies: Mutex<Charge>,
     /// Decides the race between a read that begins (`true`) and its cancellation.
@@ -191,7 +199,7 @@ impl AdmissionControl {
         let window = windows.get(&id).and_then(Weak::upgrade).unwrap_or_default();
         windows.insert(id, Arc::downgrade(&window));
         let in_flight = Account::new(Arc::clone(&window.in_flight), 0);
-        Lane { queue: VecDeque::new(), in_flight, window, used_at: 0 }
+        Lane { queue: VecDeque::new(), expired: 0, in_flight, window, used_at: 0 }
     }
 }
 
@@ -277,12 +285,17 @@ impl<T> Lanes<T> {
         self.backlogged.rotate_left(turn);
         let id = self.backlogged.pop_front()?;
         let lane = self.lanes.get_mut(&id)?;
-        let Waiting { request, count, bytes, .. } = lane.queue.pop_front()?;
+        let Waiting { request, count, bytes, since } = lane.queue.pop_front()?;
+        let is_expired = lane.expired > 0 || self.ticks >= since + EXPIRY_TICKS;
+        if is_expired {
+            lane.expired = lane.expired.checked_sub(1).unwrap_or(lane.queue.len());
+        }
         if !lane.queue.is_empty() {
             self.backlogged.push_back(id);
         }
         let permit = Permit {
             is_first: lane.in_flight.held() == 0,
+            is_expired,
             _place: lane.in_flight.charge(count),
             window: Arc::clone(&lane.window),
             replies: Mutex::new(bytes.account.charge(0)),

@@ -47,8 +47,8 @@ const NO_LEADER_TIMEOUT: Duration = Duration::from_millis(200);
 /// their timeouts.
 const BACKLOG_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The reads of a batch run one after the other without a break. After this time, the rest is left for the
-/// next request.
+/// The reads of a batch run one after the other without a break. After this time, the client must send the
+/// rest again, each in a request of its own.
 const BATCH_TIME: Duration = Duration::from_millis(5);
 
 /// The longest time for which a server holds back its response to [`GroupRequest::AwaitLeader`].
@@ -71,8 +71,11 @@ pub(super) fn serve(
         (GroupRequest::AwaitLeader, Some(replica)) => {
             let replicas = Arc::clone(replicas);
             NextStep::queued((group, RequestKind::Lookup), 1, move |_| async move {
-                let _confirmed = timeout(LEADER_TIMEOUT, replica.read_barrier()).await;
-                NextStep::Ready(Response::Topology(replicas.topology(group)))
+                let outcome = timeout(LEADER_TIMEOUT, replica.await_leader()).await;
+                let mut topology = replicas.topology(group);
+                // For example, a leader that is stopping must not end the client's wait for its successor.
+                topology.leads &= outcome == Some(Outcome::Applied(()));
+                NextStep::Ready(Response::Topology(topology))
             })
         }
         (request @ (GroupRequest::Propose(_) | GroupRequest::Read { .. }), None) => {
@@ -138,14 +141,11 @@ async fn propose(
 impl PendingRead {
     fn queue(self) -> NextStep {
         let kind = if self.watch_end.is_some() { RequestKind::Watch } else { RequestKind::Read };
-        let queued = Instant::now();
-        NextStep::queued((self.replica.group, kind), self.reads.len(), move |permit| {
-            self.attempt(queued, permit)
-        })
+        NextStep::queued((self.replica.group, kind), self.reads.len(), |permit| self.attempt(permit))
     }
 
-    async fn attempt(mut self, queued: Instant, permit: Arc<Permit>) -> NextStep {
-        if queued.elapsed() >= READ_START_TIMEOUT {
+    async fn attempt(mut self, permit: Arc<Permit>) -> NextStep {
+        if permit.is_expired {
             return NextStep::Ready(busy(&permit));
         }
         let Self { replica, max_bytes, .. } = &self;
@@ -161,7 +161,7 @@ impl PendingRead {
             let permit = own.upgrade().filter(|permit| permit.begin_read() && is_due(permit));
             permit.map_or(Vec::new(), |permit| evaluate(&reads, state, &permit, max_bytes))
         };
-        let cancelled = cancel_if_late(replica, self.options.consistency, &permit);
+        let cancelled = cancel_if_late(replica, self.options, &permit);
         let results = match until(cancelled, replica.run_read(self.options, watcher, run)).await {
             Some(Outcome::Applied(results)) => results.unwrap_or_else(|failure| vec![failure.into()]),
             Some(refused) => return self.reject(refused),
@@ -199,8 +199,7 @@ impl PendingRead {
 
 /// Cancels a read that has not begun in time, and is ready then. This needs no timer, because the connection
 /// polls its requests in each tick.
-fn cancel_if_late(replica: &Replica, consistency: Consistency, permit: &Permit) -> impl Future<Output = ()> {
-    let needs_leader = matches!(consistency, Consistency::Linearizable | Consistency::Lease);
+fn cancel_if_late(replica: &Replica, options: ReadOptions, permit: &Permit) -> impl Future<Output = ()> {
     let begun = Instant::now();
     // When the timeout begins, and the last entry that the replica had applied then.
     let mut since = begun;
@@ -208,7 +207,7 @@ fn cancel_if_late(replica: &Replica, consistency: Consistency, permit: &Permit) 
     // The commit index soon after the read has arrived. The read waits for these entries.
     let mut backlog = None;
     let mut is_late = move || {
-        if needs_leader && begun.elapsed() >= NO_LEADER_TIMEOUT {
+        if options.needs_leader() && begun.elapsed() >= NO_LEADER_TIMEOUT {
             let core = replica.node.status().core;
             let applied = replica.node.last_applied();
             let Some(leader) = core.leader else { return true };

@@ -60,7 +60,7 @@ impl Service for RpcService {
     }
 
     fn members(&self) -> Vec<String> {
-        self.replicas.metadata.latest_addresses().into_values().collect()
+        self.replicas.metadata.known_addresses().into_values().collect()
     }
 
     fn serve(&self, request: Request) -> NextStep {

@@ -1,6 +1,7 @@
-//! What the library needs to use futures without an async runtime: timers, and a way for a thread to wait for
-//! a future.
+//! What the library needs to use futures without an async runtime: timers, a way for a thread to wait for
+//! a future, and one to run a future without a thread.
 
+mod spawn;
 mod timer;
 
 use std::{
@@ -11,7 +12,10 @@ use std::{
     time::Duration,
 };
 
-pub(crate) use self::timer::{Sleep, sleep, wake_after};
+pub(crate) use self::{
+    spawn::{Task, spawn},
+    timer::{Sleep, sleep, wake_after},
+};
 use crate::env::{Instant, thread};
 
 pub(crate) type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;

@@ -80,7 +80,7 @@ impl Target {
         let server = builder.start(()).expect("a server");
         let address = server.server_status().address.expect("it listens");
         let client = Client::builder([&address]).timeout(TIMEOUT);
-        let bystander = secret.into_iter().fold(client, |client, secret| client.secret(secret)).connect();
+        let bystander = secret.into_iter().fold(client, |client, secret| client.secret(secret)).build();
         Self { bystander, server, address, has_secret, _directory: directory }
     }
 }

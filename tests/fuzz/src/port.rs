@@ -75,7 +75,7 @@ impl Port {
         group.with_timeout(TIMEOUT).call(None).expect("the group applies commands");
         server.call(None).expect("the server applies commands");
         let address = server.server_status().address.expect("it listens");
-        let bystander = Client::builder([&address]).secret(of_client.clone()).timeout(TIMEOUT).connect();
+        let bystander = Client::builder([&address]).secret(of_client.clone()).timeout(TIMEOUT).build();
         let credential = TcpOptions { secret: Some(of_client), timeout: TIMEOUT, ..TcpOptions::default() };
         let protected = protected(&server);
         Self { bystander, server, address, credential, started, protected, _directory: directory }

@@ -23,7 +23,7 @@ pub(crate) struct Groups(Vec<Group<Registers>>);
 impl Groups {
     /// Creates clients for a cluster of these servers, with this number of groups. No call takes longer than `timeout`.
     pub(crate) fn connect(servers: &[String], groups: u64, timeout: Duration) -> Self {
-        let first = Client::<Registers>::builder(servers).timeout(timeout).connect();
+        let first = Client::<Registers>::builder(servers).timeout(timeout).build();
         let others: Vec<_> = (1..=groups).map(|group| first.group(group_name(group))).collect();
         Self(iter::once(Group::clone(&first)).chain(others).collect())
     }
@@ -120,7 +120,9 @@ impl Worker {
 fn outcome(result: Result<u64, CallError>) -> Result<Outcome, CallError> {
     match result {
         Ok(number) => Ok(Outcome::Answered(number)),
-        Err(CallError::Refused(_) | CallError::Unreachable(_)) => Ok(Outcome::Refused),
+        Err(CallError::Refused(_) | CallError::Unreachable(_) | CallError::ReadTimedOut(_)) => {
+            Ok(Outcome::Refused)
+        }
         Err(CallError::TimedOut | CallError::Unknown(_)) => Ok(Outcome::Unknown),
         Err(error) => Err(error),
     }

@@ -89,11 +89,11 @@ pub fn run(options: &CommandLine, program: &Path) -> Result<Report> {
 }
 
 fn connect(addresses: &[String]) -> Client<Registers> {
-    Client::builder(addresses).timeout(TIMEOUT).connect()
+    Client::builder(addresses).timeout(TIMEOUT).build()
 }
 
 fn admin(addresses: &[String]) -> Admin {
-    Admin::builder(addresses).timeout(TIMEOUT).connect()
+    Admin::builder(addresses).timeout(TIMEOUT).build()
 }
 
 fn group_name(round: u64) -> String {
@@ -132,7 +132,7 @@ fn visit(client: &Client<Registers>, round: u64, number: u64) -> Result<()> {
 
 /// Runs a client that exits with an open session, a watch and a command in flight.
 pub fn vanish(addresses: Vec<String>) -> ! {
-    let client = Client::<Registers>::connect(addresses);
+    let client = Client::<Registers>::new(addresses);
     let write = Command::Swap { register: u64::MAX, value: 0 };
     // The servers are measured, and not this client.
     let _reply = client.call(write);

@@ -107,7 +107,7 @@ impl Quorate {
         let mut addresses = self.addresses();
         addresses.rotate_left(server);
         let secret = self.secret.derive(Role::Client).map_err(io::Error::other)?;
-        Ok(quorate::Client::<R>::builder(addresses).secret(secret).connect())
+        Ok(quorate::Client::<R>::builder(addresses).secret(secret).build())
     }
 
     fn addresses(&self) -> Vec<&str> {
@@ -127,7 +127,7 @@ impl Store for Quorate {
     }
 
     fn leader(&self, _runtime: &Runtime) -> Option<Leader> {
-        let servers = Admin::builder(self.addresses()).secret(self.secret.clone()).connect().status().ok()?;
+        let servers = Admin::builder(self.addresses()).secret(self.secret.clone()).build().status().ok()?;
         let reports = &servers.servers;
         let leader = reports.get(&servers.leader?)?;
         let server =

@@ -103,12 +103,12 @@ impl Cluster {
     }
 
     pub(crate) fn client(&self) -> Client<Store> {
-        Client::connect(&self.addresses)
+        Client::new(&self.addresses)
     }
 
     /// Asks for the status, on new connections, and returns the report of the leader. Fails unless all servers answer.
     pub(crate) fn leader(&self) -> Result<ServerStatus, Failure> {
-        let mut status = Admin::builder(&self.addresses).connect().status()?;
+        let mut status = Admin::builder(&self.addresses).build().status()?;
         if let Some((server, error)) = status.unreachable.first_key_value() {
             return Err(format!("{server}: {error}").into());
         }

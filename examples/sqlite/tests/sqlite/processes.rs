@@ -99,7 +99,7 @@ fn wait_until(what: &str, mut is_done: impl FnMut() -> bool) {
 
 /// Inserts rows until it is stopped, and returns their numbers. Some commands fail at their commit.
 fn write(addresses: &[String], writer: i64, written: &AtomicU64, is_over: &AtomicBool) -> Vec<i64> {
-    let client = Client::<OnDisk<Database>>::builder(addresses).timeout(PATIENCE).connect();
+    let client = Client::<OnDisk<Database>>::builder(addresses).timeout(PATIENCE).build();
     let numbers = (0..).map(|number| 10 * number + writer).take_while(|_| !is_over.load(Ordering::Relaxed));
     let insert = |number: &i64| {
         let parent = if number % 7 == 0 { -1 } else { 1 };
@@ -138,7 +138,7 @@ fn a_learner_joins_with_the_secret_and_replaces_a_server() {
     let path = data.path().join("secret");
     std::fs::write(&path, secret.expose()).unwrap();
     let secret_flag = format!("--secret-file={}", path.display());
-    let admin = Admin::builder([&old, &new]).secret(secret).connect();
+    let admin = Admin::builder([&old, &new]).secret(secret).build();
     let servers = || admin.status().map_or(0, |status| status.servers.len());
 
     let old_server = start_with(data.path(), 0, &["--listen", &old, "--cluster", &old, &secret_flag]);
@@ -171,7 +171,7 @@ fn no_acknowledged_row_is_lost_or_doubled_when_servers_are_killed() {
     let (data, addresses, mut random) =
         (tempfile::tempdir().unwrap(), addresses(), Random::new(seed, "kills"));
     let mut servers = [0, 1, 2].map(|at| Some(start(data.path(), &addresses, at)));
-    let client = Client::<OnDisk<Database>>::builder(&addresses).timeout(PATIENCE).connect();
+    let client = Client::<OnDisk<Database>>::builder(&addresses).timeout(PATIENCE).build();
     let schema = "CREATE TABLE parents (id INTEGER PRIMARY KEY); INSERT INTO parents VALUES (1);
         CREATE TABLE rows (number, parent REFERENCES parents DEFERRABLE INITIALLY DEFERRED,
             at DEFAULT (time('subsec')), filler DEFAULT (randomblob(300)));
@@ -202,7 +202,7 @@ fn no_acknowledged_row_is_lost_or_doubled_when_servers_are_killed() {
         writers.into_iter().flat_map(|writer| writer.join().unwrap()).collect()
     });
 
-    let admin = Admin::builder(&addresses).connect();
+    let admin = Admin::builder(&addresses).build();
     wait_until("all three replicas have equal digests", || {
         let Ok(comparisons) = admin.verify() else { return false };
         assert!(!comparisons[0].differs(), "{}", comparisons[0]);

@@ -60,6 +60,7 @@ kinds! {
     StateFailed: "state_failed", Critical, 60 s, "the replica applies commands again";
     LogDiverged: "log_diverged", Critical, 0 s, "this node follows a leader again";
     ReplicaStalled: "replica_stalled", Critical, 0 s, "the replica makes progress again";
+    ReadStalled: "read_stalled", Warning, 5 s, "reads in the background end again";
     NoLeader: "no_leader", Critical, 10 s, "the time without a leader is over, and commands are accepted again";
     LeaderUnreachable: "leader_unreachable", Critical, 0 s, "this server can send to its leader again, or no longer follows it";
     CatchingUp: "catching_up", Critical, 60 s, "the replica has caught up";

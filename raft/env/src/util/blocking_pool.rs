@@ -63,6 +63,13 @@ impl BlockingPool {
         state.busy + state.waiting.len()
     }
 
+    /// Returns how many tasks have ended or were cancelled, or `None` if no task is running.
+    pub fn progress(&self) -> Option<u64> {
+        let state = self.state.lock();
+        let unfinished = state.busy + state.waiting.len();
+        if state.busy == 0 { None } else { Some(state.count - unfinished as u64) }
+    }
+
     /// Runs a task, and returns its number. If all threads are busy, it has to wait for earlier ones.
     ///
     /// # Errors

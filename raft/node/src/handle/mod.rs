@@ -295,6 +295,16 @@ impl<S> Handle<S> {
         ticket
     }
 
+    /// Returns a ticket that is applied when the [status](Self::status) names another leader than now. It stays
+    /// pending if the node stops.
+    pub fn next_leader(&self) -> Ticket<()> {
+        let (completion, ticket) = self.ticket();
+        let mut waiters = self.shared.leader_waiters.lock();
+        waiters.retain(|waiter| !waiter.is_abandoned());
+        waiters.push(completion);
+        ticket
+    }
+
     /// Returns what the state machine is doing, and a number that grows whenever it makes progress.
     pub fn current_call(&self) -> Option<(Call, u64)> {
         self.shared.activity.current()

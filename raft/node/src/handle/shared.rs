@@ -21,7 +21,11 @@ use crate::{
         event::{Event, LoopSender, OpenProposal, PeerEvent, Request},
     },
     metrics::{AddedSources, node::NodeMetrics},
-    request::{batch::Waiter, outcome::RefusalReason, ticket::Completion},
+    request::{
+        batch::Waiter,
+        outcome::{Outcome, RefusalReason},
+        ticket::Completion,
+    },
     status::NodeStatus,
     util::notifier::Notifier,
 };
@@ -48,6 +52,8 @@ pub(crate) struct Shared {
     /// Wakes the threads that wait for a change of the status, for a leadership guard, or for the end of the
     /// node.
     pub(crate) notifier: Notifier,
+    /// See [`Handle::next_leader`](crate::Handle::next_leader).
+    pub(super) leader_waiters: Mutex<Vec<Completion<()>>>,
     pub(crate) activity: Arc<Activity>,
     wants_guard: AtomicBool,
     pub(crate) metrics: Arc<NodeMetrics>,
@@ -105,6 +111,7 @@ impl Shared {
             status: Mutex::new(driver.status()),
             stopped: OnceLock::new(),
             notifier: Notifier::default(),
+            leader_waiters: Mutex::default(),
             activity: Arc::clone(&driver.dispatch.activity),
             wants_guard: AtomicBool::new(false),
             metrics,
@@ -183,11 +190,18 @@ impl Shared {
     pub(crate) fn publish(&self, status: NodeStatus) {
         let mut published = self.status.lock();
         let must_notify = status.must_notify(&published);
+        let has_new_leader = status.core.leader.is_some() && status.core.leader != published.core.leader;
         let before = std::mem::replace(&mut *published, status);
         // The old status may close the file of a snapshot, which must not hold the lock.
         drop((published, before));
         if must_notify {
             self.notifier.notify();
+        }
+        if has_new_leader {
+            let waiters = std::mem::take(&mut *self.leader_waiters.lock());
+            for waiter in waiters {
+                waiter.complete(Outcome::Applied(()));
+            }
         }
     }
 

@@ -4,7 +4,7 @@ use std::{fmt, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Corruption, Fault, serde_micros};
+use super::{Corruption, Fault, Pipeline, serde_micros};
 
 /// The machine that is affected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -130,6 +130,9 @@ pub enum Action {
         /// The server.
         target: Target,
     },
+    /// All faults end, and then a program sends many requests, often right before a fault of the leader. When a
+    /// leader serves again, they must end in the time that their work needs.
+    Pipeline(Pipeline),
     /// All faults end, and then clients that are greedy, do not read, or vanish send far more slow requests
     /// with large replies than the group can serve. There must be no election, and a modest client must be
     /// served promptly.
@@ -410,6 +413,7 @@ impl Action {
             | Self::CancelReplace { .. }
             | Self::Migrate { .. }
             | Self::SlowQuery { .. }
+            | Self::Pipeline(_)
             | Self::Overload { .. }
             | Self::CheckHealth { .. }
             | Self::Rebuild { .. }
@@ -483,6 +487,7 @@ impl fmt::Display for Action {
             }
             Self::KillAllUnderLoad { lasts } => write!(f, "all servers are killed under load, for {lasts:?}"),
             Self::Corrupt(corruption) => corruption.fmt(f),
+            Self::Pipeline(pipeline) => write!(f, "a program sends {pipeline}"),
             Self::GreedyClient => f.write_str("a greedy client opens many sessions"),
             Self::LargeCommand => f.write_str("a large command and a backup pass slow links"),
             Self::Quiet { lasts, then } => write!(f, "no request comes for {lasts:?}, then: {then:?}"),

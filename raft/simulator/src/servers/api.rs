@@ -5,7 +5,7 @@ use std::{any::Any, collections::BTreeMap, sync::Arc, time::Duration};
 use quorate::{
     Client, Consistency, Group, GroupId, NodeId, Server, ServerBuilder,
     admin::{Admin, AdminError, GroupStatus, ServerStatus},
-    client::{CallError, ClientBuilder, GroupLeadership, SessionUsage},
+    client::{CallError, ClientBuilder, GroupLeadership, Pending, SessionUsage},
     node::{NodeStatus, StopReason},
     server::ServerError,
     state::{OnDisk, State},
@@ -60,6 +60,19 @@ pub(super) fn session_limits(plan: &Plan) -> Option<(usize, u64)> {
 
 /// The seed chooses one of these budgets for the memory of clients. The last is the default.
 const CLIENT_BYTES: [usize; 3] = [4 << 10, 512 << 10, 256 << 20];
+
+fn client_bytes(plan: &Plan) -> usize {
+    CLIENT_BYTES[Random::new(plan.seed, "budgets").index(3)]
+}
+
+/// Returns how many small reads of one connection a server begins together, at least.
+pub(super) fn reads_at_a_time(plan: &Plan) -> usize {
+    // Each needs a little more than 2 KiB. A connection has 16 KiB, and half of the budget.
+    let in_budget = ((16 << 10) + client_bytes(plan) / 2) / (3 << 10);
+    // One connection gets four fifths of the window, which begins with 64.
+    let in_window = (plan.nodes.max_pending_requests / 4).min(64) * 4 / 5;
+    in_budget.min(in_window).max(1)
+}
 
 pub(super) type RemoteClient = Client<Ledger<LATEST>>;
 
@@ -139,7 +152,12 @@ pub(super) enum AdminRequest {
 
 /// A local or remote handle of a group.
 pub(super) trait Handle: Send + Sync {
-    fn send(&self, request: Request, timeout: Duration) -> Result<View, CallError>;
+    /// Sends a request, unless it is one of a later version than the program's. Does not wait.
+    fn begin(&self, request: Request) -> Result<Pending<View>, CallError>;
+
+    fn send(&self, request: Request, timeout: Duration) -> Result<View, CallError> {
+        self.begin(request)?.wait(timeout)
+    }
 
     /// Sends a command, and returns what the caller would wait for.
     fn call_async(&self, command: Command) -> Box<dyn Any + Send>;
@@ -251,7 +269,7 @@ fn builder<S: State>(context: &Context, (host, directory): (usize, &str), addres
             config.join_timeout = JOIN_TIMEOUT;
             config.verify_interval =
                 Some(VERIFY_INTERVALS[Random::new(context.plan.seed, "digests").index(3)]);
-            config.max_client_bytes = CLIENT_BYTES[Random::new(context.plan.seed, "budgets").index(3)];
+            config.max_client_bytes = client_bytes(&context.plan);
             config.max_client_commands = client_window(&context.plan);
             config.scrub_interval =
                 Some(SCRUB_INTERVALS[Random::new(context.plan.seed, "scrubber").index(2)]);
@@ -269,7 +287,7 @@ fn with_role<T>(builder: ClientBuilder<T>, plan: &Plan, role: Role) -> ClientBui
 }
 
 pub(super) fn admin(plan: &Plan, addresses: &[String], cluster: u64) -> Admin {
-    with_role(Admin::builder(addresses), plan, Role::Admin).cluster_id(cluster).connect()
+    with_role(Admin::builder(addresses), plan, Role::Admin).cluster_id(cluster).build()
 }
 
 pub(super) fn connect(
@@ -280,8 +298,8 @@ pub(super) fn connect(
 ) -> RemoteClient {
     let builder = with_role(Client::builder(addresses), plan, Role::Client).timeout(timeout);
     match cluster {
-        Some(cluster) => builder.cluster_id(cluster).connect(),
-        None => builder.connect(),
+        Some(cluster) => builder.cluster_id(cluster).build(),
+        None => builder.build(),
     }
 }
 
@@ -406,27 +424,26 @@ fn view(ledger: &impl AsRef<Contents>) -> View {
 }
 
 impl<S: AnyLedger> Handle for Group<S> {
-    fn send(&self, request: Request, timeout: Duration) -> Result<View, CallError> {
+    fn begin(&self, request: Request) -> Result<Pending<View>, CallError> {
         let in_background = match &request {
             Request::Query(_, command) => *command == Command::BackgroundGet,
             Request::Read => true,
             Request::WaitUntil(position) | Request::Watch(View { position, .. }) => position % 2 == 0,
             Request::Call(_) => false,
         };
-        let group = self.with_timeout(timeout);
-        let group = if in_background { group.with_background_reads() } else { group };
+        let group = if in_background { self.with_background_reads() } else { self.clone() };
         let group = if matches!(request, Request::Read) { group.with_follower_reads() } else { group };
-        match request {
-            Request::Call(command) => group.call(known::<S>(command)?),
+        Ok(match request {
+            Request::Call(command) => group.call_async(known::<S>(command)?),
             Request::Query(consistency, command) => {
-                group.with_consistency(consistency).query(known::<S>(command)?)
+                group.with_consistency(consistency).query_async(known::<S>(command)?)
             }
-            Request::Read => group.read(view),
+            Request::Read => group.read_async(view),
             Request::WaitUntil(least) => {
-                group.wait_until(move |state| Some(view(state)).filter(|view| view.position >= least))
+                group.wait_until_async(move |state| Some(view(state)).filter(|view| view.position >= least))
             }
-            Request::Watch(seen) => group.watch(known::<S>(Command::Get)?, &seen),
-        }
+            Request::Watch(seen) => group.watch_async(known::<S>(Command::Get)?, &seen),
+        })
     }
 
     fn call_async(&self, command: Command) -> Box<dyn Any + Send> {

@@ -5,11 +5,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::{
-    group_ref::GroupRef,
-    pool::ConnectionPool,
-    router::{Preference, Router},
-};
+use super::{failover::Preference, group_ref::GroupRef, pool::ConnectionPool, router::Router};
 use crate::{
     client::CallError,
     env::sync::Mutex,

@@ -3,8 +3,10 @@
 
 mod cluster_pin;
 mod download;
+mod failover;
 mod forwarder;
 mod group_ref;
+mod last_errors;
 mod pool;
 mod router;
 mod stream;
@@ -12,9 +14,10 @@ mod stream;
 pub(crate) use self::{
     cluster_pin::ClusterPin,
     download::Download,
+    failover::Preference,
     forwarder::Forwarder,
     group_ref::GroupRef,
-    pool::{Connection, ConnectionPool, RpcError, value_in},
-    router::{Preference, Router},
+    pool::{Attempt, Connection, ConnectionPool, RpcError, value_in},
+    router::Router,
     stream::RpcResult,
 };

@@ -2,7 +2,8 @@
 //! them.
 //!
 //! A separate thread connects when there is a request, and then reads the responses. No other thread blocks:
-//! requests are queued until there is a [stream](super::stream).
+//! requests are queued until there is a [stream](super::stream). The thread closes a stream that is idle,
+//! unless a router still sends its new requests there.
 
 use serde::de::DeserializeOwned;
 use std::{
@@ -23,6 +24,7 @@ use super::{
 use crate::{
     client::CallError,
     env::{
+        Instant, random_u64,
         sync::{Mutex, MutexGuard},
         thread,
     },
@@ -34,6 +36,7 @@ use crate::{
     protocol::{Request, Response},
     task::timeout,
     transport::tcp::{Role, TcpOptions, TcpTransport},
+    util::backoff::Backoff,
 };
 
 /// A write fails if the server accepts no byte for this time, although it sends pongs.
@@ -41,6 +44,27 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A download fails if no byte arrives for this time. A server that is still preparing the data sends pongs.
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The longest pause before a [`Attempt::Retry`] dials an address that keeps failing.
+const REDIAL_PAUSE_MAX: Duration = Duration::from_secs(2);
+
+/// Whether a request is worth a connection to an address that keeps failing.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Attempt {
+    /// A new request, or one for a leader that was just named. The address is dialled at once.
+    First,
+    /// The request is refused until the pause of the address has ended.
+    Retry,
+}
+
+/// What the connection to a server shows about it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Liveness {
+    Alive,
+    /// It owes a response, and has been silent for longer than the interval of its pongs explains.
+    Silent,
+    Disconnected,
+}
 
 /// An address, and the node that a connection expects there.
 type Endpoint = (String, Option<ServerId>);
@@ -88,10 +112,35 @@ struct ConnectionState {
     queue: Vec<Outgoing>,
     /// Why the last attempt to connect has failed.
     error: Option<Arc<ConnectError>>,
+    /// When an attempt to connect has first failed since the server last responded.
+    failing_since: Option<Instant>,
+    /// When the pause after the last such attempt ends.
+    redial_at: Option<Instant>,
+}
+
+impl ConnectionState {
+    /// Begins a pause of up to a quarter of the time for which the address has been failing. So the client
+    /// finds a server quickly after a restart, however many requests have failed meanwhile.
+    fn on_failure(&mut self) {
+        let now = Instant::now();
+        let failing = now - *self.failing_since.get_or_insert(now);
+        let pause = REDIAL_PAUSE_MAX.min(failing / 4);
+        self.redial_at = Some(now + Backoff::new(pause, pause, random_u64()).next());
+    }
+
+    /// Returns the error for requests that were not sent, because the last attempt to connect has failed.
+    fn refusal(&self) -> CallError {
+        match self.error.as_deref() {
+            Some(&ConnectError::OtherCluster { expected, found }) => {
+                CallError::OtherCluster { expected, found, was_sent: false }
+            }
+            _ => CallError::unreachable(),
+        }
+    }
 }
 
 /// Why a server has not answered a request.
-#[derive(Debug, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum RpcError {
     #[error("{0}")]
     Unreachable(Arc<ConnectError>),
@@ -212,11 +261,10 @@ impl ConnectionPool {
 
     /// Records the addresses of the cluster's servers. If they may be outdated, keeps those that are known
     /// already.
-    pub(crate) fn learn(&self, mut addresses: Vec<String>, has_synced: bool) {
+    pub(crate) fn learn(&self, addresses: Vec<String>, has_synced: bool) {
         if !has_synced {
             return self.dialer.add_members(addresses);
         }
-        addresses.retain(|address| !address.is_empty());
         let mut members = self.dialer.members.lock();
         if *members != addresses {
             let former = mem::replace(&mut *members, addresses);
@@ -248,7 +296,7 @@ impl ConnectionPool {
 impl Dialer {
     fn add_members(&self, mut addresses: Vec<String>) {
         let mut members = self.members.lock();
-        addresses.retain(|address| !address.is_empty() && !members.contains(address));
+        addresses.retain(|address| !members.contains(address));
         members.append(&mut addresses);
     }
 }
@@ -259,7 +307,7 @@ impl Connection {
         let (completion, ticket) = Completion::ticket();
         let on_response =
             |result: RpcResult| drop(result.map(|response| completion.complete(Outcome::Applied(response))));
-        self.send_with(self.next_id(), request, Box::new(on_response));
+        self.send_with(self.next_id(), request, Attempt::First, Box::new(on_response));
         ticket
     }
 
@@ -270,7 +318,7 @@ impl Connection {
         limit: Duration,
     ) -> Result<Response, RpcError> {
         let attempts = async {
-            let was_connected = self.is_connected();
+            let was_connected = self.liveness() != Liveness::Disconnected;
             match self.send(request).await {
                 // The server may have closed the old stream at this very moment, or may have been restarted.
                 Outcome::Unknown(_) | Outcome::Refused(_) if was_connected => self.send(request).await,
@@ -286,7 +334,13 @@ impl Connection {
     }
 
     /// Sends a request, and passes the outcome to `on_response`. Does not wait.
-    pub(super) fn send_with(self: &Arc<Self>, id: u64, request: &Request, on_response: OnResponse) {
+    pub(super) fn send_with(
+        self: &Arc<Self>,
+        id: u64,
+        request: &Request,
+        attempt: Attempt,
+        on_response: OnResponse,
+    ) {
         let outgoing = Outgoing::new(id, request, on_response, &self.dialer.pin);
         let mut state = self.state.lock();
         if let Some(outdated) = state.stream.take_if(|stream| stream.is_outdated()) {
@@ -295,6 +349,10 @@ impl Connection {
         if let Some(stream) = state.stream.clone() {
             drop(state);
             stream.send(outgoing);
+        } else if attempt == Attempt::Retry && state.redial_at.is_some_and(|time| Instant::now() < time) {
+            let refusal = state.refusal();
+            drop(state);
+            outgoing.refuse(refusal);
         } else if state.queue.len() >= QUEUED_MAX {
             drop(state);
             outgoing.refuse(CallError::refused(RefusalReason::Busy));
@@ -319,20 +377,21 @@ impl Connection {
         self.state.lock().error.clone().map_or(RpcError::NoResponse, RpcError::Unreachable)
     }
 
-    pub(crate) fn is_connected(&self) -> bool {
-        self.state.lock().stream.is_some()
-    }
-
-    /// Returns whether there is no recent sign that the server is alive.
-    pub(crate) fn is_suspect(&self) -> bool {
-        self.state.lock().stream.as_ref().is_none_or(|stream| stream.is_suspect())
+    pub(super) fn liveness(&self) -> Liveness {
+        match &self.state.lock().stream {
+            Some(stream) if stream.is_suspect() => Liveness::Silent,
+            Some(_) => Liveness::Alive,
+            None => Liveness::Disconnected,
+        }
     }
 
     /// Starts a thread that connects, unless such a thread is running.
     fn connect(self: &Arc<Self>, mut state: MutexGuard<'_, ConnectionState>) {
-        if mem::replace(&mut state.is_connecting, true) {
+        if state.is_connecting {
             return;
         }
+        state.is_connecting = true;
+        state.redial_at = None;
         drop(state);
         if self.dialer.is_closed.load(Ordering::SeqCst) {
             return self.fail(None);
@@ -389,24 +448,28 @@ impl Connection {
         let connection = Arc::downgrade(&self);
         drop(self);
         // The server may lag behind the others, so no address is forgotten because of it.
-        stream.receive(reading, |members| dialer.add_members(members));
+        let on_members = |members| dialer.add_members(members);
+        // One reference is that of the pool.
+        let is_used = || connection.strong_count() > 1;
+        let has_responded = stream.receive(reading, on_members, is_used);
         if let Some(connection) = connection.upgrade() {
-            connection.state.lock().stream.take_if(|current| Arc::ptr_eq(current, &stream));
+            let mut state = connection.state.lock();
+            let was_current = state.stream.take_if(|current| Arc::ptr_eq(current, &stream)).is_some();
+            if was_current && !has_responded {
+                state.failing_since = before.failing_since;
+                state.on_failure();
+            }
         }
         stream.fail_all();
     }
 
     /// Refuses the requests that have waited for an attempt to connect.
     fn fail(&self, error: Option<ConnectError>) {
-        let reason = match error {
-            Some(ConnectError::OtherCluster { expected, found }) => {
-                CallError::OtherCluster { expected, found, was_sent: false }
-            }
-            _ => CallError::unreachable(),
-        };
         let mut state = self.state.lock();
         state.is_connecting = false;
         state.error = error.map(Arc::new);
+        state.on_failure();
+        let reason = state.refusal();
         let queue = mem::take(&mut state.queue);
         // Complete the requests without holding the lock, because callbacks may send new ones.
         drop(state);

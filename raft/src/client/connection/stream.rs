@@ -7,7 +7,8 @@
 use std::{
     collections::{BTreeMap, VecDeque},
     future::poll_fn,
-    io, mem,
+    io::{self, ErrorKind},
+    mem,
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -26,7 +27,7 @@ use crate::{
         Consistency, RefusalReason,
         internals::{
             ReadHalf, ServerConnection, Socket, WriteHalf,
-            frame::{self, FrameReader, Kind},
+            frame::{self, FrameError, FrameReader, Kind},
         },
     },
     protocol::{self, BATCH_MAX, GroupRequest, Replies, Request, Response},
@@ -43,6 +44,9 @@ const SUSPECT_CHECKS: u32 = 3;
 
 /// After this number of checks without a received byte, the client closes the stream.
 const DEAD_CHECKS: u32 = 12;
+
+/// After this time without a received byte, the client closes a stream that it does not use.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// The maximum number of requests that wait for a stream, or for a server that has stopped responding.
 pub(super) const QUEUED_MAX: usize = 4_096;
@@ -150,8 +154,8 @@ impl Stream {
         generation: u64,
     ) -> (Arc<Self>, ReadHalf) {
         let ServerConnection { reading, writing, socket, max_request_bytes, .. } = connection;
-        // No timeout is necessary, because the stream checks whether the server is alive.
-        let _limit = socket.set_read_timeout(None);
+        // Without the timeout, an unused stream only stays open for longer.
+        let _limit = socket.set_read_timeout(Some(IDLE_TIMEOUT));
         let writing = Mutex::new(writing);
         let requests = Mutex::default();
         let writer = OnceLock::new();
@@ -252,14 +256,23 @@ impl Stream {
     }
 
     /// Reads responses until the stream ends. Calls `on_members` when the server announces new addresses of
-    /// the cluster.
-    pub(super) fn receive(&self, reading: ReadHalf, on_members: impl Fn(Vec<String>)) {
+    /// the cluster, and `is_used` when the stream is idle. Returns whether there was any response.
+    pub(super) fn receive(
+        &self,
+        reading: ReadHalf,
+        on_members: impl Fn(Vec<String>),
+        is_used: impl Fn() -> bool,
+    ) -> bool {
         let mut frames = FrameReader::new(reading, self.max_request_bytes);
         let mut partial = Replies::new();
-        // A caller that has seen the restored cluster must not get a response of the old one afterwards.
-        while let Ok(frame) = frames.read_next()
-            && !self.is_outdated()
-        {
+        let mut has_responded = false;
+        loop {
+            let frame = match frames.read_next() {
+                // A caller that has seen the restored cluster must not get a response of the old one afterwards.
+                Ok(frame) if !self.is_outdated() => frame,
+                Err(FrameError::Broken(error)) if is_timeout(&error) && is_used() => continue,
+                _ => break,
+            };
             if frame.kind == Kind::Pong {
                 continue;
             }
@@ -280,6 +293,7 @@ impl Stream {
                 _ => {}
             }
             let Some(caller) = self.requests.lock().take_caller(id) else { break };
+            has_responded = true;
             (caller.on_response)(Ok(response));
             let mut requests = self.requests.lock();
             requests.is_delivering = false;
@@ -287,6 +301,7 @@ impl Stream {
         }
         self.requests.lock().is_over = true;
         self.close();
+        has_responded
     }
 
     /// Tells all remaining callers that they will not get a response. Call this after
@@ -353,6 +368,10 @@ impl Stream {
         requests.has_timer = !requests.sent.is_empty() && !requests.is_over && !is_dead;
         requests.has_timer
     }
+}
+
+fn is_timeout(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut)
 }
 
 /// Like [`WriteHalf::send`], but waits for the pacer before each piece, which only the writer thread may do.

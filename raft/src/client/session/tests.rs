@@ -3,7 +3,16 @@
 use std::{collections::VecDeque, future::poll_fn, thread};
 
 use super::*;
-use crate::{protocol::BATCH_MAX, sessions::tests::Replica, task::block_on};
+use crate::{
+    client::{
+        queue::{OnOutcomes, OnReplies, Route},
+        read_table::ReadBatch,
+    },
+    env::sync::Mutex,
+    protocol::BATCH_MAX,
+    sessions::tests::Replica,
+    task::block_on,
+};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -92,7 +101,7 @@ impl Remote {
 }
 
 impl Route for Remote {
-    fn propose(&self, commands: Vec<Bytes>, on_replies: OnReplies) {
+    fn propose(&self, commands: Vec<Bytes>, _: Attempt, on_replies: OnReplies) {
         self.requests.lock().push(commands.len());
         let commands: Vec<_> =
             commands.iter().map(|command| SessionCommand::decode(command).unwrap()).collect();
@@ -101,6 +110,10 @@ impl Route for Remote {
             return held.push((on_replies, outcome));
         }
         on_replies(outcome);
+    }
+
+    fn read(self: Arc<Self>, _: Arc<ReadBatch>, _: OnOutcomes) {
+        panic!("these tests send only commands")
     }
 
     fn await_leader(&self) -> Ticket<()> {
@@ -115,7 +128,13 @@ impl Route for Remote {
 }
 
 fn session(remote: &Arc<Remote>, window: u64) -> Session {
-    Session::new(Arc::clone(remote) as _, SessionOptions { window, ..SessionOptions::default() }, None)
+    let options = SessionOptions { window, ..SessionOptions::default() };
+    Session { queue: RequestQueue::new(Arc::clone(remote) as _, options, None) }
+}
+
+/// Keeps the timer from ending the pause of the queue.
+fn pause_for_long(session: &Session) {
+    session.queue.state.lock().pause.end = Some(Instant::now() + 10 * PATIENCE);
 }
 
 /// Returns a session that is open, because it has sent one command.
@@ -323,7 +342,7 @@ fn timeout_reports_no_effect_only_if_the_command_will_not_be_resent() {
         // On a busy machine, an attempt may be in progress at the timeout.
         let errors = std::iter::repeat_with(|| kept.wait(Duration::from_millis(30)).unwrap_err());
         assert!(errors.take(100).any(|found| found == error), "{event:?}");
-        assert_eq!(session.0.state.lock().slots.is_empty(), event == Event::Unreachable);
+        assert_eq!(session.queue.state.lock().session.slots.is_empty(), event == Event::Unreachable);
         remote.events.lock().clear();
         assert_eq!(count(kept.wait(PATIENCE)), Ok(2));
     }
@@ -333,8 +352,7 @@ fn timeout_reports_no_effect_only_if_the_command_will_not_be_resent() {
 fn election_ends_only_a_backoff_that_waits_for_a_leader() {
     for (event, asked) in [(Event::NoLeader, 1), (Event::RequestLost, 1), (Event::Unreachable, 0)] {
         let (remote, session) = open(2);
-        // No timer ends this pause.
-        session.0.state.lock().has_timer = true;
+        pause_for_long(&session);
         remote.events.lock().push_back(event);
         let _kept = session.call("kept".into());
         let waiting = mem::take(&mut *remote.waiting.lock());
@@ -375,9 +393,8 @@ fn refused_command_leaves_the_window_and_takes_effect_once() {
     ];
     for (events, result) in cases {
         let (remote, session) = open(2);
-        // No timer ends the pauses.
-        session.0.state.lock().has_timer = true;
-        let end_pause = || session.0.on_leader(&Outcome::Applied(()));
+        pause_for_long(&session);
+        let end_pause = || session.queue.on_leader(&Outcome::Applied(()));
         remote.events.lock().extend(events);
         let mut kept = session.call("kept".into());
         if events.len() > 1 {

@@ -51,6 +51,7 @@ const KINDS: &[Kind] = &[
     Kind::Stopped,
     Kind::StateFailed,
     Kind::ReplicaStalled,
+    Kind::ReadStalled,
     Kind::LeaderUnreachable,
     Kind::CatchingUp,
     Kind::ReplicasDiffer,
@@ -65,6 +66,7 @@ struct Timers {
     last_check: Instant,
     disk: StallTimer,
     leader_link: StallTimer,
+    background_reads: StallTimer,
     replicas: BTreeMap<GroupId, ReplicaMonitor>,
 }
 
@@ -95,6 +97,7 @@ impl Timers {
             last_check: Instant::now(),
             disk: StallTimer::default(),
             leader_link: StallTimer::default(),
+            background_reads: StallTimer::default(),
             replicas: BTreeMap::new(),
         }
     }
@@ -176,6 +179,7 @@ impl Watchdog {
         check.disk(&mut timers.disk);
         check.replicas(&mut timers.replicas);
         check.leader_link(&mut timers.leader_link);
+        check.background_reads(&mut timers.background_reads);
         check.followers();
         check.groups();
         if self.dropped_lines.swap(0, Ordering::Relaxed) > 0 {
@@ -261,6 +265,20 @@ impl Check<'_> {
                  the network and the firewall between them"
             );
             self.add(MAIN_NAME, Kind::LeaderUnreachable, message);
+        }
+    }
+
+    /// Checks that reads in the background end. They do not hold up a replica, so nothing else shows that they
+    /// hang.
+    fn background_reads(&mut self, timer: &mut StallTimer) {
+        let threads = &self.watchdog.replicas.read_threads;
+        if let Some(lasted) = timer.observe(threads.progress(), self.time) {
+            let message = format!(
+                "no read in the background has ended for {lasted:.0?}, and {} are in progress: unless they are meant to \
+                 take this long, look for an endless loop, a lock or a slow disk. Only a restart ends a read that hangs",
+                threads.tasks()
+            );
+            self.found.push((self.watchdog.conditions.clone(), Kind::ReadStalled, message));
         }
     }
 

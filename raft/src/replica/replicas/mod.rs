@@ -57,7 +57,7 @@ pub(crate) struct Replicas {
     transport: Option<TcpTransport>,
     states: StateDirs,
     /// The threads for reads in the background.
-    read_threads: Arc<BlockingPool>,
+    pub(crate) read_threads: Arc<BlockingPool>,
     /// The threads that start and stop replicas.
     threads: Arc<BlockingPool>,
     conditions: Conditions,
@@ -183,7 +183,7 @@ impl Replicas {
     pub(crate) fn topology(&self, group: GroupId) -> Topology {
         let metadata = &self.metadata;
         let has_synced = metadata.has_synced();
-        let addresses = metadata.latest_addresses();
+        let addresses = metadata.known_addresses();
         let address = |node: NodeId| addresses.get(&ServerId::of(node)).cloned();
         let members: Vec<_> = addresses.values().cloned().collect();
         let replicas = match metadata.snapshot().groups.group(group) {

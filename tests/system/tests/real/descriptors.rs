@@ -108,7 +108,7 @@ fn cluster_survives_descriptor_exhaustion_by_fake_peers_and_idle_clients() {
     let mut servers = Servers::new(program, directory.path().to_owned(), 3, Vec::new()).unwrap();
     (1..=3).for_each(|id| servers.start(id).unwrap());
     let addresses = servers.member_addresses();
-    let client = Client::<Registers>::builder(&addresses).timeout(REAL_TIMEOUT).connect();
+    let client = Client::<Registers>::builder(&addresses).timeout(REAL_TIMEOUT).build();
     write(&client, 0).unwrap();
 
     let stop = AtomicBool::new(false);

@@ -92,7 +92,7 @@ fn a_change_of_the_working_directory_changes_nothing() {
         // The secret is still read from its file.
         let secret = Secret::generate().unwrap();
         fs::write(home.path().join("secret"), secret.expose()).unwrap();
-        let client = Client::<Words>::builder([address]).secret(secret).timeout(REAL_TIMEOUT).connect();
+        let client = Client::<Words>::builder([address]).secret(secret).timeout(REAL_TIMEOUT).build();
         wait_until("the new secret is accepted", || client.query(count("")).is_ok());
         assert_eq!(fs::read_dir(&elsewhere).unwrap().count(), 0);
     });

@@ -127,7 +127,7 @@ fn admin_says_at_once_why_no_server_can_help() {
         };
         let wrong = Secret::from_bytes("another secret, as long").unwrap();
         for builder in [Admin::builder(&addresses[..1]).secret(wrong), Admin::builder(&addresses[..1])] {
-            let error = error_of(builder.connect());
+            let error = error_of(builder.build());
             assert!(matches!(error, AdminError::Unauthenticated(_)), "{error}");
             assert_contains(&error, "`secret_file`");
         }

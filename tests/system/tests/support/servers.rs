@@ -102,11 +102,11 @@ pub(crate) fn cluster_on_machines<S: State + Default>(
 }
 
 pub(crate) fn client<S: State>(addresses: &[impl AsRef<str>]) -> Client<S> {
-    Client::<S>::builder(addresses.iter().map(AsRef::as_ref)).secret(secret()).timeout(timeout()).connect()
+    Client::<S>::builder(addresses.iter().map(AsRef::as_ref)).secret(secret()).timeout(timeout()).build()
 }
 
 pub(crate) fn admin(addresses: &[impl AsRef<str>]) -> Admin {
-    Admin::builder(addresses.iter().map(AsRef::as_ref)).secret(secret()).timeout(timeout()).connect()
+    Admin::builder(addresses.iter().map(AsRef::as_ref)).secret(secret()).timeout(timeout()).build()
 }
 
 pub(crate) fn leads<S: State>(server: &Server<S>) -> bool {

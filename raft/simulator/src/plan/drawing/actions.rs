@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use crate::{
     plan::{
-        Action, AdminOp, Bug, Direction, Fault, Impairment, LeaderLoss, NetworkConditions, Plan, Planned,
-        PowerLoss, Target, Via, drawing::around,
+        Action, AdminOp, Bug, Direction, Fault, Impairment, LeaderLoss, NetworkConditions, Pipeline,
+        PipelineRequests, Plan, Planned, PowerLoss, Target, Via, Waiting, drawing::around,
     },
     random::Random,
 };
@@ -38,6 +38,7 @@ pub(super) enum Kind {
     CrashLoop,
     Migrate,
     SlowQuery,
+    Pipeline,
     Overload,
     Health,
     LargeCommand,
@@ -110,6 +111,7 @@ impl Drawing<'_> {
             Kind::CrashLoop => self.crash_loop(),
             Kind::Migrate => self.add(at, Action::Migrate { via }),
             Kind::SlowQuery => self.often_at_leader(target, |target| Action::SlowQuery { target }),
+            Kind::Pipeline => self.pipeline(),
             Kind::Overload => self.often_at_leader(target, |target| Action::Overload { target }),
             Kind::Health => self.check_health(target),
             Kind::LargeCommand => self.add(at, Action::LargeCommand),
@@ -166,6 +168,24 @@ impl Drawing<'_> {
             _ => around(self.random, Duration::from_millis(600)),
         };
         self.add(at, Action::Fault { target, fault, lasts });
+    }
+
+    fn pipeline(&mut self) {
+        use PipelineRequests::{Commands, ExpensiveQueries, Mixed, Queries, SequentialQueries, Watches};
+        let requests =
+            self.pick(&[Commands, Queries, Queries, ExpensiveQueries, SequentialQueries, Watches, Mixed]);
+        // Commands count for the plan's limit of requests.
+        let count = match requests {
+            Commands => 40,
+            Mixed => 200,
+            Queries | ExpensiveQueries | SequentialQueries | Watches => self.pick(&[3, 300, 1_000, 1_000]),
+        };
+        let waiting = self.pick(&[Waiting::InTurn, Waiting::Together, Waiting::Threads, Waiting::Late]);
+        let crashes = [Fault::Crash(PowerLoss::None), Fault::Crash(PowerLoss::Whole), Fault::CrashAll];
+        let fault = self.pick(&[crashes, [Fault::Stop, Fault::Pause, ISOLATE]].concat());
+        let fault = if self.random.per_mille(800) { Some(fault) } else { None };
+        let follows_hung_query = self.random.per_mille(250);
+        self.add(self.at, Action::Pipeline(Pipeline { requests, count, waiting, fault, follows_hung_query }));
     }
 
     fn endure(&mut self, target: Target) {

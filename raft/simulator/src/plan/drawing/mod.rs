@@ -51,7 +51,7 @@ const fn mix(profile: Profile) -> &'static [(Kind, usize)] {
             (Outage, 2), (Clients, 2), (RestartAll, 2), (SlowQuery, 2), (LargeCommand, 1), (Quiet, 1), (Migrate, 1),
             (Overload, 2),
             (Renumber, 2), (Roles, 2),
-            (Kind::GreedyClient, 2), (Kind::BlockLog, 2),
+            (Kind::GreedyClient, 2), (Kind::Pipeline, 5), (Kind::BlockLog, 2),
         ],
         Profile::Disasters => &[
             (Disaster, 3), (RestoreBackup, 3), (Process, 4), (Network, 3), (Empty, 1), (ServerOp, 3),
@@ -60,7 +60,7 @@ const fn mix(profile: Profile) -> &'static [(Kind, usize)] {
         Profile::Sharded => &[
             (Process, 5), (Network, 3), (Empty, 1), (Damage, 1), (Install, 1), (ServerOp, 5), (GroupOp, 7),
             (MoveReplicas, 4), (Outage, 3), (FailJoin, 2), (SlowQuery, 1), (Quiet, 1), (Renumber, 2), (Roles, 4),
-            (CancelReplace, 2), (Overload, 1), (Health, 3), (Kind::LoseJoiner, 2),
+            (CancelReplace, 2), (Overload, 1), (Health, 3), (Kind::Pipeline, 1), (Kind::LoseJoiner, 2),
         ],
         Profile::Bugs => &[
             (Diverge, 6), (Rebuild, 6), (Panic, 8), (Process, 5), (Network, 3), (Install, 2), (ServerOp, 3), (GroupOp, 1),
@@ -104,6 +104,7 @@ pub(super) fn expected(profile: Profile) -> Vec<Count> {
             Count::RequestsForbidden,
             Count::ForeignServers,
             Count::GreedyClients,
+            Count::Pipelines,
         ],
         Profile::Disasters => &[Count::Disasters, Count::BackupsRestored, Count::OldServersReturned],
         Profile::Sharded => &[Count::GroupsCreated, Count::GroupsRemoved, Count::ReplicasMoved],

@@ -7,7 +7,11 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use quorate::{Consistency, client::CallError, internals::env::Instant};
+use quorate::{
+    Consistency,
+    client::{CallError, Pending},
+    internals::env::Instant,
+};
 
 use super::workload::describe;
 use crate::{
@@ -82,6 +86,13 @@ pub(super) struct Before {
     pub(super) cluster: Option<u64>,
     latest: u64,
     seen: u64,
+}
+
+/// A request that was sent, and whose result was not checked yet.
+pub(in crate::servers) struct Outstanding {
+    request: Request,
+    before: Before,
+    pub(in crate::servers) pending: Pending<View>,
 }
 
 impl Caller {
@@ -191,8 +202,20 @@ impl Caller {
         self.client.as_ref().map_or_else(|| self.context.lock().cluster, RemoteClient::cluster_id)
     }
 
-    #[expect(clippy::needless_pass_by_value, reason = "each caller creates the request for this call")]
+    /// Sends a request, waits for its result, and checks that.
     pub(in crate::servers) fn send(&self, request: Request) -> Result<View, CallError> {
+        self.wait(self.begin(request)?)
+    }
+
+    /// Waits for the result of a request, and checks it.
+    pub(in crate::servers) fn wait(&self, mut request: Outstanding) -> Result<View, CallError> {
+        let result = request.pending.wait(self.timeout);
+        self.end(&request, &result);
+        result
+    }
+
+    /// Sends a request, unless it is one of a later version than the program's.
+    pub(in crate::servers) fn begin(&self, request: Request) -> Result<Outstanding, CallError> {
         let (cluster, seen) = (self.cluster_id(), *self.seen.lock());
         let before = Before {
             time: self.context.now(),
@@ -205,32 +228,37 @@ impl Caller {
         if matches!(request, Request::Query(Consistency::Local, _)) {
             self.may_have_reply.get_or_init(|| ());
         }
-        let result = self.handle.send(request.clone(), self.timeout);
+        let pending = self.handle.begin(request.clone())?;
+        Ok(Outstanding { request, before, pending })
+    }
+
+    /// Checks the result of a request.
+    pub(in crate::servers) fn end(&self, outstanding: &Outstanding, result: &Result<View, CallError>) {
+        let Outstanding { request, before, .. } = outstanding;
         let is_command = matches!(request, Request::Call(_));
-        let outcome = match &result {
+        let outcome = match result {
             Ok(_) => "done",
             Err(error) if error.may_have_taken_effect() => "unknown",
             Err(_) => "refused",
         };
-        self.trace(Some((is_command, outcome)), || match &result {
-            Ok(view) => describe(self.group, &request, Some(view)),
-            Err(error) => format!("{} -> {error}", describe(self.group, &request, None)),
+        self.trace(Some((is_command, outcome)), || match result {
+            Ok(view) => describe(self.group, request, Some(view)),
+            Err(error) => format!("{} -> {error}", describe(self.group, request, None)),
         });
-        let checked = match &result {
+        let checked = match result {
             Ok(view) => {
                 self.may_have_reply.get_or_init(|| ());
-                self.on_reply(&request, &before, view)
+                self.on_reply(request, before, view)
             }
             Err(error) => {
-                self.on_error(&request, error);
-                self.check_error(&request, &before, error)
+                self.on_error(request, error);
+                self.check_error(request, before, error)
             }
         };
         self.report(checked.map_err(|broken| BrokenGuarantee {
             message: format!("{request:?} of client {}: {}", self.id.number, broken.message),
             ..broken
         }));
-        result
     }
 
     fn on_error(&self, request: &Request, error: &CallError) {

@@ -28,7 +28,7 @@ impl Caller {
         // attempt.
         let is_read = !matches!(request, Request::Call(_));
         let is_premature = match error {
-            CallError::TimedOut | CallError::WaitTimedOut => true,
+            CallError::TimedOut | CallError::ReadTimedOut(_) | CallError::WaitTimedOut => true,
             CallError::Unreachable(_) => is_read,
             CallError::OtherCluster { .. } => self.has_own_server(before),
             CallError::Refused(refusal) => {
@@ -36,6 +36,10 @@ impl Caller {
             }
             _ => false,
         };
+        let is_of_command = matches!(error, CallError::TimedOut | CallError::Unknown(_));
+        ensure(!is_read || !is_of_command, "errors that fit the request", || {
+            format!("a read has failed: {error}")
+        })?;
         let took = before.instant.elapsed();
         ensure(!is_premature || took + TIMEOUT_SLACK >= self.timeout, WHOLE_TIMEOUT, || {
             format!("it has failed after {took:?} of {:?}: {error}", self.timeout)

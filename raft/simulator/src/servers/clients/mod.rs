@@ -31,7 +31,7 @@ use crate::{
 };
 
 pub(super) use self::{
-    caller::Caller,
+    caller::{Caller, Outstanding},
     one_shot::{Clients, OneShot},
 };
 /// The steps of a probe. All other steps are drawn from these too.

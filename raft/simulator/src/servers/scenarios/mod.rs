@@ -9,6 +9,7 @@
 //! | `outage` | a minority or a new server stops, and the others must continue |
 //! | `joiner` | a slow new server gets no vote too early, so its loss is harmless |
 //! | `slowness` | a slow query, and large messages on slow links |
+//! | `pipeline` | many outstanding requests end promptly, however their program waits |
 //! | `overload` | clients that are greedy, do not read, or vanish |
 //! | `health` | the status must find what is wrong, and the cluster must survive what it promises |
 //! | `greed` | a greedy client opens many sessions, and a modest one still gets its reply unless its session is evicted |
@@ -28,6 +29,7 @@ mod idleness;
 mod joiner;
 mod outage;
 mod overload;
+mod pipeline;
 mod slowness;
 
 use std::time::Duration;
@@ -44,6 +46,7 @@ use self::{
     idleness::{migrate, quiet},
     outage::{cancel_replacement, change_before_outage, fail_join, outage},
     overload::overload,
+    pipeline::pipeline,
     slowness::{large_command, slow_query},
 };
 use super::{
@@ -87,6 +90,7 @@ pub(super) fn execute(cluster: &mut ServerCluster, group: usize, action: &Action
         }
         Action::Migrate { via } => cluster.while_idle(|cluster| migrate(cluster, *via)),
         Action::SlowQuery { target } => cluster.while_idle(|cluster| slow_query(cluster, group, *target)),
+        Action::Pipeline(drawn) => cluster.while_idle(|cluster| pipeline(cluster, group, *drawn)),
         Action::Overload { target } => overload(cluster, group, *target),
         Action::CheckHealth { impairment, target, victim } => {
             check_health(cluster, group, *impairment, *target, *victim)

@@ -41,7 +41,7 @@ impl Cluster {
         let arguments = arguments.iter().map(ToString::to_string).collect();
         let (directory, program) = (tempfile::tempdir().unwrap(), env!("CARGO_BIN_EXE_crash-test").into());
         let servers = Servers::new(program, directory.path().to_owned(), 3, arguments).unwrap();
-        let client = Client::builder(servers.member_addresses()).timeout(REAL_TIMEOUT).connect();
+        let client = Client::builder(servers.member_addresses()).timeout(REAL_TIMEOUT).build();
         let mut cluster = Self { servers, client, _directory: directory };
         cluster.start(&[1, 2, 3]);
         cluster.write(1..=10);

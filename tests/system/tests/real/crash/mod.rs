@@ -89,7 +89,7 @@ fn servers_whose_stderr_is_full_or_closed_survive_panics_and_elect_a_leader() {
     let [_full, closed] = [2, 3].map(|id| full_pipe(&servers.log(id)));
     (1..=3).for_each(|id| servers.start(id).unwrap());
     drop(closed);
-    let client = Client::<Registers>::builder(servers.member_addresses()).timeout(REAL_TIMEOUT).connect();
+    let client = Client::<Registers>::builder(servers.member_addresses()).timeout(REAL_TIMEOUT).build();
     assert_eq!(client.call(Command::Swap { register: 1, value: 7 }), Ok(0));
     let transfer = format!("transfer {}", servers.address(1));
     assert!((0..10).any(|_| servers.ask(1, &transfer, REAL_TIMEOUT).is_some_and(|answer| answer == "done")));

@@ -238,7 +238,7 @@ fn a_client_is_told_at_once_which_credential_it_needs() {
     with_each_protection(|credential| {
         let (data, [address]) = (tempfile::tempdir().unwrap(), real_addresses());
         let _server = start(server(data.path(), &address, credential(Role::Server)));
-        let client = with(Client::<Words>::builder([&address]), credential(Role::Client)).connect();
+        let client = with(Client::<Words>::builder([&address]), credential(Role::Client)).build();
         assert_eq!(client.call(add("a")).unwrap(), 1);
         let forbidden = CallError::Forbidden { needs: Role::Admin };
         let error = client.with_timeout(std::time::Duration::MAX).begin_epoch(0).unwrap_err();
@@ -249,7 +249,7 @@ fn a_client_is_told_at_once_which_credential_it_needs() {
         );
         assert_eq!(client.call(add("a")).unwrap(), 2, "its session goes on");
 
-        let admin = with(Admin::builder([&address]), credential(Role::Client)).connect();
+        let admin = with(Admin::builder([&address]), credential(Role::Client)).build();
         let errors = [
             admin.status().err(),
             admin.groups().err(),
@@ -261,7 +261,7 @@ fn a_client_is_told_at_once_which_credential_it_needs() {
         ];
         assert_eq!(errors[..], vec![Some(AdminError::Refused(forbidden.to_string())); 7]);
 
-        let admin = with(Admin::builder([&address]), credential(Role::Admin)).connect();
+        let admin = with(Admin::builder([&address]), credential(Role::Admin)).build();
         assert!(admin.status().unwrap().servers.len() == 1 && !admin.verify().unwrap()[0].differs());
         admin.backup(data.path().join("backup")).wait(REAL_TIMEOUT).unwrap();
     });

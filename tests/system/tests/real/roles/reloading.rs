@@ -36,11 +36,8 @@ fn k3_the_secret_of_a_running_cluster_is_changed() {
             .cluster(&addresses)
     };
     let servers = support::start(addresses.each_ref().map(builder)).map(Result::unwrap);
-    let client = Client::<Words>::builder(&addresses)
-        .secret_file(&client_file)
-        .unwrap()
-        .timeout(REAL_TIMEOUT)
-        .connect();
+    let client =
+        Client::<Words>::builder(&addresses).secret_file(&client_file).unwrap().timeout(REAL_TIMEOUT).build();
     let mut thief = connect(&addresses[0], derived(&old, Role::Admin)).unwrap();
     let mut calls = 0;
     let mut call = || {

@@ -73,7 +73,7 @@ fn a_client_with_another_secret_or_none_is_told_to_set_it() {
         let _server = single_server();
         let builder = || Client::<Words>::builder([ADDRESS, "127.0.0.1:1"]).timeout(SECOND);
         let other = Secret::from_bytes("fedcba9876543210").unwrap();
-        for client in [builder().secret(other).connect(), builder().connect()] {
+        for client in [builder().secret(other).build(), builder().build()] {
             for error in [client.call(add("a")).unwrap_err(), client.read(|_| ()).unwrap_err()] {
                 assert!(matches!(error, CallError::Unauthenticated(_)), "{error}");
                 assert!(error.to_string().contains("secret_file"), "{error}");
@@ -127,8 +127,21 @@ fn an_address_without_a_port_is_named_at_once() {
             let error = Err(CallError::InvalidAddress(address.into()));
             assert_eq!(takes_ms(0..1, || client.call(add("a"))), error);
             assert_eq!(takes_ms(0..1, || client.query(count("a"))), error);
-            let status = takes_ms(0..1, || quorate::Admin::builder([address]).connect().status());
+            let status = takes_ms(0..1, || quorate::Admin::builder([address]).build().status());
             assert!(status.unwrap_err().to_string().contains("host:port"));
         }
+    });
+}
+
+#[test]
+fn dropping_a_pending_cancels_a_command_that_was_not_sent() {
+    simulate(|| {
+        let (_server, client) = (single_server(), client::<Words>(&[ADDRESS]));
+        assert_eq!(client.call(add("first")), Ok(1));
+        (0..5_000).for_each(|_| drop(client.call_async(add("dropped"))));
+        let kept: Vec<_> = (0..5_000).map(|_| client.call_async(add("kept"))).collect();
+        sleep(5 * SECOND);
+        assert_eq!([client.query(count("dropped")), client.query(count("kept"))], [Ok(1_024), Ok(5_000)]);
+        drop(kept);
     });
 }

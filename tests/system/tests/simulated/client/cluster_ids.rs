@@ -42,9 +42,9 @@ fn no_request_reaches_a_new_cluster_at_the_same_address() {
         old.stop().unwrap();
 
         let new = alone("/new", ADDRESS);
-        let (other, found) = (builder(&[ADDRESS]).connect(), new.cluster_id());
+        let (other, found) = (builder(&[ADDRESS]).build(), new.cluster_id());
         assert_eq!(other.call(add("b")), Ok(1));
-        let given = builder(&[ADDRESS]).cluster_id(expected).connect();
+        let given = builder(&[ADDRESS]).cluster_id(expected).build();
         let begin = Instant::now();
         // Most of these open their first connection only now.
         let results = [
@@ -74,7 +74,7 @@ fn a_server_of_another_cluster_does_not_keep_a_client_from_its_own() {
         let addresses = addresses::<2>();
         let (foreign, own) = (alone("/foreign", &addresses[0]), alone("/own", &addresses[1]));
         let [client, unused] =
-            [(); 2].map(|()| builder(&[&addresses[0], &addresses[1]]).cluster_id(own.cluster_id()).connect());
+            [(); 2].map(|()| builder(&[&addresses[0], &addresses[1]]).cluster_id(own.cluster_id()).build());
         assert_eq!(client.call(add("a")), Ok(1));
         assert_eq!(client.group::<Words>("orders").call(add("a")), Ok(1));
         assert_eq!(client.with_consistency(Sequential).query(count("a")), Ok(1));
@@ -101,7 +101,7 @@ fn a_client_follows_successors_but_not_their_siblings() {
         let (orders, late) = (client.group::<Words>("orders"), client.group::<Words>("late"));
         assert_eq!((client.call(add("a")), orders.call(add("a"))), (Ok(1), Ok(1)));
         admin.status().unwrap();
-        let staying = builder(&[ADDRESS]).follow_restores(false).connect();
+        let staying = builder(&[ADDRESS]).follow_restores(false).build();
         assert_eq!(staying.query(count("a")), Ok(1));
         restore(&first, &["/second", "/sibling"]);
         // All of this is lost. The client has seen an index that the logs of the successors do not reach.

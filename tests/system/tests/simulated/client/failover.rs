@@ -5,6 +5,8 @@ use std::sync::{
     atomic::{AtomicBool, Ordering},
 };
 
+use quorate_simulator::os::Link;
+
 use super::*;
 
 #[test]
@@ -49,4 +51,45 @@ fn an_idle_client_learns_of_servers_that_were_added_after_its_last_call() {
         first.stop().unwrap();
         assert_eq!(client.call(add("a")), Ok(2));
     });
+}
+
+/// The leader stops, or only transfers its leadership, at different points of a command.
+#[test]
+fn a_refused_command_is_sent_again_when_the_next_leader_is_elected() {
+    const ROUND_TRIP: Duration = Duration::from_micros(200);
+    for (step, sync_ms) in (0..8).flat_map(|step| [1, 4, 15].map(|sync_ms| (step, sync_ms))) {
+        simulate(|| {
+            let (latency, sync) = (ROUND_TRIP / 2, sync_ms * MILLISECOND);
+            os().set_default_link(Link { min_latency: latency, max_latency: latency, ..Link::default() });
+            let mut servers = cluster_on_machines::<Words>(|builder| builder);
+            let old = eventually("a server leads", || servers.iter().position(|server| server.run(leads)));
+            servers.rotate_left(old);
+            let client = client::<Words>(&[ON_MACHINES[old]]);
+            client.call(add("a")).unwrap();
+            sleep(SECOND);
+            servers.iter().for_each(|server| server.process.machine().set_sync_time(sync, sync));
+            let writer = spawn(move || {
+                let call = |_| client.call(add("a")).map(|_| Instant::now()).unwrap();
+                (0..30).map(call).collect::<Vec<_>>()
+            });
+            sleep(5 * sync + step * sync / 8);
+            let _stop = servers[0].spawn(move |server| match step % 2 {
+                0 => server.stop().unwrap(),
+                _ => server.admin().group("main").transfer(ON_MACHINES[(old + 1) % 3]).wait(TIMEOUT).unwrap(),
+            });
+            let new = loop {
+                match servers[1..].iter().find(|server| server.run(leads)) {
+                    Some(new) => break new,
+                    None => sleep(ROUND_TRIP / 2),
+                }
+            };
+            // The control is a command that arrives a few round trips after the election.
+            let elected = Instant::now();
+            sleep(3 * ROUND_TRIP);
+            new.run(|server| server.call(add("b"))).unwrap();
+            let control = elected.elapsed();
+            let delay = writer().into_iter().find(|answered| *answered > elected).unwrap() - elected;
+            assert!(delay <= control + ROUND_TRIP, "{delay:?} against {control:?}, with syncs of {sync:?}");
+        });
+    }
 }

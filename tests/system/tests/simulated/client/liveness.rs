@@ -66,13 +66,13 @@ fn a_server_that_never_answers_is_left_or_causes_a_timeout() {
     simulate(|| {
         let listener = TcpListener::bind(ADDRESS).unwrap();
         Process::current().spawn("silent", move || Vec::from_iter((0..100).map(|_| raw::accept(&listener))));
-        let client = Client::<Words>::connect([ADDRESS]).with_timeout(SECOND);
+        let client = Client::<Words>::new([ADDRESS]).with_timeout(SECOND);
         let error = takes_ms(1_000..1_001, || client.call(add("a")).unwrap_err());
         assert!(error == CallError::TimedOut && error.may_have_taken_effect(), "{error}");
 
         let [address] = addresses();
         let _server = insecure_server(&address).start(Words::default()).unwrap();
-        let client = Client::<Words>::connect([ADDRESS, &address]);
+        let client = Client::<Words>::new([ADDRESS, &address]);
         // The client checks its server four times a second.
         assert_eq!(takes_ms(250..270, || client.call(add("a"))), Ok(1));
         assert_eq!(takes_ms(0..1, || client.query(count("a"))), Ok(1));
@@ -153,7 +153,6 @@ fn local_reads_leave_a_server_only_if_it_stays_busy() {
     });
 }
 
-/// A read is repeated only while its caller waits for it, so their pauses must not add up.
 #[test]
 fn reads_that_are_awaited_in_turn_leave_a_blocked_server_without_pauses() {
     simulate(|| {
@@ -174,7 +173,9 @@ fn background_reads_stay_with_their_server_after_timeouts() {
     simulate(|| {
         let (addresses, states) = (addresses::<2>(), [Costly::default(), Costly::default()]);
         let servers = [0, 1].map(|at| (server(&addresses[at]).cluster(&addresses), states[at].clone()));
-        let _servers = start_with(servers).map(Result::unwrap);
+        let servers = start_with(servers).map(Result::unwrap);
+        // Without a leader, the first server would refuse the read.
+        servers[0].read(|_| ()).unwrap();
         let client = client::<Costly>(&addresses).with_follower_reads().with_background_reads();
         for _ in 0..2 {
             client.with_timeout(6 * SECOND).query(Cost::Millis(13_000)).unwrap_err();

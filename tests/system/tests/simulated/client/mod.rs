@@ -3,12 +3,14 @@
 mod api;
 mod calls;
 mod cluster_ids;
+mod connections;
 mod costly;
 mod failover;
 mod fairness;
 mod liveness;
 mod overload;
 mod raw;
+mod reads;
 mod sessions;
 mod throughput;
 mod types;

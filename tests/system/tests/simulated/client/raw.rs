@@ -107,7 +107,7 @@ fn open_server(max_clients: usize) -> Server<Words> {
 /// Checks that a new client is served without a delay, and returns the count of "a".
 #[track_caller]
 fn add_promptly() -> u64 {
-    let client = Client::<Words>::connect([ADDRESS]);
+    let client = Client::<Words>::new([ADDRESS]);
     takes_ms(0..10, || client.call(add("a")).unwrap())
 }
 
@@ -181,7 +181,7 @@ fn idle_connections_and_unfinished_requests_make_room_for_others() {
         let mut slow = [(); 20].map(|()| connect());
         slow[16..].iter_mut().for_each(|it| it.write_all(&frame(REQUEST, &[7; 100])[..50]).unwrap());
         sleep(MILLISECOND);
-        let clients: Vec<_> = (0..50).map(|_| Client::<Words>::connect([ADDRESS])).collect();
+        let clients: Vec<_> = (0..50).map(|_| Client::<Words>::new([ADDRESS])).collect();
         for (count, client) in (1..).zip(&clients) {
             assert_eq!(takes_ms(0..10, || client.call(add("a"))), Ok(count));
         }

@@ -15,7 +15,6 @@ fn more_than(seen: u64) -> impl Fn(&Words) -> Option<u64> + Send + Sync + 'stati
     move |words| words.counts.get("a").copied().filter(|count| *count > seen)
 }
 
-/// A read makes progress only while a thread waits for it.
 fn wait_in_thread(mut read: Pending<u64>) -> Task<Result<u64, CallError>> {
     os::spawn("reader", move || read.wait(TIMEOUT))
 }

@@ -1,0 +1,78 @@
+//! A program that sends many requests before it waits for the first one.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::Fault;
+
+/// What the program of an [`Action::Pipeline`](super::Action::Pipeline) sends, and how it waits.
+#[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Pipeline {
+    /// The kind of its requests.
+    pub requests: PipelineRequests,
+    /// Their number.
+    pub count: usize,
+    /// How it waits for them.
+    pub waiting: Waiting,
+    /// What happens to the leader right after they were sent.
+    pub fault: Option<Fault>,
+    /// Whether an earlier query of the program hangs on the leader, instead of the fault. That needs three
+    /// voters.
+    pub follows_hung_query: bool,
+}
+
+/// The kind of the requests in a [`Pipeline`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum PipelineRequests {
+    /// Commands.
+    Commands,
+    /// Linearizable queries.
+    Queries,
+    /// Linearizable queries that take a few milliseconds each.
+    ExpensiveQueries,
+    /// Queries that any replica can answer.
+    SequentialQueries,
+    /// Watches, which all wait for one change.
+    Watches,
+    /// All of these in turn.
+    Mixed,
+}
+
+/// How a program waits for the requests that it has sent.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Waiting {
+    /// For one after the other.
+    InTurn,
+    /// It polls all of them as futures.
+    Together,
+    /// Several threads wait for some of them each.
+    Threads,
+    /// For one after the other, but only when the fault has ended.
+    Late,
+}
+
+impl PipelineRequests {
+    /// Returns the kind of the request with this number.
+    pub(crate) const fn at(self, number: usize) -> Self {
+        const KINDS: [PipelineRequests; 5] = {
+            use PipelineRequests::{Commands, ExpensiveQueries, Queries, SequentialQueries, Watches};
+            [Commands, Queries, ExpensiveQueries, SequentialQueries, Watches]
+        };
+        if matches!(self, Self::Mixed) { KINDS[number % KINDS.len()] } else { self }
+    }
+}
+
+impl fmt::Display for Pipeline {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} requests ({:?}, awaited {:?}", self.count, self.requests, self.waiting)?;
+        match self.fault {
+            _ if self.follows_hung_query => f.write_str(", after a query that hangs)"),
+            Some(fault) => write!(f, ", with {fault:?} on the leader)"),
+            None => f.write_str(")"),
+        }
+    }
+}

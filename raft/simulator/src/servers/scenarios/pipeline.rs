@@ -1,0 +1,227 @@
+//! A program sends many requests before it waits for the first one. A delay counts as a fault here: when a
+//! leader serves again, all of them must end in the time that their work needs, however the program waits.
+
+use std::{
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, Wake, Waker},
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use quorate::{
+    Consistency,
+    client::CallError,
+    internals::env::thread::{self, Thread},
+};
+
+use super::inject;
+use crate::{
+    counts::Count,
+    os,
+    plan::{Pipeline, PipelineRequests, Plan, Target, Waiting},
+    servers::{
+        Step,
+        api::{self, Request},
+        checks::liveness::backlog_time,
+        clients::{Caller, OneShot, Outstanding},
+        cluster::ServerCluster,
+        ledger::{Command, View},
+        load, require, workload,
+    },
+};
+
+const PROMPT_END: &str = "prompt end of outstanding requests";
+
+/// A client leaves a silent server after this time. A server refuses reads that it has not begun as soon.
+const SILENCE: Duration = Duration::from_millis(3_500);
+
+/// The longest pause before a client dials an address again, and one pause of its requests.
+const PAUSE: Duration = Duration::from_millis(2_200);
+
+/// The rounds in which a client finds the leader, and in which the server's window grows.
+const FIRST_ROUNDS: usize = 8;
+
+/// The time for which each expensive query runs.
+const COST: Duration = Duration::from_millis(5);
+
+/// How long the fault lasts.
+const FAULT_TIME: Duration = Duration::from_millis(300);
+
+/// The number of queries among which one hangs.
+const BESIDE_HUNG: usize = 100;
+
+/// How far the program and the main thread have got.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Phase {
+    Started,
+    Connected,
+    /// The program may send its requests.
+    Sending,
+    /// The faults have ended, and a leader has served another client.
+    Served,
+}
+
+pub(super) fn pipeline(cluster: &mut ServerCluster, group: usize, pipeline: Pipeline) -> Step {
+    require(!workload::exists(), "a user's state has other commands")?;
+    cluster.heal()?;
+    let follows_hung_query = pipeline.follows_hung_query && cluster.hosts.voters().len() >= 3;
+    let is_usable = !follows_hung_query && cluster.context.wanted_groups().contains(&group);
+    let group = if is_usable { group } else { 0 };
+    let phase = Arc::new(Mutex::new(Phase::Started));
+    let own = Arc::clone(&phase);
+    let pipeline = Pipeline { follows_hung_query, ..pipeline };
+    let run = move |caller: &Caller| run_program(caller, pipeline, &own);
+    load::hold_queries();
+    let program = cluster.clients.start_one_shot(group, cluster.hosts.contact_addresses(), run);
+    let has_begun = || *phase.lock() == Phase::Connected || program.is_finished();
+    cluster.expect(|_| (!has_begun()).then(|| "a program with many requests has not begun".to_owned()))?;
+
+    if follows_hung_query {
+        cluster.expect(|_| (load::query_runs() == 0).then(|| "a slow query has not begun".to_owned()))?;
+    } else {
+        *phase.lock() = Phase::Sending;
+        os::sleep(Duration::from_millis(2));
+        if let Some(fault) = pipeline.fault {
+            inject(cluster, group, Target::Leader, fault, FAULT_TIME)?;
+            cluster.run_for(FAULT_TIME)?;
+            cluster.heal()?;
+        }
+    }
+    // This is also the change for which the watches wait.
+    cluster.run_one_shot(group, "a command beside many requests", Caller::append)?;
+    *phase.lock() = Phase::Served;
+    check_prompt_end(cluster, program, pipeline)?;
+    load::release_queries();
+    cluster.hosts.disturb();
+    Ok(())
+}
+
+/// Checks that the program ends in time. No fault is active, and a leader serves.
+fn check_prompt_end(cluster: &mut ServerCluster, program: OneShot, pipeline: Pipeline) -> Step {
+    let limit = time_limit(&cluster.context.plan, pipeline) + backlog_time(&cluster.hosts);
+    if !cluster.run_until(limit, |_| program.is_finished())? {
+        let message = format!("{pipeline} have not ended {limit:?} after a leader has served another client");
+        return Err(cluster.context.violate(program.group, PROMPT_END, message));
+    }
+    let runs = load::query_runs();
+    if runs > 1 {
+        return Err(cluster.context.violate(
+            0,
+            "one run of a slow query",
+            format!("it has begun {runs} times"),
+        ));
+    }
+    cluster.await_one_shot(program, "a program with many requests")?;
+    cluster.context.count(Count::Pipelines);
+    Ok(())
+}
+
+/// Returns the time that the requests may take. It grows with their number only by their work, and as far as
+/// the drawn limits of the servers let few of them begin at a time.
+fn time_limit(plan: &Plan, pipeline: Pipeline) -> Duration {
+    let requests = || (0..pipeline.count).map(|number| pipeline.requests.at(number));
+    let commands = requests().filter(|kind| *kind == PipelineRequests::Commands).count();
+    let expensive = requests().filter(|kind| *kind == PipelineRequests::ExpensiveQueries).count();
+    // The limits of the log may be so small that each command needs a round of its own.
+    let rounds = FIRST_ROUNDS + commands + (pipeline.count - commands).div_ceil(api::reads_at_a_time(plan));
+    // The client's server may have to ask the leader, and that asks its followers.
+    let round = 6 * plan.network.delay_max + 2 * plan.disks.sync_max;
+    let times = |count: usize, time: Duration| time * u32::try_from(count).unwrap_or(u32::MAX);
+    SILENCE + PAUSE + times(rounds, round) + times(expensive, COST)
+}
+
+fn run_program(caller: &Caller, pipeline: Pipeline, phase: &Mutex<Phase>) -> Result<View, CallError> {
+    let await_phase = |wanted, interval| {
+        while *phase.lock() < wanted {
+            os::sleep(interval);
+        }
+    };
+    // After the first command, the client knows the leader.
+    caller.append()?;
+    let seen = caller.append()?;
+    let mut exempt = Vec::new();
+    *phase.lock() = Phase::Connected;
+    if pipeline.follows_hung_query {
+        // The other queries of its batch hang with it.
+        for number in 1..=BESIDE_HUNG {
+            let command = if number == BESIDE_HUNG * 3 / 4 { Command::SlowGet } else { Command::Get };
+            exempt.push(caller.begin(Request::Query(Consistency::Linearizable, command))?);
+        }
+        await_phase(Phase::Served, Duration::from_millis(20));
+    }
+    await_phase(Phase::Sending, Duration::from_millis(1));
+    let request = |number| match pipeline.requests.at(number) {
+        PipelineRequests::Commands => Request::Call(Command::Append(caller.next_number())),
+        PipelineRequests::ExpensiveQueries => {
+            Request::Query(Consistency::Linearizable, Command::Costly(0, COST))
+        }
+        PipelineRequests::SequentialQueries => Request::Query(Consistency::Sequential, Command::Get),
+        PipelineRequests::Watches => Request::Watch(seen.clone()),
+        PipelineRequests::Queries | PipelineRequests::Mixed => {
+            Request::Query(Consistency::Linearizable, Command::Get)
+        }
+    };
+    let requests =
+        (0..pipeline.count).map(|number| caller.begin(request(number))).collect::<Result<_, _>>()?;
+    match pipeline.waiting {
+        Waiting::InTurn => wait_in_turn(caller, requests),
+        Waiting::Together => wait_together(caller, requests),
+        Waiting::Threads => wait_in_threads(caller, requests),
+        Waiting::Late => {
+            await_phase(Phase::Served, Duration::from_millis(20));
+            wait_in_turn(caller, requests);
+        }
+    }
+    caller.append()
+}
+
+fn wait_in_turn(caller: &Caller, requests: Vec<Outstanding>) {
+    for request in requests {
+        // Small limits for sessions may make a command end with an error.
+        let _result = caller.wait(request);
+    }
+}
+
+fn wait_in_threads(caller: &Caller, mut requests: Vec<Outstanding>) {
+    let share = requests.len().div_ceil(8);
+    let mut threads = Vec::new();
+    while !requests.is_empty() {
+        let own = requests.split_off(requests.len().saturating_sub(share));
+        let caller = caller.clone();
+        threads.push(os::spawn("client", move || wait_in_turn(&caller, own)));
+    }
+    for thread in threads {
+        thread.join();
+    }
+}
+
+/// Polls all requests as futures, until each has ended.
+fn wait_together(caller: &Caller, mut requests: Vec<Outstanding>) {
+    struct Unpark(Thread);
+
+    impl Wake for Unpark {
+        fn wake(self: Arc<Self>) {
+            self.0.unpark();
+        }
+    }
+
+    let waker = Waker::from(Arc::new(Unpark(thread::current())));
+    loop {
+        requests.retain_mut(|request| {
+            match Pin::new(&mut request.pending).poll(&mut Context::from_waker(&waker)) {
+                Poll::Ready(result) => {
+                    caller.end(request, &result);
+                    false
+                }
+                Poll::Pending => true,
+            }
+        });
+        if requests.is_empty() {
+            return;
+        }
+        thread::park_timeout(Duration::MAX);
+        // Polling all of them after each single result would make the simulation slow.
+        os::sleep(Duration::from_millis(10));
+    }
+}

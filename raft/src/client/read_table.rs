@@ -1,0 +1,296 @@
+//! The table of the reads and watches in a [queue](super::queue).
+//!
+//! A read has no effect, so it is repeated until a replica has served it. But it is repeated only after its
+//! attempt has failed, and never because it takes long: a query that hangs would stop one server after the
+//! other.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    mem,
+    sync::Arc,
+    time::Duration,
+};
+
+use super::{
+    connection::{Attempt, Preference},
+    read::{Answer, Reader},
+};
+use crate::{
+    client::CallError,
+    env::Instant,
+    node::{
+        Consistency, Outcome, Ticket,
+        internals::{Completion, WakeUp},
+    },
+    protocol::{BATCH_BYTES, Read, ReadResult, batch_len, is_batch_due},
+};
+
+/// The longest time for which a query waits until its batch is due. The earlier batches may never end.
+const BATCH_DELAY_MAX: Duration = Duration::from_millis(20);
+
+/// The memory that the watches of one queue may hold on a server. Further ones wait for their turn. The server
+/// reads nothing from a connection that holds 16 MiB, and the rest of that is for commands and queries.
+const WATCH_BYTES_MAX: usize = 12 << 20;
+
+/// What a server charges for a request besides its bytes.
+const WATCH_OVERHEAD: usize = 2 << 10;
+
+#[derive(Default)]
+pub(super) struct ReadTable {
+    next_number: u64,
+    /// All reads that have not ended, by their numbers. The lists below may also have the numbers of reads
+    /// that were dropped.
+    slots: BTreeMap<u64, QueuedRead>,
+    /// The ready reads of each [`Mode`].
+    batched: VecDeque<u64>,
+    alone: VecDeque<u64>,
+    watches: VecDeque<u64>,
+    paused: BTreeSet<u64>,
+    /// The number of batched reads in flight, without those that have let a `batch_deadline` pass.
+    in_flight: usize,
+    /// When the batched reads are sent, although no batch is due.
+    pub(super) batch_deadline: Option<Instant>,
+    /// What the watches in flight count for [`WATCH_BYTES_MAX`].
+    watch_bytes: usize,
+}
+
+/// A read in the queue.
+pub(super) struct QueuedRead {
+    reader: Arc<Reader>,
+    caller: Completion<Result<Answer, CallError>>,
+    consistency: Consistency,
+    mode: Mode,
+    attempt: Attempt,
+}
+
+/// How the next attempt of a read is sent.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Mode {
+    /// In one request with other queries.
+    Batched,
+    Alone,
+    /// Alone, and another server holds the response back until the reply has changed. A watch begins as a
+    /// query, which confirms that the server is not cut off from the others, if the consistency demands it.
+    Watch,
+}
+
+/// The reads that are sent in one request. There is at least one, and all have the same options.
+pub(super) struct ReadBatch {
+    /// Each with its number.
+    pub(super) readers: Vec<(u64, Arc<Reader>)>,
+    pub(super) consistency: Consistency,
+    pub(super) mode: Mode,
+    pub(super) attempt: Attempt,
+}
+
+/// How one attempt of a read has ended.
+pub(super) enum ReadOutcome {
+    Answered(Answer),
+    /// Another attempt may succeed.
+    Retry(CallError),
+    Failed(CallError),
+}
+
+/// A read that has left the queue. Its result may be a value of the user, which must not be dropped while the
+/// queue is locked.
+pub(super) struct EndedRead {
+    /// `None` if its caller has dropped it.
+    slot: Option<QueuedRead>,
+    result: Result<Answer, CallError>,
+}
+
+impl EndedRead {
+    /// Passes the result to the caller. Returns the caller to wake.
+    pub(super) fn fill(self) -> Option<WakeUp> {
+        Some(self.slot?.caller.fill(Outcome::Applied(self.result)))
+    }
+}
+
+impl ReadBatch {
+    pub(super) fn first(&self) -> &Arc<Reader> {
+        &self.readers[0].1
+    }
+
+    pub(super) fn prefers_leader(&self) -> bool {
+        self.first().preference == Preference::Leader
+    }
+
+    /// Returns what another server is asked for.
+    pub(super) fn reads(&self) -> Vec<Read> {
+        let read_of = |(_, reader): &(u64, Arc<Reader>)| match &reader.read {
+            Read::Watch { command, .. } if self.mode != Mode::Watch => Read::Query(command.clone()),
+            read => read.clone(),
+        };
+        self.readers.iter().map(read_of).collect()
+    }
+
+    fn watch_bytes(&self) -> usize {
+        self.first().read.size() + WATCH_OVERHEAD
+    }
+}
+
+impl ReadTable {
+    pub(super) fn is_empty(&self) -> bool {
+        self.slots.is_empty()
+    }
+
+    pub(super) fn has_paused(&self) -> bool {
+        !self.paused.is_empty()
+    }
+
+    /// Adds a read. Returns its number, and the ticket for its result.
+    pub(super) fn push(
+        &mut self,
+        reader: Arc<Reader>,
+        consistency: Consistency,
+    ) -> (u64, Ticket<Result<Answer, CallError>>) {
+        let (caller, ticket) = Completion::ticket();
+        let number = self.next_number;
+        self.next_number += 1;
+        let mode = reader.mode;
+        let slot = QueuedRead { reader, caller, consistency, mode, attempt: Attempt::First };
+        self.slots.insert(number, slot);
+        self.make_ready(number, mode);
+        (number, ticket)
+    }
+
+    /// Takes out a read that its caller has dropped.
+    pub(super) fn remove(&mut self, number: u64) -> Option<QueuedRead> {
+        self.paused.remove(&number);
+        self.slots.remove(&number)
+    }
+
+    /// Makes the paused reads ready, the oldest first.
+    pub(super) fn resume(&mut self) {
+        for number in mem::take(&mut self.paused) {
+            if let Some(slot) = self.slots.get(&number) {
+                self.make_ready(number, slot.mode);
+            }
+        }
+    }
+
+    fn make_ready(&mut self, number: u64, mode: Mode) {
+        match mode {
+            Mode::Batched => self.batched.push_back(number),
+            Mode::Alone => self.alone.push_back(number),
+            Mode::Watch => self.watches.push_back(number),
+        }
+    }
+
+    /// Returns the reads for the next request, if one is due.
+    pub(super) fn take_batch(&mut self) -> Option<ReadBatch> {
+        if let Some(batch) = take_next(&mut self.alone, &self.slots) {
+            return Some(batch);
+        }
+        if self.watch_bytes < WATCH_BYTES_MAX
+            && let Some(batch) = take_next(&mut self.watches, &self.slots)
+        {
+            self.watch_bytes += batch.watch_bytes();
+            return Some(ReadBatch { consistency: Consistency::Sequential, ..batch });
+        }
+        if !self.is_batch_due() {
+            return None;
+        }
+        let mut slots = self.batched.iter().map_while(|number| self.slots.get(number)).peekable();
+        let consistency = slots.peek().map(|first| first.consistency);
+        let together = slots.take_while(|slot| Some(slot.consistency) == consistency);
+        let count = batch_len(together.map(|slot| slot.reader.read.size()), BATCH_BYTES);
+        let mut batch = take_next(&mut self.batched, &self.slots)?;
+        for number in self.batched.drain(..count.saturating_sub(1)) {
+            let slot = self.slots.get(&number)?;
+            batch.readers.push((number, Arc::clone(&slot.reader)));
+            batch.attempt = batch.attempt.min(slot.attempt);
+        }
+        self.in_flight += batch.readers.len();
+        Some(batch)
+    }
+
+    /// Returns whether the batched reads are sent now. If they wait, sets their deadline.
+    fn is_batch_due(&mut self) -> bool {
+        let Some(first) = self.batched.front() else {
+            self.batch_deadline = None;
+            return false;
+        };
+        let bytes = self.slots.get(first).map_or(0, |slot| slot.reader.read.size());
+        if !is_batch_due(self.batched.len(), bytes, self.in_flight) {
+            let now = Instant::now();
+            if now < *self.batch_deadline.get_or_insert(now + BATCH_DELAY_MAX) {
+                return false;
+            }
+            // The batches in flight are slow or hang, so later reads must not wait for them either.
+            self.in_flight = 0;
+        }
+        self.batch_deadline = None;
+        true
+    }
+
+    /// Handles the outcomes of the first reads of a batch. Returns those that have ended.
+    pub(super) fn on_outcomes(&mut self, batch: &ReadBatch, outcomes: Vec<ReadOutcome>) -> Vec<EndedRead> {
+        match batch.mode {
+            Mode::Batched => self.in_flight = self.in_flight.saturating_sub(batch.readers.len()),
+            Mode::Watch => self.watch_bytes -= batch.watch_bytes(),
+            Mode::Alone => {}
+        }
+        let mut outcomes = outcomes.into_iter();
+        batch
+            .readers
+            .iter()
+            .filter_map(|(number, reader)| self.on_outcome(*number, reader, outcomes.next()))
+            .collect()
+    }
+
+    /// `outcome` is `None` if the read has not run, because its batch had no time or no room for it.
+    fn on_outcome(
+        &mut self,
+        number: u64,
+        reader: &Reader,
+        outcome: Option<ReadOutcome>,
+    ) -> Option<EndedRead> {
+        let mode = match outcome {
+            // Such reads are expensive, so a batch saves nothing. In another one, most would be left over
+            // again, and each would cost a round trip.
+            None => Mode::Alone,
+            Some(ReadOutcome::Answered(Answer::Encoded(ReadResult::Value(reply))))
+                if reader.has_seen(&reply) =>
+            {
+                reader.record(CallError::WaitTimedOut);
+                Mode::Watch
+            }
+            Some(ReadOutcome::Answered(Answer::Encoded(ReadResult::Unchanged))) if reader.waits => {
+                reader.record(CallError::WaitTimedOut);
+                self.slots.get_mut(&number)?.consistency = reader.later_consistency();
+                reader.mode
+            }
+            Some(ReadOutcome::Retry(error)) => {
+                reader.record(error);
+                self.slots.get_mut(&number)?.attempt = Attempt::Retry;
+                self.paused.insert(number);
+                return None;
+            }
+            Some(ReadOutcome::Answered(answer)) => {
+                return Some(EndedRead { slot: self.slots.remove(&number), result: Ok(answer) });
+            }
+            Some(ReadOutcome::Failed(error)) => {
+                return Some(EndedRead { slot: self.slots.remove(&number), result: Err(error) });
+            }
+        };
+        self.slots.get_mut(&number)?.mode = mode;
+        self.make_ready(number, mode);
+        None
+    }
+}
+
+/// Takes the first of the `ready` reads that was not dropped, and begins a batch with it.
+fn take_next(ready: &mut VecDeque<u64>, slots: &BTreeMap<u64, QueuedRead>) -> Option<ReadBatch> {
+    while let Some(number) = ready.pop_front() {
+        if let Some(&QueuedRead { ref reader, consistency, mode, attempt, .. }) = slots.get(&number) {
+            return Some(ReadBatch {
+                readers: vec![(number, Arc::clone(reader))],
+                consistency,
+                mode,
+                attempt,
+            });
+        }
+    }
+    None
+}

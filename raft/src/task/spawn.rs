@@ -1,0 +1,93 @@
+//! Runs a future for which no thread waits.
+
+use std::{
+    sync::Arc,
+    task::{Context, Wake, Waker},
+};
+
+use super::BoxFuture;
+use crate::env::sync::{Mutex, unlocked};
+
+/// A future that runs by itself, until it ends or is cancelled.
+pub(crate) struct Task(Mutex<TaskState>);
+
+struct TaskState {
+    /// `None` while a thread polls it, and after its end.
+    future: Option<BoxFuture<()>>,
+    is_woken: bool,
+    has_ended: bool,
+}
+
+/// Starts a future, which has no thread of its own: the thread that wakes it also polls it. That may be a main
+/// loop or an applier, so each poll must be short, and must not block.
+pub(crate) fn spawn(future: impl Future<Output = ()> + Send + 'static) -> Arc<Task> {
+    let state = TaskState { future: Some(Box::pin(future)), is_woken: false, has_ended: false };
+    let task = Arc::new(Task(Mutex::new(state)));
+    task.wake_by_ref();
+    task
+}
+
+impl Wake for Task {
+    fn wake(self: Arc<Self>) {
+        let waker = Waker::from(Arc::clone(&self));
+        let mut state = self.0.lock();
+        state.is_woken = true;
+        // If another call is polling the future, that call polls it again.
+        let Some(mut future) = state.future.take() else { return };
+        while state.is_woken && !state.has_ended {
+            state.is_woken = false;
+            let poll = unlocked(&mut state, || future.as_mut().poll(&mut Context::from_waker(&waker)));
+            state.has_ended |= poll.is_ready();
+        }
+        if !state.has_ended {
+            state.future = Some(future);
+        }
+        // A future that is dropped may wake itself, so the lock must be released first.
+        drop(state);
+    }
+}
+
+impl Task {
+    /// Drops the future, at once or after the poll that is in progress.
+    pub(crate) fn cancel(&self) {
+        let mut state = self.0.lock();
+        state.has_ended = true;
+        let future = state.future.take();
+        drop(state);
+        drop(future);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{future::poll_fn, task::Poll};
+
+    use super::*;
+    use crate::node::{Outcome, internals::Completion};
+
+    #[test]
+    fn a_task_continues_when_it_is_woken_unless_it_was_cancelled() {
+        for is_cancelled in [false, true] {
+            let (input, start) = Completion::ticket();
+            let (output, mut result) = Completion::ticket();
+            let task = spawn(async move { output.complete(start.await) });
+            if is_cancelled {
+                task.cancel();
+            }
+            input.complete(Outcome::Applied(7));
+            assert_eq!(result.try_take().unwrap().applied().is_none(), is_cancelled);
+        }
+    }
+
+    #[test]
+    fn a_task_that_is_woken_while_it_is_polled_is_polled_again() {
+        let polls = Arc::new(Mutex::new(0));
+        let own = Arc::clone(&polls);
+        spawn(poll_fn(move |context| {
+            *own.lock() += 1;
+            context.waker().wake_by_ref();
+            if *own.lock() == 3 { Poll::Ready(()) } else { Poll::Pending }
+        }));
+        assert_eq!(*polls.lock(), 3);
+    }
+}

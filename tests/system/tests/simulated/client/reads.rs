@@ -1,0 +1,219 @@
+//! Reads get through as reliably as commands, however their caller waits for them.
+
+use quorate::{Consistency, Replicated, admin::ConditionKind, client::Pending};
+use quorate_simulator::os::Link;
+
+use super::{costly::*, *};
+
+/// Starts three servers on links with this round trip. Returns them with the leader first, and a client that
+/// is connected to the leader.
+fn cluster_at<S>(round_trip: Duration) -> ([ServerProcess<S>; 3], Client<S>)
+where
+    S: Replicated + Default,
+{
+    let latency = round_trip / 2;
+    os().set_default_link(Link { min_latency: latency, max_latency: latency, ..Link::default() });
+    let mut servers = cluster_on_machines::<S>(|builder| builder);
+    let leader = eventually("a server leads", || servers.iter().position(|server| server.run(leads)));
+    servers.rotate_left(leader);
+    let client = client::<S>(&[ON_MACHINES[leader]]);
+    client.read(|_| ()).unwrap();
+    sleep(SECOND);
+    (servers, client)
+}
+
+fn wait_in_turn<T>(requests: Vec<Pending<T>>) -> Vec<T> {
+    requests.into_iter().map(|mut request| request.wait(TIMEOUT).unwrap()).collect()
+}
+
+/// Returns how long it takes to send `count` requests, and to wait for one after the other.
+fn time_of<T>(count: usize, send: impl Fn() -> Pending<T>) -> Duration {
+    let begin = Instant::now();
+    wait_in_turn((0..count).map(|_| send()).collect());
+    begin.elapsed()
+}
+
+#[test]
+fn a_query_that_hangs_blocks_no_later_batch_and_runs_once() {
+    for position in [0, 50, 99] {
+        simulate(|| {
+            let (servers, client) = cluster_at::<Words>(10 * MILLISECOND);
+            let hold = Hold::new("hangs");
+            let query = |number| client.query_async(count(if number == position { "hangs" } else { "a" }));
+            let queries: Vec<_> = (0..100).map(query).collect();
+            wait_until("another server leads", || servers[1..].iter().any(|server| server.run(leads)));
+            sleep(SECOND);
+            for _ in 0..10 {
+                assert_eq!(takes_ms(0..100, || client.query(count("a"))), Ok(0));
+            }
+            sleep(70 * SECOND);
+            assert_eq!(takes_ms(0..100, || client.query(count("a"))), Ok(0));
+            assert_eq!(hold.calls(), 1);
+            drop(hold);
+            assert_eq!(wait_in_turn(queries), [0; 100]);
+        });
+    }
+}
+
+#[test]
+fn reads_that_are_awaited_in_turn_follow_a_new_leader_like_commands() {
+    type Send = fn(&Client<Words>) -> Pending<u64>;
+    let kinds: [Send; 6] = [
+        |client| client.call_async(add("a")),
+        |client| client.query_async(count("a")),
+        |client| client.with_background_reads().query_async(count("a")),
+        |client| client.with_consistency(Consistency::Local).query_async(count("a")),
+        |client| client.watch_async(count("a"), &7),
+        |client| client.read_async(|words| words.counts.len() as u64),
+    ];
+    for send in kinds {
+        simulate(|| {
+            let (servers, client) = cluster_at::<Words>(10 * MILLISECOND);
+            let requests = (0..1_000).map(|_| send(&client)).collect();
+            servers[0].process.kill();
+            wait_until("another server leads", || servers[1..].iter().any(|server| server.run(leads)));
+            takes_ms(0..500, || wait_in_turn(requests));
+        });
+    }
+}
+
+#[test]
+fn watches_wait_for_a_change_before_they_are_awaited() {
+    simulate(|| {
+        let (servers, client) = cluster_at::<Words>(10 * MILLISECOND);
+        let remote = (0..1_000).map(|_| client.watch_async(count("a"), &0)).collect();
+        let local = servers[1].run(|server| {
+            let watch = server.watch_async(count("a"), &0);
+            vec![watch, server.wait_until_async(|words| words.counts.get("a").copied())]
+        });
+        // Each of them is renewed several times.
+        sleep(11 * SECOND);
+        assert_eq!(client.call(add("a")), Ok(1));
+        sleep(200 * MILLISECOND);
+        assert_eq!(client.call(add("a")), Ok(2));
+        assert_eq!(takes_ms(0..1, || wait_in_turn(remote)), [1; 1_000]);
+        assert_eq!(wait_in_turn(local), [1; 2]);
+    });
+}
+
+/// A server stops reading a connection whose requests hold 16 MiB.
+#[test]
+fn waiting_watches_leave_room_for_queries_and_take_turns() {
+    simulate(|| {
+        let (_server, client) = (single_server(), client::<Words>(&[ADDRESS]));
+        let word = "x".repeat(100_000);
+        let watches = (0..400).map(|_| client.watch_async(count(&word), &0)).collect();
+        for _ in 0..10 {
+            sleep(300 * MILLISECOND);
+            assert_eq!(takes_ms(0..50, || client.query(count("a"))), Ok(0));
+        }
+        assert_eq!(client.call(add(&word)), Ok(1));
+        assert_eq!(takes_ms(0..100, || wait_in_turn(watches)), [1; 400]);
+    });
+}
+
+#[test]
+fn a_dropped_read_is_not_repeated() {
+    simulate(|| {
+        let state = Costly::default();
+        let (server, client) = state.serve(|_| {});
+        let looks = state.clone();
+        let local = server.wait_until_async(move |_| looks.query(&Cost::Millis(0)).and(None::<()>));
+        sleep(SECOND);
+        drop(local);
+        client.call(Cost::Free).unwrap();
+        sleep(20 * SECOND);
+        assert_eq!(state.runs(), 1);
+
+        server.stop().unwrap();
+        let remote = client.query_async(Cost::Millis(0));
+        sleep(SECOND);
+        drop(remote);
+        let _server = state.serve(|_| {});
+        sleep(5 * SECOND);
+        assert_eq!(state.runs(), 1);
+    });
+}
+
+#[test]
+fn expensive_queries_take_as_long_as_such_commands() {
+    for cost in [Cost::Millis(5), Cost::Millis(1), Cost::ReplyBytes(70_000)] {
+        simulate(|| {
+            let (_servers, client) = cluster_at::<Costly>(50 * MILLISECOND);
+            let queries = time_of(300, || client.query_async(cost));
+            let commands = time_of(300, || client.call_async(cost));
+            println!("queries: {queries:?}, commands: {commands:?}");
+            assert!(queries <= commands + SECOND / 2);
+        });
+    }
+}
+
+/// They take twice the timeout together, and the server refuses many of them as busy meanwhile. So none may
+/// be overtaken by half of the others.
+#[test]
+fn a_thousand_expensive_queries_can_be_awaited_in_turn_and_let_other_clients_read() {
+    simulate(|| {
+        let (_servers, greedy) = cluster_at::<Costly>(10 * MILLISECOND);
+        let modest = client::<Costly>(&ON_MACHINES);
+        let queries = (0..1_000).map(|_| greedy.query_async(Cost::Millis(20))).collect();
+        let reader = spawn(move || {
+            for _ in 0..5 {
+                takes_ms(0..2_000, || modest.query(Cost::Free).unwrap());
+            }
+        });
+        takes_ms(20_000..22_000, || wait_in_turn(queries));
+        reader();
+    });
+}
+
+#[test]
+fn a_read_that_times_out_while_all_servers_run_says_so() {
+    simulate(|| {
+        let addresses = addresses::<3>();
+        let (servers, client) = (cluster(&addresses), client::<Words>(&addresses));
+        assert_eq!(client.call(add("a")), Ok(1));
+        let assert_speaks_of_a_read = |result: Result<u64, CallError>| {
+            let error = result.unwrap_err();
+            assert!(!error.may_have_taken_effect(), "{error}");
+            assert_contains(&error, "the read has got no answer before the timeout");
+            assert!(!error.to_string().contains("are running") && !error.to_string().contains("command"));
+        };
+        // This one finds no change at first, and hangs when it is checked again.
+        let mut watch = client.with_background_reads().watch_async(count("hangs"), &0);
+        assert_eq!(watch.wait(SECOND), Err(CallError::WaitTimedOut));
+        let _hold = Hold::new("hangs");
+        assert_speaks_of_a_read(watch.wait(TIMEOUT));
+        for group in [&*client, &*servers[0]] {
+            let group = group.with_background_reads();
+            assert_speaks_of_a_read(group.with_timeout(100 * MILLISECOND).query(count("hangs")));
+            assert_speaks_of_a_read(group.query(count("hangs")));
+            assert_speaks_of_a_read(group.watch(count("hangs"), &0));
+        }
+
+        // The states of all servers hang, so that each refuses the next reads.
+        let _blocked = servers.each_ref().map(|server| server.query_async(count("hangs")));
+        sleep(SECOND);
+        assert_speaks_of_a_read(client.query(count("a")));
+        assert_speaks_of_a_read(servers[0].query(count("a")));
+    });
+}
+
+#[test]
+fn background_reads_that_hang_raise_a_condition() {
+    simulate(|| {
+        let (server, client) = (single_server(), client::<Words>(&[ADDRESS]).with_background_reads());
+        let is_raised =
+            || server.server_status().conditions.iter().any(|it| it.kind == ConditionKind::ReadStalled);
+        let hold = Hold::new("hangs");
+        let mut read = client.query_async(count("hangs"));
+        becomes_true(10 * SECOND..12 * SECOND, "the server notices it", is_raised);
+        assert_eq!(server.server_status().readiness_failures().count(), 0);
+        assert_contains(
+            &admin(&[ADDRESS]).status().unwrap().health.problems.join("\n"),
+            "no read in the background",
+        );
+        drop(hold);
+        assert_eq!(read.wait(TIMEOUT), Ok(0));
+        becomes_true(Duration::ZERO..SECOND, "the condition has ended", || !is_raised());
+    });
+}
