@@ -73,14 +73,15 @@ fn a_leader_that_was_just_named_is_tried_although_its_address_has_failed() {
         let hosts = servers.each_ref().map(|server| server.process.machine().host());
         servers[0].run(|server| server.admin().group("main").transfer(ON_MACHINES[0]).wait(TIMEOUT)).unwrap();
         let own = Process::current().machine().host();
-        let client = client::<Words>(&ON_MACHINES);
+        // The pauses have a random length, so some of the clients reach a follower first.
+        let clients = [(); 10].map(|()| client::<Words>(&ON_MACHINES));
         hosts.iter().for_each(|host| os().set_refusing(own, *host, true));
-        let mut watch = client.watch_async(count("a"), &7);
+        let watches = clients.each_ref().map(|client| client.watch_async(count("a"), &7));
         sleep(20 * SECOND);
         hosts.iter().for_each(|host| os().set_refusing(own, *host, false));
-        assert_eq!(watch.wait(TIMEOUT), Ok(0));
+        assert_eq!(watches.map(|mut watch| watch.wait(TIMEOUT).unwrap()), [0; 10]);
         sleep(5 * MILLISECOND);
-        assert_eq!(os().reset_connections(own, hosts[0]), 1, "whichever server has answered first");
+        assert_eq!(os().reset_connections(own, hosts[0]), 10);
     });
 }
 
