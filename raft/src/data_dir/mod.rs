@@ -38,17 +38,17 @@ pub(crate) use self::{
 };
 use crate::{env::sync_directories_above, error::ServerError, log::FileSystem};
 
-/// The directory that `mkfs` creates in the root of a new volume. It belongs to root, and a server leaves it
-/// alone.
-const LOST_AND_FOUND: &str = "lost+found";
+/// What a directory may contain and still count as empty. A server leaves these alone. `mkfs` creates the
+/// first in the root of a new volume, and tools such as Git need the others to keep an empty directory.
+const IGNORED: [&str; 3] = ["lost+found", ".keep", ".gitkeep"];
 
 /// What a directory may contain before it has an identity. An earlier start or restore may have crashed.
-const BEFORE_IDENTITY: [&str; 5] = [LOST_AND_FOUND, "arriving", "lock", "identity.new", restored::MARKER];
+const BEFORE_IDENTITY: [&str; 4] = ["arriving", "lock", "identity.new", restored::MARKER];
 
 /// Creates a data directory if it does not exist. Returns whether it is empty.
 fn create(files: &dyn FileSystem, path: &Path) -> io::Result<bool> {
     files.create_directories(path)?;
-    let is_empty = files.list(path)?.iter().all(|name| name == Path::new(LOST_AND_FOUND));
+    let is_empty = files.list(path)?.iter().all(|name| IGNORED.iter().any(|ignored| name.ends_with(ignored)));
     if is_empty {
         // This fails if the directory belongs to another user, as a volume often does. Everything in it is
         // still private.
@@ -79,7 +79,9 @@ impl DataDir {
                 "holds a log, but no file `identity`: check the path, and restore that file if you can";
             return Err(ServerError::Damaged { path, problem });
         }
-        let foreign = names.iter().find(|name| !BEFORE_IDENTITY.iter().any(|own| name.ends_with(own)));
+        let foreign = names
+            .iter()
+            .find(|name| !IGNORED.iter().chain(&BEFORE_IDENTITY).any(|known| name.ends_with(known)));
         if !has_identity && let Some(name) = foreign {
             return Err(ServerError::DirectoryNotEmpty { path, entry: name.clone() });
         }

@@ -6,9 +6,15 @@ use quorate::recovery::{Backup, RecoveryPlan};
 
 use crate::support::*;
 
-/// Creates what `mkfs` and `mount` leave: a directory for all users, with a `lost+found` that only root can read.
+const PLACEHOLDERS: [&str; 2] = [".keep", ".gitkeep"];
+
+/// Creates what `mkfs` and `mount` leave: a directory for all users, with a `lost+found` that only root can read. Adds
+/// the files with which tools keep an empty directory.
 fn fresh_volume(path: &Path) {
     fs::create_dir_all(path.join("lost+found")).unwrap();
+    for name in PLACEHOLDERS {
+        fs::write(path.join(name), "").unwrap();
+    }
     fs::set_permissions(path.join("lost+found"), fs::Permissions::from_mode(0o000)).unwrap();
     fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
 }
@@ -20,7 +26,11 @@ fn expect_private(path: &Path) {
     let expected = if metadata.is_dir() { 0o700 } else { 0o600 };
     assert_eq!(metadata.permissions().mode() & 0o777, expected, "{}", path.display());
     let entries = fs::read_dir(path).into_iter().flatten().map(|entry| entry.unwrap().path());
-    entries.filter(|path| !path.ends_with("lost+found")).for_each(|path| expect_private(&path));
+    for entry in entries {
+        if !entry.ends_with("lost+found") && !PLACEHOLDERS.iter().any(|name| entry.ends_with(name)) {
+            expect_private(&entry);
+        }
+    }
 }
 
 #[test]
@@ -46,7 +56,10 @@ fn fresh_volumes_count_as_empty_and_all_data_and_backups_are_private() {
         assert_eq!(server.call(add("a")), Ok(2));
     }
     [&first, &second, &restored, &recovered, &file].into_iter().for_each(|path| expect_private(path));
-    volumes.into_iter().for_each(|path| fs::remove_dir(path.join("lost+found")).unwrap());
+    for path in volumes {
+        fs::remove_dir(path.join("lost+found")).unwrap();
+        assert!(PLACEHOLDERS.iter().all(|name| path.join(name).exists()));
+    }
 }
 
 /// L3: The data directory was deleted. The server went on acknowledging writes to its open files, and later blamed a
