@@ -46,6 +46,8 @@ class Client:
         self.connection = None
         self.cluster = 0
         self.session = None
+        # When the session was opened, or has last applied a command.
+        self.session_used_at = 0
         self.sequence = 0
         # Whether an attempt of the current request may have taken effect without a response.
         self.in_doubt = False
@@ -62,6 +64,9 @@ class Client:
     def call(self, command):
         """Applies a command exactly once, and returns its reply."""
         deadline = time.monotonic() + self.timeout
+        # If the session expires and a response is lost, the command is in doubt. So replace the session early.
+        if time.time() - self.session_used_at >= SESSION_TIMEOUT_MS / 1000 / 2:
+            self.session = None
         while True:
             self.session = self.session or self._open_session(deadline)
             self.sequence += 1
@@ -75,6 +80,7 @@ class Client:
                 raise
             result, variant = response.number(), response.number()
             if (result, variant) == (SESSION_APPLIED, USER_REPLY):
+                self.session_used_at = time.time()
                 return decode(response.bytes())
             if (result, variant) != (SESSION_REFUSED, SESSION_EXPIRED):
                 raise Error(f"the command has no reply: result {result}, variant {variant}")
@@ -99,6 +105,7 @@ class Client:
         response = self._request(proposal(OPEN_SESSION, fields), APPLIED, deadline)
         if (result := response.number()) != SESSION_OPENED:
             raise Error(f"cannot open a session: result {result}")
+        self.session_used_at = time.time()
         return response.number(), response.number()
 
     def _request(self, request, expected, deadline):
@@ -125,6 +132,9 @@ class Client:
         raise Error(f"no server has served the request in time (the last was {problem})")
 
     def _attempt(self, request, deadline):
+        # A command that is sent on a connection that has ended would be in doubt, although no server has seen it.
+        if self.connection and self.connection.is_stale():
+            self._disconnect()
         if not self.connection:
             self._connect(deadline)
         was_in_doubt, self.in_doubt = self.in_doubt, True

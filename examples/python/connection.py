@@ -1,5 +1,6 @@
 """An encrypted connection to one server: the handshake, the hello, and frames. See `docs/wire-format.md`."""
 
+import selectors
 import socket
 import struct
 import time
@@ -19,6 +20,8 @@ HELLO = struct.Struct(">8sHBxQ24xI12x")
 MAX_RECORD_DATA = 65_535 - 16
 # A server that owes a response sends pongs. If it is silent for this many seconds, the connection is broken.
 SILENCE_TIMEOUT = 3
+# A server closes a connection after ten idle minutes, and a router may forget it earlier.
+IDLE_TIMEOUT = 60
 # Another attempt does not help against these refusals of a connection.
 PERMANENT_REFUSALS = {
     6: "the server has another version of the protocol",
@@ -57,6 +60,8 @@ class Connection:
         self.socket = socket.create_connection((host.strip("[]"), int(port)), SILENCE_TIMEOUT)
         self.decrypted = bytearray()
         self.request_id = 0
+        # Unlike the monotonic clock, this one also runs while the machine is suspended.
+        self.used_at = time.time()
         try:
             self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             self._handshake(secret)
@@ -67,6 +72,15 @@ class Connection:
 
     def close(self):
         self.socket.close()
+
+    def is_stale(self):
+        """Returns whether the connection may have ended since the last response. Does not wait."""
+        if time.time() - self.used_at >= IDLE_TIMEOUT:
+            return True
+        # The end of the connection makes it readable. So does a late pong, which only costs a new connection.
+        with selectors.DefaultSelector() as selector:
+            selector.register(self.socket, selectors.EVENT_READ)
+            return bool(selector.select(timeout=0))
 
     def request(self, request, deadline):
         """Sends an encoded request, and returns the encoded response."""
@@ -81,6 +95,7 @@ class Connection:
             kind, body = self._read_frame()
             # Skip pongs, and the lists of addresses that the server sends by itself.
             if kind == RESPONSE_FRAME and body[:8] == request_id:
+                self.used_at = time.time()
                 return body[8:]
         raise TimeoutError("the server has not responded in time")
 

@@ -3,6 +3,7 @@
 import contextlib
 import json
 import os
+import select
 import socket
 import subprocess
 import sys
@@ -158,6 +159,23 @@ class ClientTest(unittest.TestCase):
         with lost_replies(b"Done", [lambda: self.end_session(self.store.client)]), self.assertRaises(InDoubt):
             self.store.swap("lock", "free", old="taken")
         self.assertEqual(self.store.get("lock"), "free")
+
+    def test_command_is_not_in_doubt_if_the_connection_and_the_session_have_ended_before_it(self):
+        client = self.store.client
+        self.end_session(client)
+        # The server closes its end when it notices this, as it does after ten idle minutes or in a restart.
+        client.connection.socket.shutdown(socket.SHUT_WR)
+        select.select([client.connection.socket], [], [], TIMEOUT)
+        self.assertTrue(self.store.swap("lock", "taken", old="free"))
+
+    def test_connection_and_session_are_renewed_after_eleven_idle_minutes(self):
+        client = self.store.client
+        connection, session = client.connection, client.session
+        # A router that has forgotten the connection tells neither side, so only the time shows it.
+        with mock.patch("time.time", return_value=time.time() + 11 * 60):
+            self.assertTrue(self.store.swap("lock", "taken", old="free"))
+        self.assertIsNot(client.connection, connection)
+        self.assertNotEqual(client.session, session)
 
 
 if __name__ == "__main__":

@@ -82,3 +82,16 @@ fn a_dropped_client_closes_its_sessions_and_waits_a_second_at_most() {
         takes_ms(1_000..1_001, || drop(staying));
     });
 }
+
+/// After ten minutes, the server has closed the connection, and the session has expired.
+#[test]
+fn command_succeeds_after_eleven_idle_minutes() {
+    simulate(|| {
+        let server = single_server();
+        let client = client::<Words>(&[ADDRESS]);
+        assert_eq!(client.call(add("a")), Ok(1));
+        sleep(11 * 60 * SECOND);
+        assert_eq!(client.call(add("a")), Ok(2));
+        assert_eq!(server.query(count("a")), Ok(2));
+    });
+}
