@@ -270,17 +270,17 @@ impl RunningNode {
         }
     }
 
-    /// Warns if an iteration of the loop took so long that heartbeats were late. Without a leader, nobody
-    /// waits for them.
+    /// Warns if an iteration of the loop took more than half an election timeout. A heartbeat that is less
+    /// late does no harm. Without a leader, nobody waits for heartbeats.
     pub(crate) fn warn_if_slow(&self, took: Duration) {
         let context = &self.driver.context;
         let took = took.as_millis();
-        let heartbeat = context.options.tick.as_millis() * u128::from(context.heartbeat_ticks);
-        if took > heartbeat {
+        let timeout = context.options.tick.as_millis() * u128::from(context.election_ticks);
+        if took > timeout / 2 {
             event!(
                 context.conditions,
                 "slow_loop",
-                "one iteration of the main loop took {took} ms, and a heartbeat is due every {heartbeat} ms, so other nodes may \
+                "one iteration of the main loop took {took} ms, and the election timeout is {timeout} ms, so other nodes may \
                  elect another leader: check whether this machine is overloaded, and whether the transport or the storage blocks"
             );
         }

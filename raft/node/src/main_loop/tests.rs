@@ -370,15 +370,18 @@ fn j27_full_message_queue_does_not_block_internal_reports() {
 }
 
 #[test]
-fn slow_iteration_is_an_event_if_there_is_a_leader() {
+fn slow_iteration_is_an_event_if_it_endangers_a_leader() {
     let mut bench = Bench::new(3);
-    let mut is_slow_with = |message: Option<Message>| {
+    let half_timeout = TICK * Config::new(NodeId(1), 1).election_ticks / 2;
+    let mut is_slow_with = |message: Option<Message>, pause| {
         message.into_iter().for_each(|message| bench.deliver(message));
-        bench.main_loop.clock.pause.set(2 * TICK);
+        bench.main_loop.clock.pause.set(pause);
         bench.iterate();
         bench.node().driver.context.conditions.event_counts().contains_key("slow_loop")
     };
-    assert_eq!([is_slow_with(None), is_slow_with(Some(Bench::heartbeat()))], [false, true]);
+    assert!(!is_slow_with(None, half_timeout + TICK), "there is no leader");
+    assert!(!is_slow_with(Some(Bench::heartbeat()), half_timeout), "no follower times out");
+    assert!(is_slow_with(Some(Bench::heartbeat()), half_timeout + TICK));
 }
 
 #[test]

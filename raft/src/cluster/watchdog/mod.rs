@@ -82,7 +82,7 @@ struct Check<'a> {
     time: CheckTime,
     found: Vec<(Conditions, Kind, String)>,
     unhealthy: UnhealthyServers,
-    /// For each server, the groups that this one leads and in which the other is behind.
+    /// For each server, the groups that this one leads and in which the other makes no progress.
     behind: BTreeMap<ServerId, Vec<GroupId>>,
 }
 
@@ -264,7 +264,7 @@ impl Check<'_> {
         }
     }
 
-    /// Adds one condition for each server that is behind, in however many groups.
+    /// Adds one condition for each server that makes no progress, in however many groups.
     fn followers(&mut self) {
         for (server, groups) in &self.behind {
             let Some((group, others)) = groups.split_first() else { continue };
@@ -272,7 +272,7 @@ impl Check<'_> {
             let more = others.len();
             let more = if more == 0 { String::new() } else { format!(" and in {more} more") };
             let message = format!(
-                "{server} does not keep up with the log in {group}{more}: check its status, its disk and its network"
+                "{server} does not keep up with the log in {group}{more}, and makes no progress: check its status, its disk and its network"
             );
             self.found.push((
                 self.watchdog.conditions.about(server.node_id()),
@@ -316,7 +316,14 @@ struct ReplicaMonitor {
     applied: LagTimer,
     /// The term to which `followers` belong.
     term: Term,
-    followers: Vec<(NodeId, LagTimer)>,
+    followers: Vec<(NodeId, FollowerMonitor)>,
+}
+
+/// What the watchdog remembers about a follower of a replica.
+#[derive(Clone, Copy, Default)]
+struct FollowerMonitor {
+    lag: LagTimer,
+    progress: StallTimer,
 }
 
 impl Check<'_> {
@@ -332,6 +339,9 @@ impl Check<'_> {
             && replica.node.is_idle()
         {
             monitor.ticks = StallTimer::default();
+            for (_, follower) in &mut monitor.followers {
+                follower.progress = StallTimer::default();
+            }
             return true;
         }
         let status = replica.node.status();
@@ -412,7 +422,7 @@ impl Check<'_> {
         }
         let message = format!(
             "this replica is catching up, and has applied {applied} of {last} entries: if that does not end, check whether it \
-             has a leader, and whether its state machine is too slow"
+             has a leader, and whether its state machine, its disk or its network is too slow"
         );
         self.add(name, Kind::CatchingUp, message);
         false
@@ -435,15 +445,19 @@ impl Check<'_> {
             if progress.matched.0 == 0 && !core.membership.voters.contains(*node) {
                 continue;
             }
-            let mut timer = before.iter().find(|(known, _)| known == node).map(|it| it.1).unwrap_or_default();
-            let is_late = timer.observe(progress.matched.0, core.hard_state.commit.0, self.time);
-            monitor.followers.push((*node, timer));
-            // Advice about its disk would mislead if a follower is down.
+            let mut follower =
+                before.iter().find(|(known, _)| known == node).map(|it| it.1).unwrap_or_default();
+            let matched = progress.matched.0;
+            let commit = core.hard_state.commit.0;
+            let is_late = follower.lag.observe(matched, commit, self.time);
             let is_silent = status.silent_members.contains(node);
-
-            if is_late && !is_silent {
+            // Advice about its disk would mislead if a follower is down, receives a snapshot, or is catching
+            // up. If either of the last two takes too long, the follower warns itself.
+            let must_advance = matched < commit && !is_silent && progress.snapshot.is_none();
+            if follower.progress.observe(must_advance.then_some(matched), self.time).is_some() {
                 self.behind.entry(ServerId::of(*node)).or_default().push(group);
             }
+            monitor.followers.push((*node, follower));
             if is_late || is_silent {
                 self.mark_unhealthy(group, ServerId::of(*node));
                 all_keep_up = false;

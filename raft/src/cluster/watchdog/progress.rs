@@ -12,7 +12,7 @@ pub(super) struct CheckTime {
 }
 
 /// Watches a counter that must change while there is work to do.
-#[derive(Default)]
+#[derive(Clone, Copy, Default)]
 pub(super) struct StallTimer(Option<(u64, Duration)>);
 
 impl StallTimer {

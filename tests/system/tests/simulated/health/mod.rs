@@ -2,6 +2,7 @@
 
 mod disk;
 mod operations;
+mod warnings;
 
 use std::sync::{Arc, atomic::Ordering};
 

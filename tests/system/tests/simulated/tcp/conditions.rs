@@ -64,7 +64,7 @@ fn probes_that_send_nothing_are_not_logged() {
     simulate(|| {
         let start = |()| logged(TcpOptions { timeout: 450 * MILLISECOND, ..defaults() });
         let [probed, called] = [(); 2].map(start).map(|(transport, log)| (Endpoint::of(transport), log));
-        // Callers that break off are reported only after some seconds. The second transport shows when these are over.
+        // Callers that fall silent are reported only after some seconds. The second transport shows when these are over.
         wait_until("the callers that send something are reported", || {
             for closes in [true, false] {
                 for socket in [(&probed.0, ""), (&called.0, "q")]
@@ -75,7 +75,7 @@ fn probes_that_send_nothing_are_not_logged() {
                     until_closed(socket);
                 }
             }
-            called.1.count("broke during the handshake") > 0 && called.1.count("did not introduce itself") > 0
+            called.1.count("did not introduce itself") > 0
         });
         assert_eq!(probed.1.lines().len(), 1, "{:#?}", probed.1.lines());
     });

@@ -45,13 +45,10 @@ fn refuse(shared: &Shared, socket: &Socket, error: &ConnectError) {
         // Load balancers and port scanners connect without sending anything.
         return;
     }
-    if reason == ConnectionRefusal::NotReady {
-        // Callers will try again, so this needs no warning.
-        return;
-    }
-    if let ConnectError::Misdirected(_) = error {
-        // This is normal while servers change their addresses. The caller reports it until it has found the
-        // right one, which this node would not notice.
+    // These are normal while this server starts, when a client exits during its handshake, and while servers
+    // change their addresses. If one of them lasts, the caller reports it.
+    let is_transient = matches!(reason, ConnectionRefusal::NotReady | ConnectionRefusal::Broken);
+    if is_transient || matches!(error, ConnectError::Misdirected(_)) {
         return debug!(shared.logger, "refused a connection: {error}");
     }
     if !shared.threads.are_stopping() {

@@ -1,0 +1,114 @@
+//! A warning means that somebody should act.
+
+use std::{
+    io::Write as _,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+use quorate::{Client, ServerBuilder, logging::Level, transport::tcp::Secret};
+use quorate_simulator::os::{Link, net::TcpStream};
+
+use super::await_health;
+use crate::support::*;
+
+fn warnings(log: &Log) -> Vec<String> {
+    let lines = log.lines().into_iter().filter(|(level, _)| level.is_at_least(Level::Warning));
+    lines.map(|(_, line)| line).collect()
+}
+
+/// Keeps a client writing to the main group and to `orders`. The result ends that.
+fn start_load() -> impl FnOnce() {
+    let is_over = Arc::new(AtomicBool::new(false));
+    let must_stop = Arc::clone(&is_over);
+    let join = spawn(move || {
+        let client = client::<Words>(&ON_MACHINES);
+        let orders = client.group::<Words>("orders");
+        while !must_stop.load(Ordering::Relaxed) {
+            client.call(add(&"a".repeat(2_000))).unwrap();
+            orders.call(add("a")).unwrap();
+            sleep(50 * MILLISECOND);
+        }
+    });
+    move || {
+        is_over.store(true, Ordering::Relaxed);
+        join();
+    }
+}
+
+#[test]
+fn rolling_restart_under_load_warns_only_of_the_absent_server() {
+    // The servers catch up from the log, and with a snapshot.
+    for log_bytes in [64 << 20, 20_000] {
+        simulate(|| {
+            // What a server misses takes seconds to cross this link.
+            os().set_default_link(Link { bytes_per_second: 150_000, ..Link::default() });
+            let log = Log::default();
+            let logger = log.logger();
+            let configure = move |builder: ServerBuilder<Words>| {
+                builder.logger(logger.clone()).configure(|config| {
+                    config.node.compact_after_bytes = log_bytes;
+                    config.node.catch_up_log_bytes = log_bytes as u64;
+                })
+            };
+            let servers = cluster_on_machines(configure.clone());
+            for server in &servers {
+                server.run(|server| drop(start_on(server, "orders")));
+            }
+            let admin = admin(&ON_MACHINES);
+            let stop_load = start_load();
+            for server in &servers {
+                await_health(&admin, Some(1), &[]);
+                server.run(|server| server.stop()).unwrap();
+                sleep(8 * SECOND);
+                let started = start_on_machine(&server.process.machine(), configure.clone());
+                let restarted = started.join().unwrap().unwrap();
+                restarted.run(|server| drop(start_on(server, "orders")));
+            }
+            await_health(&admin, Some(1), &[]);
+            stop_load();
+            let mut warnings = warnings(&log);
+            warnings.retain(|it| !it.contains("does not answer") && !it.contains("cannot connect to"));
+            assert_eq!(warnings, [""; 0]);
+        });
+    }
+}
+
+#[test]
+fn follower_without_progress_warns_after_five_seconds() {
+    simulate(|| {
+        let log = Log::default();
+        let logger = log.logger();
+        let servers = cluster_on_machines::<Words>(move |builder| builder.logger(logger.clone()));
+        await_health(&admin(&ON_MACHINES), Some(1), &[]);
+        let follower = servers.iter().find(|server| !server.run(leads)).unwrap();
+        follower.process.machine().stall_disk(true);
+        client::<Words>(&ON_MACHINES).call(add("a")).unwrap();
+        becomes_true(4 * SECOND..7 * SECOND, "the leader warns", || {
+            log.count("its disk and its network") > 0
+        });
+    });
+}
+
+#[test]
+fn callers_that_leave_during_the_handshake_cause_no_warning_but_a_wrong_secret_does() {
+    simulate(|| {
+        let [address] = addresses();
+        let log = Log::default();
+        let _server = start_one(server(&address).logger(log.logger()));
+        for _ in 0..10 {
+            let mut caller = TcpStream::connect_timeout(&address.parse().unwrap(), SECOND).unwrap();
+            caller.write_all(b"quorate+").unwrap();
+            drop(caller);
+            sleep(SECOND);
+        }
+        assert_eq!(warnings(&log), [""; 0]);
+
+        let secret = Secret::from_bytes("fedcba9876543210").unwrap();
+        let stranger = Client::<Words>::builder([&address]).secret(secret).connect();
+        stranger.query(count("a")).unwrap_err();
+        wait_until("the server warns", || warnings(&log).iter().any(|it| it.contains("this node's secret")));
+    });
+}
