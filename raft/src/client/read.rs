@@ -163,9 +163,7 @@ impl Reader {
                         .wait_until(options, closure, limit, || self.set_error(CallError::WaitTimedOut))
                         .await
                 }
-                None => {
-                    replica.run_read(options, None, move |state| closure(state)).await.map(Result::transpose)
-                }
+                None => replica.run_query(options, move |state| closure(state)).await.map(Result::transpose),
             };
             let result_of = |found| match found {
                 Ok(found) => Ok(Ok(found)),

@@ -39,7 +39,7 @@ use crate::{
     consensus::{LogIndex, NodeId, StateRole},
     env::sync::Mutex,
     group::GroupId,
-    node::{Consistency, Handle, Outcome, RefusalReason, Ticket, internals::Outcomes},
+    node::{Consistency, Handle, NodeStatus, Outcome, RefusalReason, Ticket, internals::Outcomes},
     protocol::{Read, ReadResult, Replies},
     sessions::{SessionResponse, SessionUsage},
     task::{sleep, until},
@@ -55,6 +55,10 @@ pub(crate) struct Replica {
     failures: Arc<Failures>,
     read_threads: Arc<BlockingPool>,
     session_usage: Arc<Mutex<SessionUsage>>,
+    /// The last status and the evictions of the main group's previous replica. A repair or a skip restarts the
+    /// replica, but counters must not fall while the server runs.
+    earlier_status: Option<Box<NodeStatus>>,
+    earlier_evictions: u64,
 }
 
 impl Replica {
@@ -63,7 +67,18 @@ impl Replica {
     }
 
     pub(crate) fn session_usage(&self) -> SessionUsage {
-        *self.session_usage.lock()
+        let mut usage = *self.session_usage.lock();
+        usage.evictions += self.earlier_evictions;
+        usage
+    }
+
+    /// Returns the status of the node. Its counts include those of the earlier replicas.
+    fn cumulative_status(&self) -> NodeStatus {
+        let mut status = self.node.status();
+        if let Some(earlier) = &self.earlier_status {
+            status.add_counts(earlier);
+        }
+        status
     }
 
     /// Returns whether the replica leads its group, as far as it knows.
@@ -118,7 +133,7 @@ impl Replica {
     /// Waits until the replica has applied everything that was committed before this call (thesis §6.4), or
     /// has passed over it if it is halted.
     pub(crate) fn read_barrier(&self) -> Ticket<()> {
-        self.node.query_at(ReplicaQuery(Box::new(|_, _| {})), Consistency::Linearizable)
+        self.node.query_uncounted(ReplicaQuery(Box::new(|_, _| {})), Consistency::Linearizable)
     }
 
     /// Waits until the replica has applied what it knows to be committed. This needs no leader.
@@ -128,7 +143,7 @@ impl Replica {
 
     /// Waits until the replica has applied the entry at `index`.
     pub(crate) fn barrier_at(&self, index: LogIndex) -> Ticket<()> {
-        self.node.query_at(ReplicaQuery(Box::new(|_, _| {})), Consistency::AtLeast(index))
+        self.node.query_uncounted(ReplicaQuery(Box::new(|_, _| {})), Consistency::AtLeast(index))
     }
 
     /// Reads the state until `check` returns `Some`. The first read has this consistency, and it is repeated
@@ -177,7 +192,7 @@ impl Replica {
             };
             self.wait_until(options, Arc::new(check), Read::WATCH_TIMEOUT, || {}).await
         } else {
-            self.run_read(options, None, evaluate).await.map(Some)
+            self.run_query(options, evaluate).await.map(Some)
         };
         outcome.map(|result| {
             let result = result.map_or(ReadResult::Unchanged, |result| result.unwrap_or_else(Into::into));

@@ -20,6 +20,7 @@ use super::{
 };
 use crate::{
     consensus::LogIndex,
+    env::Instant,
     node::{Consistency, Handle, Outcome, RefusalReason, internals::Completion},
     protocol::ReadResult,
     state::UserState,
@@ -73,6 +74,18 @@ pub(crate) fn read_threads() -> Arc<BlockingPool> {
 }
 
 impl Replica {
+    /// Passes the state to `read` for a caller in this process, and counts that as a query in the metrics.
+    pub(crate) async fn run_query<T: Send + 'static>(
+        &self,
+        options: ReadOptions,
+        read: impl FnOnce(&dyn Any) -> T + Send + 'static,
+    ) -> Outcome<Result<T, ReadFailure>> {
+        let begun = Instant::now();
+        let outcome = self.run_read(options, None, read).await;
+        self.node.record_queries(&outcome, begun.elapsed(), 1);
+        outcome
+    }
+
     /// Passes the state to `read`. `watcher` is notified of the first change that `read` may not have seen.
     pub(crate) async fn run_read<T: Send + 'static>(
         &self,
@@ -100,7 +113,7 @@ impl Replica {
                 _ => job.spawn(state, &threads, node),
             }
         }));
-        match self.node.query_at(query, options.consistency).await {
+        match self.node.query_uncounted(query, options.consistency).await {
             Outcome::Applied(()) => match result.await {
                 // A replica that has halted meanwhile drops the read.
                 dropped @ Outcome::Refused(_) => refusal().unwrap_or(dropped),
@@ -161,6 +174,6 @@ fn fetch_view(node: &Handle<ReplicaMachine>) -> Option<View> {
     }));
     // The state was current enough when the read began to wait, and it never goes back. So this overtakes the
     // commands that wait. Behind them, it might time out again and again.
-    let _answered = node.query_at(query, Consistency::AtLeast(LogIndex::ZERO));
+    let _answered = node.query_uncounted(query, Consistency::AtLeast(LogIndex::ZERO));
     view.wait(VIEW_TIMEOUT).ok()?.applied()
 }

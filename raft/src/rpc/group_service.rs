@@ -139,8 +139,19 @@ impl PendingRead {
     fn queue(self) -> NextStep {
         let kind = if self.watch_end.is_some() { RequestKind::Watch } else { RequestKind::Read };
         let queued = Instant::now();
-        NextStep::queued((self.replica.group, kind), self.reads.len(), move |permit| {
-            self.attempt(queued, permit)
+        let node = self.replica.node.clone();
+        let count = self.reads.len();
+        NextStep::queued((self.replica.group, kind), count, move |permit| async move {
+            let next = self.attempt(queued, permit).await;
+            // A watch is checked again after each change of the state, which is no query of a client.
+            if kind == RequestKind::Read {
+                let (outcome, count) = match &next {
+                    NextStep::Ready(Response::Read { results, .. }) => (Outcome::Applied(()), results.len()),
+                    _ => (Outcome::refused(RefusalReason::Busy, None), count),
+                };
+                node.record_queries(&outcome, queued.elapsed(), count);
+            }
+            next
         })
     }
 

@@ -91,7 +91,7 @@ pub struct Server<R> {
 impl<R: State> Server<R> {
     /// Returns a builder for a server that keeps its data in `directory`. Call
     /// [`start`](ServerBuilder::start) to run it. For a new server, the directory must be empty, apart from
-    /// `lost+found`, or not exist.
+    /// `lost+found`, `.keep` and `.gitkeep`, or not exist.
     pub fn builder(directory: impl AsRef<Path>) -> ServerBuilder<R> {
         ServerBuilder::new(directory.as_ref())
     }
@@ -174,6 +174,12 @@ impl<R: State> Server<R> {
     pub fn metrics(&self) -> Metrics {
         self.reporter.observe();
         self.metrics.clone()
+    }
+
+    /// Like [`metrics`](Self::metrics), but causes no messages. The simulator's checks must not change a run.
+    #[doc(hidden)]
+    pub const fn unobserved_metrics(&self) -> &Metrics {
+        &self.metrics
     }
 
     /// Returns why the server has stopped by itself, or `None` while it is running.

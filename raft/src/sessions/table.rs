@@ -31,8 +31,8 @@ pub struct SessionUsage {
     pub sessions: u64,
     /// The bytes that their stored responses count as.
     pub response_bytes: u64,
-    /// How many sessions were ended and responses discarded to make room, since this node has loaded its
-    /// state.
+    /// How many sessions were ended and responses discarded to make room, since the server was started.
+    /// In a named group, since its replica was.
     pub evictions: u64,
 }
 
@@ -164,7 +164,7 @@ impl SessionTable {
 
     /// Replaces the sessions and the time.
     pub(crate) fn restore(&mut self, contents: StoredSessions) {
-        *self = Self { limits: self.limits, ..Self::of(contents) };
+        *self = Self { limits: self.limits, evictions: self.evictions, ..Self::of(contents) };
     }
 
     /// Handles the command at `index` of the log, after [its time](Self::advance_time). Calls `apply` if it

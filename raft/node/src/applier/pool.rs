@@ -23,6 +23,7 @@ use crate::{
         sync::{Condvar, Mutex, unlocked},
         thread,
     },
+    group::GroupId,
     handle::shared::Shared,
     internals::call,
     main_loop::{
@@ -52,6 +53,7 @@ pub(crate) struct ApplyTask {
     /// again.
     applier: Mutex<Option<(Box<dyn AnyApplier>, LatchGuard)>>,
     node: Arc<Shared>,
+    group: GroupId,
     /// Whether the last run was [slow](SLOW).
     was_slow: AtomicBool,
 }
@@ -83,11 +85,19 @@ impl ApplyTask {
     pub(crate) fn new<S: StateMachine>(
         applier: Applier<S>,
         node: Arc<Shared>,
+        group: GroupId,
         alive: LatchGuard,
     ) -> Arc<Self> {
         let waiters = Arc::clone(&applier.waiters);
         let applier = Mutex::new(Some((Box::new(applier) as _, alive)));
-        Arc::new(Self { queue: JobQueue::new(), waiters, applier, node, was_slow: AtomicBool::new(false) })
+        Arc::new(Self {
+            queue: JobQueue::new(),
+            waiters,
+            applier,
+            node,
+            group,
+            was_slow: AtomicBool::new(false),
+        })
     }
 
     /// Drops the jobs that have not begun and all later ones, and tells all clients that the node has
@@ -129,6 +139,9 @@ impl ApplyTask {
             Some(Ok(report)) => {
                 if report.batches > 0 {
                     self.node.metrics.applies.record(begin.elapsed(), report.entries);
+                }
+                if self.group.is_named() {
+                    self.node.metrics.group_entries.fetch_add(report.entries, Ordering::Relaxed);
                 }
                 self.node.to_loop.send(Event::Applied(Box::new(report)));
             }

@@ -4,13 +4,18 @@ mod membership;
 pub(crate) mod shared;
 pub(crate) mod status_changes;
 
-use std::{fmt, marker::PhantomData, sync::Arc, time::Duration};
+use std::{
+    fmt,
+    marker::PhantomData,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use bytes::Bytes;
 
 use self::status_changes::StatusChanges;
 use crate::{
-    applier::activity::Call,
+    applier::{AnyQuery, activity::Call},
     consensus::{Envelope, LogIndex, NodeId, SnapshotStatus, Term},
     driver::{proposals::Proposal, reads::Read},
     env::Instant,
@@ -148,10 +153,7 @@ impl<S> Handle<S> {
     /// Like [`export`](Self::export). `consistency` says how current the copy must be. If the majority is
     /// lost, ask for [`Consistency::AtLeast`] the commit index in the [status](Self::status).
     pub fn export_at(&self, consistency: Consistency) -> Ticket<Export> {
-        let (completion, ticket) = self.ticket();
-        let waiter = Waiter::new(1, |outcomes| completion.fill(outcomes.only()));
-        self.shared.request(Request::Read(Read { query: None, consistency, waiter }));
-        ticket
+        self.read(None, consistency)
     }
 
     /// Returns an index up to which the state machine of this node has applied the log. Answers that it gave
@@ -249,6 +251,14 @@ impl<S> Handle<S> {
         (Some(waiter), ticket)
     }
 
+    /// Sends a query, or asks for an export if there is none.
+    fn read<T: Send + 'static>(&self, query: Option<AnyQuery>, consistency: Consistency) -> Ticket<T> {
+        let (completion, ticket) = self.ticket();
+        let waiter = Waiter::new(1, |outcomes| completion.fill(outcomes.only()));
+        self.shared.request(Request::Read(Read { query, consistency, waiter }));
+        ticket
+    }
+
     fn request<T>(&self, request: impl FnOnce(Completion<T>) -> Request) -> Ticket<T> {
         let (completion, ticket) = self.ticket();
         self.shared.request(request(completion));
@@ -279,6 +289,20 @@ impl<S> Handle<S> {
             None => {}
         }
         ticket
+    }
+
+    /// Like [`query_at`](Self::query_at), but the metrics do not count it. A server's queries to its nodes are
+    /// not those of its clients, which it [records](Self::record_queries) itself.
+    pub fn query_uncounted(&self, query: S::Query, consistency: Consistency) -> Ticket<S::Answer>
+    where
+        S: StateMachine,
+    {
+        self.read(Some(Box::new(query)), consistency)
+    }
+
+    /// Counts `count` queries with this outcome in the metrics.
+    pub fn record_queries<T>(&self, outcome: &Outcome<T>, took: Duration, count: usize) {
+        self.shared.metrics.queries.record(outcome, took, count);
     }
 
     /// Holds new commands back for `time`, or ends that with a time of zero. The outcome is the commit index
@@ -318,6 +342,11 @@ impl<S> Handle<S> {
     /// Adds the metrics that all nodes of the [`Host`](crate::Host) share.
     pub fn collect_host(&self, out: &mut Encoder<'_>) {
         self.shared.metrics.collect(out);
+    }
+
+    /// Returns how many entries the nodes of named groups on the [`Host`](crate::Host) have ever applied.
+    pub fn group_entries_applied(&self) -> u64 {
+        self.shared.metrics.group_entries.load(Ordering::Relaxed)
     }
 
     /// Stops the node for this reason.

@@ -15,6 +15,7 @@ use crate::{
         Snapshot, StateRole, Term,
     },
     env::channel::unbounded,
+    group::GroupId,
     handle::shared::Shared,
     health::Conditions,
     main_loop::{
@@ -112,7 +113,7 @@ impl Bench {
             shared: Arc::clone(&shared),
             transport: Box::new(sent.clone()),
             writer: WriteMode::Inline(Box::new(Writer::new(storage))),
-            applier: ApplyTask::new(applier, Arc::clone(&shared), alive()),
+            applier: ApplyTask::new(applier, Arc::clone(&shared), GroupId::DEFAULT, alive()),
             snapshots: SnapshotThreads {
                 pool: BlockingPool::new("test".to_owned(), 1),
                 latest: None,

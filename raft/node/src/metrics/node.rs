@@ -21,6 +21,8 @@ pub(crate) struct NodeMetrics {
     pub(crate) iterations: Histogram,
     pub(crate) writes: BatchMetrics,
     pub(crate) applies: BatchMetrics,
+    /// The entries that the nodes of named groups have applied, including nodes that have stopped.
+    pub(crate) group_entries: AtomicU64,
 }
 
 /// The outcomes of commands, or of queries.
@@ -67,6 +69,7 @@ impl NodeMetrics {
             iterations: Histogram::of_durations(),
             writes: batches(),
             applies: batches(),
+            group_entries: AtomicU64::new(0),
         }
     }
 

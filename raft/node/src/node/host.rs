@@ -245,7 +245,7 @@ impl Host {
             fetcher.prefetch(driver.dispatch.last.index.next(), driver.raw.hard_state().commit)?;
             driver.storage_reads.fetcher.get_or_init(|| fetcher);
         }
-        let applier = ApplyTask::new(applier, Arc::clone(&shared), applying.0);
+        let applier = ApplyTask::new(applier, Arc::clone(&shared), transport.group(), applying.0);
         let parts = [
             (Component::StateMachine, applying.1),
             (Component::Storage, writing.1),

@@ -22,6 +22,17 @@ impl NodeStatus {
         out.conditions(&self.conditions);
     }
 
+    /// Adds the counts of a node that has stopped, and whose place this one has taken.
+    #[doc(hidden)]
+    pub fn add_counts(&mut self, earlier: &Self) {
+        self.counters.add(earlier.counters);
+        self.core.ignored += earlier.core.ignored;
+        let elections = &mut self.core.elections;
+        elections.pre_votes += earlier.core.elections.pre_votes;
+        elections.begun += earlier.core.elections.begun;
+        elections.won += earlier.core.elections.won;
+    }
+
     fn collect_queues(&self, out: &mut Encoder<'_>) {
         let help = "Commands and queries in the queue of the node";
         out.gauge("quorate_queued_requests", help, self.queued_requests as u64);

@@ -109,6 +109,25 @@ pub struct Counters {
     pub snapshots_restored: u64,
 }
 
+impl Counters {
+    const fn add(&mut self, other: Self) {
+        self.ticks += other.ticks;
+        self.readys += other.readys;
+        self.readys_written += other.readys_written;
+        self.entries_written += other.entries_written;
+        self.syncs += other.syncs;
+        self.leader_changes += other.leader_changes;
+        self.messages += other.messages;
+        self.messages_rejected += other.messages_rejected;
+        self.messages_dropped += other.messages_dropped;
+        self.requests_refused += other.requests_refused;
+        self.entries_applied += other.entries_applied;
+        self.snapshots_made += other.snapshots_made;
+        self.snapshots_failed += other.snapshots_failed;
+        self.snapshots_restored += other.snapshots_restored;
+    }
+}
+
 /// A member of a group, as one of its nodes sees it. [`NodeStatus::members`] returns these.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]

@@ -37,10 +37,8 @@ impl Reporter {
         let mut leading = 0;
         let mut following = 0;
         let mut stopped = 0;
-        let mut applied = 0;
         for replica in self.replicas.all().iter().filter(|replica| replica.group.is_named()) {
             let status = replica.node.status();
-            applied += status.counters.entries_applied;
             *match (&status.stopped, status.core.role) {
                 (Some(_), _) => &mut stopped,
                 (None, StateRole::Leader) => &mut leading,
@@ -51,7 +49,11 @@ impl Reporter {
         let states = [("leading", leading), ("following", following), ("stopped", stopped)];
         out.gauges("quorate_group_replicas", help, "state", states);
         let help = "Log entries that the replicas of groups on this server have applied";
-        out.counter("quorate_group_entries_applied", help, applied);
+        out.counter(
+            "quorate_group_entries_applied",
+            help,
+            self.metadata.replica.node.group_entries_applied(),
+        );
         let failures = &self.replicas.failures;
         let help = "Replicas on this server, including that of the main group, that no longer apply commands because their states have failed";
         out.gauge("quorate_groups_failed", help, failures.halted().len() as u64);

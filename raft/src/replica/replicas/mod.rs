@@ -159,7 +159,7 @@ impl Replicas {
     /// Returns the status of the replica of the main group. It has stopped only if the server has, and not
     /// while it is restarted.
     pub(crate) fn main_status(&self) -> NodeStatus {
-        let mut status = self.main().node.status();
+        let mut status = self.main().cumulative_status();
         status.stopped = self.stop_reason();
         status
     }

@@ -123,6 +123,8 @@ impl Replicas {
             failures: Arc::clone(&self.failures),
             read_threads: Arc::clone(&self.read_threads),
             session_usage,
+            earlier_status: slot.latest().map(|earlier| Box::new(earlier.cumulative_status())),
+            earlier_evictions: slot.latest().map_or(0, |earlier| earlier.session_usage().evictions),
         });
         Ok(RunningReplica { replica, node, transport: self.transport.clone(), state })
     }

@@ -17,7 +17,7 @@ pub struct TcpMetrics(pub(super) Arc<Shared>);
 impl MetricSource for TcpMetrics {
     fn collect(&self, out: &mut Encoder<'_>) {
         let shared = &self.0;
-        collect_peers(&shared.all_peers(), out);
+        collect_peers(shared, out);
         for (name, help, value) in Counters::ALL {
             out.counter(name, help, value(&shared.counters));
         }
@@ -43,7 +43,8 @@ impl MetricSource for TcpMetrics {
     }
 }
 
-fn collect_peers(peers: &[Arc<Peer>], out: &mut Encoder<'_>) {
+fn collect_peers(shared: &Shared, out: &mut Encoder<'_>) {
+    let peers = shared.all_peers();
     for (name, help, value) in PeerCounters::ALL {
         out.counters(name, help, "peer", peers.iter().map(|peer| (peer.id, value(&peer.counters))));
     }
@@ -59,8 +60,7 @@ fn collect_peers(peers: &[Arc<Peer>], out: &mut Encoder<'_>) {
     gauge("quorate_tcp_queued_bytes", "Size of the messages that wait to be sent to the peer", |peer| {
         peer.queue.lock().length().1
     });
-    let round_trips =
-        peers.iter().map(|peer| (peer.id, Duration::from_micros(read(&peer.counters.round_trip))));
+    let round_trips = peers.iter().map(|peer| (peer.id, Duration::from_micros(read(&peer.round_trip))));
     let help = "Latest round-trip time to the peer; absent if it is not known";
     out.durations(
         "quorate_tcp_round_trip_seconds",
@@ -70,7 +70,7 @@ fn collect_peers(peers: &[Arc<Peer>], out: &mut Encoder<'_>) {
     );
 
     let sum = |counts: fn(&PeerCounters) -> &CountsByReason, code| {
-        peers.iter().map(|peer| counts(&peer.counters).count(code)).sum()
+        shared.known_peers.read().values().map(|counters| counts(counters).count(code)).sum()
     };
     let refused =
         ConnectionRefusal::ALL.iter().map(|reason| (reason.name(), sum(|all| &all.refused, reason.code())));

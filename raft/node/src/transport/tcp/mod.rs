@@ -272,7 +272,7 @@ impl TcpTransport {
                 options.overrides.max_backoff.max(options.setup_timeout()).saturating_mul(4),
             ),
             removed: RwLock::default(),
-            former_peers: RwLock::default(),
+            known_peers: RwLock::default(),
             predecessors: RwLock::default(),
             claimed_by: AtomicU64::new(0),
             unauthenticated: Sockets::new(),

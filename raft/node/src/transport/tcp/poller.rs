@@ -279,7 +279,7 @@ impl Link {
         match self.direction {
             Direction::Outgoing { peer, since, _open: open, .. } => {
                 drop((open, peer.writer.lock().take()));
-                peer.counters.is_connected.store(false, Ordering::Relaxed);
+                peer.is_connected.store(false, Ordering::Relaxed);
                 if !peer.is_closed() {
                     let id = peer.id;
                     let address = peer.address();

@@ -1,7 +1,7 @@
 //! The statistics of the transport.
 
 use std::{
-    sync::atomic::{AtomicBool, AtomicU64, Ordering},
+    sync::atomic::{AtomicU64, Ordering},
     time::Duration,
 };
 
@@ -177,7 +177,7 @@ macro_rules! counters {
 }
 
 counters! {
-    /// The counters of one peer, since it was set.
+    /// The counters of one peer.
     PeerCounters {
         connections: "quorate_tcp_connections" "Successful attempts to connect to the peer",
         failed_attempts: "quorate_tcp_failed_attempts" "Failed attempts to connect to the peer",
@@ -189,9 +189,6 @@ counters! {
         snapshots_failed: "quorate_tcp_snapshots_failed" "How often sending a snapshot to the peer was interrupted",
         snapshots_received: "quorate_tcp_snapshots_received" "Snapshots received from the peer",
     } and {
-        pub(super) is_connected: AtomicBool,
-        /// The round-trip time in microseconds, or 0 if it is not known.
-        pub(super) round_trip: AtomicU64,
         pub(super) dropped: CountsByReason,
         pub(super) refused: CountsByReason,
     }

@@ -1,6 +1,7 @@
 //! The page of metrics, which `docs/metrics.md` must describe completely.
 
 mod page;
+mod servers;
 
 use std::io::Read;
 

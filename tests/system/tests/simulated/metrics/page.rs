@@ -64,6 +64,18 @@ impl Page {
         self.samples.iter().find(is_it).map(|sample| sample.value)
     }
 
+    /// Describes the counters that are lower than on an `earlier` page.
+    pub(crate) fn fallen_since(&self, earlier: &Self) -> Vec<String> {
+        let mut fallen = Vec::new();
+        for Sample { name, labels, value } in earlier.samples.iter().filter(|it| it.name.ends_with("_total"))
+        {
+            if let Some(now) = self.value(name, labels).filter(|now| now < value) {
+                fallen.push(format!("{name} {labels} from {value} to {now}"));
+            }
+        }
+        fallen
+    }
+
     /// The values of all samples with this name, from top to bottom.
     pub(crate) fn all(&self, name: &str) -> Vec<f64> {
         self.samples.iter().filter(|sample| sample.name == name).map(|sample| sample.value).collect()

@@ -244,6 +244,18 @@ fn messages_for_a_removed_or_unknown_peer_are_dropped() {
 }
 
 #[test]
+fn counters_of_a_peer_continue_after_it_was_removed_and_added_again() {
+    simulate(|| {
+        let (one, two) = Endpoint::pair(&defaults());
+        let before = one.peer(2).connections;
+        one.transport.remove_peer(N2);
+        one.knows(2, &two);
+        one.send_until_heard(1, 2, &two);
+        assert_eq!(one.peer(2).connections, before + 1);
+    });
+}
+
+#[test]
 fn stop_ends_all_threads_at_once_whatever_they_wait_for() {
     simulate(|| {
         let hour = 3600 * SECOND;

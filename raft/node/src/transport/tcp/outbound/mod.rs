@@ -123,7 +123,7 @@ impl Shared {
             address.set_ip(calls_from.to_canonical());
         }
         let mut peers = self.peers.write();
-        let is_known = peers.contains_key(&node) || self.former_peers.read().contains(&node);
+        let is_known = self.known_peers.read().contains_key(&node);
         if is_known || peers.len() >= MAX_LEARNED_PEERS || self.threads.are_stopping() {
             return;
         }
@@ -135,7 +135,8 @@ impl Shared {
     }
 
     fn new_peer(&self, node: NodeId, address: String) -> Arc<Peer> {
-        Arc::new(Peer::new(node, address, &self.options, &self.conditions, self.backoff(node.0)))
+        let counters = Arc::clone(self.known_peers.write().entry(node).or_default());
+        Arc::new(Peer::new(node, address, &self.options, &self.conditions, self.backoff(node.0), counters))
     }
 
     /// Starts the thread that connects to `peer`, unless there is one, or a connection. If that fails, the

@@ -6,7 +6,10 @@ pub(crate) mod writer;
 use std::{
     collections::VecDeque,
     io, iter, mem,
-    sync::atomic::{AtomicBool, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
@@ -55,7 +58,10 @@ pub(crate) struct Peer {
     pub(super) sockets: Sockets<()>,
     /// Whether a connection from the peer has ended since it was last reported as down.
     pub(super) has_disconnected: AtomicBool,
-    pub(super) counters: PeerCounters,
+    pub(super) is_connected: AtomicBool,
+    /// The round-trip time in microseconds, or 0 if it is not known.
+    pub(super) round_trip: AtomicU64,
+    pub(super) counters: Arc<PeerCounters>,
     pub(super) conditions: Conditions,
     /// The maximum time until the next attempt to connect.
     max_backoff: Duration,
@@ -102,6 +108,7 @@ impl Peer {
         options: &TcpOptions,
         conditions: &Conditions,
         backoff: Backoff,
+        counters: Arc<PeerCounters>,
     ) -> Self {
         let logger = conditions.logger().new(o!("peer" => id.to_string()));
         Self {
@@ -119,7 +126,9 @@ impl Peer {
             base_delay: Mutex::default(),
             sockets: Sockets::new(),
             has_disconnected: AtomicBool::new(false),
-            counters: PeerCounters::default(),
+            is_connected: AtomicBool::new(false),
+            round_trip: AtomicU64::new(0),
+            counters,
             conditions: conditions.about(id).with_logger(logger.clone()),
             max_backoff: options.overrides.max_backoff,
             logger,
@@ -239,7 +248,7 @@ impl Peer {
     /// Records a successful attempt to connect.
     pub(super) fn record_connected(&self) {
         let is_first = self.counters.connections.fetch_add(1, Ordering::Relaxed) == 0;
-        self.counters.is_connected.store(true, Ordering::Relaxed);
+        self.is_connected.store(true, Ordering::Relaxed);
         let peer = self.id;
         let address = self.address();
         let is_logged = self.conditions.clear(Kind::Disconnected);
@@ -264,7 +273,7 @@ impl Peer {
     }
 
     pub(super) fn is_connected(&self) -> bool {
-        self.counters.is_connected.load(Ordering::Relaxed)
+        self.is_connected.load(Ordering::Relaxed)
     }
 }
 
@@ -337,6 +346,7 @@ mod tests {
             &TcpOptions::default(),
             &Conditions::new(logger),
             Backoff::new(Duration::from_secs(1), Duration::from_secs(1), 1),
+            Arc::default(),
         );
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let socket = Socket::new(

@@ -107,7 +107,7 @@ impl PeerWriter {
         }
         if let Some(time) = self.flow_control.on_answer(position, now) {
             let micros = u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
-            peer.counters.round_trip.store(micros.max(1), Ordering::Relaxed);
+            peer.round_trip.store(micros.max(1), Ordering::Relaxed);
         }
     }
 
@@ -189,8 +189,14 @@ mod tests {
     #[test]
     fn message_is_left_to_the_poller_while_the_writer_is_locked() {
         let options = TcpOptions::default();
-        let peer =
-            Peer::new(NodeId(2), String::new(), &options, &Conditions::new(discard()), Backoff::default());
+        let peer = Peer::new(
+            NodeId(2),
+            String::new(),
+            &options,
+            &Conditions::new(discard()),
+            Backoff::default(),
+            Default::default(),
+        );
         let (writing, reading) = direction(&options);
         let mut writer = peer.writer.lock();
         *writer = Some(PeerWriter::new(writing, 1 << 20));

@@ -27,7 +27,7 @@ use super::{
     poller::PollerHandle,
     snapshot::{partial::PartialSnapshots, spool::Spools},
     sockets::Sockets,
-    statistics::Counters,
+    statistics::{Counters, PeerCounters},
     threads::Threads,
 };
 use crate::{
@@ -58,9 +58,9 @@ pub(crate) struct Shared {
     pub(super) duplicates: DuplicateDetector,
     /// Nodes that are refused.
     pub(super) removed: RwLock<BTreeSet<NodeId>>,
-    /// Nodes that are no longer peers. They may not know that yet, so messages to them cause no warning, and
-    /// their addresses are not guessed.
-    pub(super) former_peers: RwLock<BTreeSet<NodeId>>,
+    /// Current and former peers, with their counters, which must not fall when a peer is removed. A former
+    /// peer may not know of its removal yet, so messages to it cause no warning, and its address is not guessed.
+    pub(super) known_peers: RwLock<BTreeMap<NodeId, Arc<PeerCounters>>>,
     /// Clusters that have ended, and whose state this cluster has taken over. Their nodes are refused.
     pub(super) predecessors: RwLock<BTreeSet<u64>>,
     /// The cluster whose node has called this server although the server belongs to no cluster, or 0.
@@ -131,7 +131,7 @@ impl Shared {
     /// Records that a message was dropped because the address of its receiver is not known.
     pub(super) fn record_unaddressed(&self, node: NodeId) {
         let count = self.counters.unaddressed.fetch_add(1, Ordering::Relaxed) + 1;
-        if !self.former_peers.read().contains(&node) {
+        if !self.known_peers.read().contains_key(&node) {
             event!(self.conditions.after(Duration::from_secs(1)), "address_unknown", "cannot send messages to {node}, because its address is not known: pass it to \
                 `TcpTransport::set_peer`";
                 "peer" => %node, "dropped" => count);
@@ -199,7 +199,7 @@ impl Shared {
     /// Stops sending to `node`, and closes its connections.
     pub(super) fn remove_peer(&self, node: NodeId) {
         // This comes first, so that no guess adds the peer again.
-        self.former_peers.write().insert(node);
+        self.known_peers.write().entry(node).or_default();
         if let Some(peer) = self.peers.write().remove(&node) {
             peer.close();
         }
