@@ -166,6 +166,7 @@ pub(super) trait AnyServer: Send + Sync {
     fn groups(&self) -> Vec<Placement>;
     fn server_status(&self) -> ServerStatus;
     fn status(&self) -> NodeStatus;
+    fn render_metrics(&self) -> String;
     fn stop(&self) -> Result<(), StopReason>;
 
     fn admin(&self) -> Admin;
@@ -383,6 +384,10 @@ impl<S: AnyLedger> AnyServer for TypedServer<S> {
 
     fn server_status(&self) -> ServerStatus {
         self.server.server_status()
+    }
+
+    fn render_metrics(&self) -> String {
+        self.server.unobserved_metrics().render()
     }
 
     fn stop(&self) -> Result<(), StopReason> {

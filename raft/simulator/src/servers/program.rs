@@ -19,6 +19,7 @@ use quorate::{
 
 use super::{
     api::{self, AdminRequest, AnyServer, Handle, ServerOptions},
+    checks::counters::Counters,
     clients,
     history::check_rules,
     ledger::Contents,
@@ -235,12 +236,14 @@ impl Program {
 
     /// Publishes the server's status until it stops, and returns the reason.
     fn watch(&self, context: &Context, output: &Mutex<Output>) -> StopReason {
+        let mut counters = Counters::default();
         loop {
             let status = self.server.status();
             if let Some(reason) = status.stopped {
                 return reason;
             }
             self.check_replica_ids(context);
+            counters.check(context, &*self.server);
             let groups = self.all_groups();
             let mut stopped = groups.values().filter_map(|(_, handle)| handle.status()?.stopped);
             if let Some(reason) =

@@ -2,6 +2,7 @@
 //! [history](super::history) those of replies.
 
 pub(super) mod copies;
+pub(super) mod counters;
 pub(super) mod growth;
 pub(super) mod liveness;
 pub(super) mod repairs;

@@ -1,0 +1,50 @@
+//! Checks that no counter of a server falls while its process runs. Prometheus would take that for a restart,
+//! and show a spike.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use crate::{
+    os::heap,
+    servers::{api::AnyServer, shared::Context},
+    violation::{BrokenGuarantee, ensure},
+};
+
+/// The time between two pages of metrics.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// The counters that one process has shown.
+#[derive(Default)]
+pub(in crate::servers) struct Counters {
+    due: Duration,
+    /// The latest value of each series, also of one that the page no longer has.
+    values: BTreeMap<String, f64>,
+}
+
+impl Counters {
+    /// Compares the server's metrics with the earlier ones, if that is due.
+    pub(in crate::servers) fn check(&mut self, context: &Context, server: &dyn AnyServer) {
+        if context.now() < self.due {
+            return;
+        }
+        self.due = context.now() + INTERVAL;
+        let page = server.render_metrics();
+        let checked = heap::uncounted(|| self.compare(&page));
+        context.report(0, checked);
+    }
+
+    fn compare(&mut self, page: &str) -> Result<(), BrokenGuarantee> {
+        let mut is_counter = false;
+        for line in page.lines() {
+            if line.starts_with('#') {
+                // The type is the last comment before the samples. Each sample of a histogram is a counter.
+                is_counter = line.ends_with(" counter") || line.ends_with(" histogram");
+            } else if is_counter && let Some((series, value)) = line.rsplit_once(' ') {
+                let value = value.parse().unwrap_or(f64::NAN);
+                let before = self.values.insert(series.to_owned(), value).unwrap_or_default();
+                let message = || format!("{series} has fallen from {before} to {value}");
+                ensure(value >= before, "monotonicity of counters", message)?;
+            }
+        }
+        Ok(())
+    }
+}
