@@ -50,7 +50,7 @@ pub(super) struct Reader {
     pub(super) read: Read,
     closure: Option<Closure>,
     /// Whether it continues until the state has changed as expected.
-    pub(super) waits: bool,
+    waits: bool,
     pub(super) options: ReadOptions,
     pub(super) preference: Preference,
     /// How its first attempt is sent.
@@ -183,12 +183,17 @@ impl Reader {
                 result => Some(Answer::Encoded(result)),
             })
         });
+        let begun = Instant::now();
         let outcome = if self.waits {
-            let on_waiting = || self.record(CallError::WaitTimedOut);
+            let on_waiting = || {
+                self.count(replica, &Outcome::Applied(()), begun);
+                self.record(CallError::WaitTimedOut);
+            };
             replica.wait_until(options, check, CONFIRM_INTERVAL, on_waiting).await
         } else {
             replica.run_read(options, None, move |state| check(state)).await.map(Result::transpose)
         };
+        self.count(replica, &outcome, begun);
         outcome.map(|found| match found {
             None => Answer::Encoded(ReadResult::Unchanged),
             Some(Ok(answer)) => answer,
@@ -197,9 +202,19 @@ impl Reader {
         })
     }
 
-    /// Returns whether this is a watch, whose caller has seen this reply already.
-    pub(super) fn has_seen(&self, reply: &Bytes) -> bool {
-        matches!(&self.read, Read::Watch { seen, .. } if seen == reply)
+    /// Adds an attempt to the metrics of the replica. Of a read that waits, only the first check counts.
+    fn count<T>(&self, replica: &Replica, outcome: &Outcome<T>, begun: Instant) {
+        if !matches!(*self.last_error.lock(), Some((CallError::WaitTimedOut, _))) {
+            replica.node.record_queries(outcome, begun.elapsed(), 1);
+        }
+    }
+
+    /// Returns whether the read waits for a change, and this result shows none.
+    pub(super) fn is_unchanged(&self, result: &ReadResult) -> bool {
+        match (&self.read, result) {
+            (Read::Watch { seen, .. }, ReadResult::Value(reply)) => reply == seen,
+            _ => self.waits && *result == ReadResult::Unchanged,
+        }
     }
 
     /// Returns the consistency for the attempts after one that has found no change. Another server may respond

@@ -69,8 +69,8 @@ pub(super) enum Mode {
     /// In one request with other queries.
     Batched,
     Alone,
-    /// Alone, and another server holds the response back until the reply has changed. A watch begins as a
-    /// query, which confirms that the server is not cut off from the others, if the consistency demands it.
+    /// Alone, and another server holds the response back until the reply has changed, or for two seconds. A
+    /// watch begins as a query, so that its caller can tell an unchanged reply from a missing one.
     Watch,
 }
 
@@ -186,7 +186,7 @@ impl ReadTable {
             && let Some(batch) = take_next(&mut self.watches, &self.slots)
         {
             self.watch_bytes += batch.watch_bytes();
-            return Some(ReadBatch { consistency: Consistency::Sequential, ..batch });
+            return Some(batch);
         }
         if !self.is_batch_due() {
             return None;
@@ -250,16 +250,12 @@ impl ReadTable {
             // Such reads are expensive, so a batch saves nothing. In another one, most would be left over
             // again, and each would cost a round trip.
             None => Mode::Alone,
-            Some(ReadOutcome::Answered(Answer::Encoded(ReadResult::Value(reply))))
-                if reader.has_seen(&reply) =>
-            {
+            Some(ReadOutcome::Answered(Answer::Encoded(result))) if reader.is_unchanged(&result) => {
                 reader.record(CallError::WaitTimedOut);
-                Mode::Watch
-            }
-            Some(ReadOutcome::Answered(Answer::Encoded(ReadResult::Unchanged))) if reader.waits => {
-                reader.record(CallError::WaitTimedOut);
-                self.slots.get_mut(&number)?.consistency = reader.later_consistency();
-                reader.mode
+                let slot = self.slots.get_mut(&number)?;
+                slot.consistency = reader.later_consistency();
+                // A replica in this process waits for the change in any mode.
+                if result == ReadResult::Unchanged { slot.mode } else { Mode::Watch }
             }
             Some(ReadOutcome::Retry(error)) => {
                 reader.record(error);

@@ -68,6 +68,8 @@ pub(super) struct SessionState {
     options: SessionOptions,
     /// The session for new commands. The cluster may have ended it without this client's knowledge.
     id: Option<SessionId>,
+    /// When the last command was added.
+    used_at: Option<Instant>,
     is_opening: bool,
     /// The random number of the attempts to open the next session.
     nonce: Option<u64>,
@@ -205,8 +207,10 @@ fn push(queue: &Arc<RequestQueue>, command: Command) -> Ticket<CommandResult> {
     let mut state = queue.state.lock();
     if state.session.slots.is_empty() {
         state.reset_backoff();
+        state.session.abandon_if_idle();
     }
     let session = &mut state.session;
+    session.used_at = Some(Instant::now());
     // Only with the same number do the servers recognize a command that they may have applied.
     let sequence =
         if command.is_in_doubt { command.sequence.load(Relaxed) } else { session.assign_sequence(&command) };
@@ -256,6 +260,14 @@ impl SessionState {
     /// Returns the session that must be closed, because no command can use it any more.
     pub(super) fn take_unused(&mut self) -> Option<SessionId> {
         if self.is_dropped && self.slots.is_empty() { self.id.take() } else { None }
+    }
+
+    /// Has the next command open a new session, if this one may expire soon. A connection that was idle for so
+    /// long may be broken, and a command that is lost in an expired session stays in doubt.
+    fn abandon_if_idle(&mut self) {
+        if self.used_at.is_some_and(|used_at| used_at.elapsed() >= self.options.timeout / 2) {
+            self.id = None;
+        }
     }
 
     /// Returns the first sequence number after the window.

@@ -141,7 +141,21 @@ async fn propose(
 impl PendingRead {
     fn queue(self) -> NextStep {
         let kind = if self.watch_end.is_some() { RequestKind::Watch } else { RequestKind::Read };
-        NextStep::queued((self.replica.group, kind), self.reads.len(), |permit| self.attempt(permit))
+        let queued = Instant::now();
+        let node = self.replica.node.clone();
+        let count = self.reads.len();
+        NextStep::queued((self.replica.group, kind), count, move |permit| async move {
+            let next = self.attempt(permit).await;
+            // A watch is checked again after each change of the state, which is no query of a client.
+            if kind == RequestKind::Read {
+                let (outcome, count) = match &next {
+                    NextStep::Ready(Response::Read { results, .. }) => (Outcome::Applied(()), results.len()),
+                    _ => (Outcome::refused(RefusalReason::Busy, None), count),
+                };
+                node.record_queries(&outcome, queued.elapsed(), count);
+            }
+            next
+        })
     }
 
     async fn attempt(mut self, permit: Arc<Permit>) -> NextStep {

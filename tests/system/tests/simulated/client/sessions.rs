@@ -82,3 +82,34 @@ fn a_dropped_client_closes_its_sessions_and_waits_a_second_at_most() {
         takes_ms(1_000..1_001, || drop(staying));
     });
 }
+
+/// After ten minutes, the server has closed the connection, and the session has expired.
+#[test]
+fn command_succeeds_after_eleven_idle_minutes() {
+    simulate(|| {
+        let server = single_server();
+        let client = client::<Words>(&[ADDRESS]);
+        assert_eq!(client.call(add("a")), Ok(1));
+        sleep(11 * 60 * SECOND);
+        assert_eq!(client.call(add("a")), Ok(2));
+        assert_eq!(server.query(count("a")), Ok(2));
+    });
+}
+
+/// A router has forgotten the connection, so the client does not learn that the server has closed it.
+#[test]
+fn command_that_is_lost_after_eleven_idle_minutes_is_not_in_doubt() {
+    simulate(|| {
+        let server = start_on_machine::<Words>(&machine(1), |builder| builder).join().unwrap().unwrap();
+        let client = client::<Words>(&ON_MACHINES[..1]);
+        assert_eq!(client.call(add("a")), Ok(1));
+        let far = server.process.machine().host();
+        let own = quorate_simulator::os::Process::current().machine().host();
+        os().block(far, own);
+        sleep(11 * 60 * SECOND);
+        let mut call = client.call_async(add("a"));
+        os().reset_connections(far, own);
+        os().unblock_all();
+        assert_eq!(call.wait(TIMEOUT), Ok(2));
+    });
+}
