@@ -65,7 +65,8 @@ pub(super) trait Route: Send + Sync {
     /// Has a replica serve reads. Does not wait.
     fn read(self: Arc<Self>, batch: Arc<ReadBatch>, on_outcomes: OnOutcomes);
 
-    /// Returns a ticket that is applied as soon as a quorum has confirmed or elected a leader.
+    /// Returns a ticket that is applied as soon as a quorum has confirmed or elected a leader, or when no
+    /// server is left to ask.
     fn await_leader(&self) -> Ticket<()>;
 
     /// Returns whether the same command may be accepted later, after it was refused with this error.
@@ -201,8 +202,8 @@ impl RequestQueue {
         self.end_attempt(state, callers, awaits_leader);
     }
 
-    /// Wakes the callers whose requests have ended. If the others are paused because the group `needs_leader`,
-    /// has the election end their pause.
+    /// Wakes the callers whose requests have ended. If the attempt has failed because the group `needs_leader`,
+    /// also waits for an election, which ends the pause early.
     fn end_attempt(
         self: &Arc<Self>,
         mut state: MutexGuard<'_, QueueState>,

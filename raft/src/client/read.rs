@@ -36,8 +36,8 @@ use crate::{
 /// be cut off from the others, which would know of newer changes.
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(5);
 
-/// A read that waits for a change counts as unanswered if the state was not checked for this time.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(6);
+/// After this time, the end of an attempt no longer explains a timeout, because the next one must be stuck.
+const LAST_ERROR_LIFETIME: Duration = Duration::from_secs(6);
 
 /// The interval at which a closure that waits for a change fetches the state, if this process has no replica.
 const FETCH_INTERVAL: Duration = Duration::from_millis(200);
@@ -57,7 +57,7 @@ pub(super) struct Reader {
     pub(super) mode: Mode,
     /// Its latest attempt with a replica in this process.
     pub(super) task: Mutex<Option<Arc<Task>>>,
-    /// Why the last attempt has brought no result, and when.
+    /// Why the last attempt that has ended has brought no result, and when it has ended.
     last_error: Mutex<Option<(CallError, Instant)>>,
 }
 
@@ -230,11 +230,9 @@ impl Reader {
 
     /// Returns the error for a caller whose timeout has passed.
     fn timeout_error(&self) -> CallError {
-        let last_error = match self.last_error.lock().clone() {
-            Some((CallError::WaitTimedOut, checked_at)) if checked_at.elapsed() >= CHECK_TIMEOUT => None,
-            last => last.map(|(error, _)| error),
-        };
-        self.route.explain_read(last_error, self.preference)
+        let last_error = self.last_error.lock().clone();
+        let recent = last_error.filter(|(_, time)| time.elapsed() < LAST_ERROR_LIFETIME);
+        self.route.explain_read(recent.map(|(error, _)| error), self.preference)
     }
 }
 

@@ -46,7 +46,7 @@ pub(super) struct ReadTable {
     alone: VecDeque<u64>,
     watches: VecDeque<u64>,
     paused: BTreeSet<u64>,
-    /// The number of batched reads in flight, without those that have let a `batch_deadline` pass.
+    /// The number of batched reads in flight. It is reset when later reads have waited too long for them.
     in_flight: usize,
     /// When the batched reads are sent, although no batch is due.
     pub(super) batch_deadline: Option<Instant>,

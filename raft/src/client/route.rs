@@ -12,7 +12,7 @@ use super::{
     connection::{Attempt, ConnectionPool, GroupRef, Preference, Router, RpcResult},
     queue::{OnOutcomes, OnReplies, Route},
     read::Answer,
-    read_table::{ReadBatch, ReadOutcome},
+    read_table::{Mode, ReadBatch, ReadOutcome},
     watermark::{OpenRead, ReadWatermark},
 };
 use crate::{
@@ -114,20 +114,21 @@ impl GroupRoute {
     }
 
     /// Returns the error for a read whose timeout has passed. `last_error` is that of its last attempt, unless
-    /// the first one is still in progress.
+    /// none has failed lately.
     pub(super) fn explain_read(&self, last_error: Option<CallError>, preference: Preference) -> CallError {
-        let error = last_error.map(|error| match error {
-            // A read has no effect that could be in doubt.
-            CallError::Unknown(_) => self.explain(CallError::unreachable(), preference),
-            error => self.explain(error, preference),
-        });
-        match (error, self.destination(preference)) {
-            (Some(error @ CallError::Unreachable(_)), Ok(Destination::Remote(router)))
-                if router.lacks_majority() =>
-            {
-                error
-            }
-            (None | Some(CallError::Unreachable(_)), Ok(Destination::Remote(router))) => {
+        // A read has no effect that could be in doubt.
+        let error = match last_error {
+            Some(CallError::Unknown(_)) => self.unreachable(preference),
+            error => error.map(|error| self.explain(error, preference)),
+        };
+        let router = if let Ok(Destination::Remote(router)) = self.destination(preference) {
+            Some(router)
+        } else {
+            None
+        };
+        match (error, router) {
+            (Some(error @ CallError::Unreachable(_)), Some(router)) if router.lacks_majority() => error,
+            (None | Some(CallError::Unreachable(_)), Some(router)) => {
                 CallError::ReadTimedOut(router.last_errors())
             }
             (
@@ -207,7 +208,8 @@ impl Route for GroupRoute {
         let options = ReadOptions { consistency: open.consistency, ..reader.options };
         let route = Arc::clone(&self);
         match self.destination(preference) {
-            // If the replica is new, this may be a batch. Its other reads are then sent alone.
+            // The replica is new. Without an outcome, each read is sent again alone.
+            Ok(Destination::Local(_)) if batch.mode != Mode::Alone => on_outcomes(Vec::new()),
             Ok(Destination::Local(replica)) => {
                 let reader = Arc::clone(reader);
                 let task = spawn(async move {
@@ -268,11 +270,9 @@ fn replies_in(response: Response) -> Result<Replies, CallError> {
 /// Converts the response of one server that has not served a command or a read into an error of the cluster.
 /// If this server cannot serve it, another one may.
 const fn error_in(response: &Response) -> CallError {
-    use RefusalReason::{NoLeader, NotLeader, ReadTimeout, Stopped, UnknownCommand};
+    use RefusalReason::{NoLeader, NotLeader, ReadTimeout, UnknownCommand};
     match *response {
-        Response::Refused { reason: NotLeader | Stopped | ReadTimeout, .. } | Response::NoReplica => {
-            CallError::refused(NoLeader)
-        }
+        Response::Refused { reason: NotLeader | ReadTimeout, .. } => CallError::refused(NoLeader),
         Response::Refused { reason, .. } => CallError::refused(reason),
         Response::GroupRemoved => CallError::GroupRemoved,
         Response::Forbidden(needs) => CallError::Forbidden { needs },

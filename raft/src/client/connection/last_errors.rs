@@ -56,6 +56,11 @@ impl LastErrors {
         self.0.retain(|(other, _)| other != server);
     }
 
+    /// Records that a server has responded to a probe, which does not show that it can serve requests.
+    pub(super) fn on_reached(&mut self, server: &str) {
+        self.0.retain(|(other, problem)| other != server || !matches!(problem, ServerProblem::Down(_)));
+    }
+
     pub(super) fn problems(&self) -> impl Iterator<Item = &ServerProblem> {
         self.0.iter().map(|(_, problem)| problem)
     }
@@ -92,7 +97,11 @@ mod tests {
         errors.record("b", ServerProblem::Down(RpcError::NoResponse));
         assert_eq!(errors.to_string(), "a: it knows no leader; b: it has not answered");
         assert!(errors.order_of("c") < errors.order_of("a") && errors.order_of("a") < errors.order_of("b"));
+        errors.on_reached("a");
+        assert_eq!(errors.problems().count(), 2);
         errors.clear("a");
         assert_eq!(errors.to_string(), "b: it has not answered");
+        errors.on_reached("b");
+        assert_eq!(errors.problems().count(), 0);
     }
 }

@@ -262,16 +262,10 @@ impl ConnectionPool {
     /// Records the addresses of the cluster's servers. If they may be outdated, keeps those that are known
     /// already.
     pub(crate) fn learn(&self, addresses: Vec<String>, has_synced: bool) {
-        if !has_synced {
-            return self.dialer.add_members(addresses);
-        }
-        let mut members = self.dialer.members.lock();
-        if *members != addresses {
-            let former = mem::replace(&mut *members, addresses);
-            let has_left = |address: &String| former.contains(address) && !members.contains(address);
-            let mut connections = self.connections.lock();
-            connections
-                .retain(|(address, _), connection| !has_left(address) || Arc::strong_count(connection) > 1);
+        if has_synced {
+            *self.dialer.members.lock() = addresses;
+        } else {
+            self.dialer.add_members(addresses);
         }
     }
 

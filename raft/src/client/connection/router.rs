@@ -305,8 +305,9 @@ impl Router {
     ) {
         let mut state = self.state.lock();
         state.probing.remove(&(probe, source.address.clone()));
-        if outcome.is_err() {
-            state.errors.record(&source.address, ServerProblem::Down(source.last_error()));
+        match outcome {
+            Ok(_) => state.errors.on_reached(&source.address),
+            Err(_) => state.errors.record(&source.address, ServerProblem::Down(source.last_error())),
         }
         let topology = if let Ok(Response::Topology(topology)) = outcome { Some(topology) } else { None };
         let leads = topology.as_ref().is_some_and(|topology| topology.leads);
