@@ -37,7 +37,7 @@ use self::{
 };
 use crate::{
     consensus::{LogIndex, NodeId, StateRole},
-    env::sync::Mutex,
+    env::{Instant, sync::Mutex},
     group::GroupId,
     node::{Consistency, Handle, NodeStatus, Outcome, RefusalReason, Ticket, internals::Outcomes},
     protocol::{Read, ReadResult, Replies},
@@ -54,6 +54,8 @@ pub(crate) struct Replica {
     versions: Arc<Versions>,
     failures: Arc<Failures>,
     read_threads: Arc<BlockingPool>,
+    /// The [progress](Handle::current_call) of the state machine, and when it was first seen.
+    latest_call: Mutex<Option<(u64, Instant)>>,
     session_usage: Arc<Mutex<SessionUsage>>,
     /// The last status and the evictions of the main group's previous replica. A repair or a skip restarts the
     /// replica, but counters must not fall while the server runs.
@@ -89,6 +91,19 @@ impl Replica {
     /// Returns the index of the log at which the state has failed, if the replica is [halted](failure).
     pub(crate) fn failed_at(&self) -> Option<u64> {
         self.failures.of(self.group).map(|failure| failure.index)
+    }
+
+    /// Returns for how long the state machine has been in its current call, since this method first saw it.
+    pub(crate) fn time_in_call(&self) -> Duration {
+        let Some((_, progress)) = self.node.current_call() else { return Duration::ZERO };
+        let mut latest = self.latest_call.lock();
+        match *latest {
+            Some((seen, since)) if seen == progress => since.elapsed(),
+            Some(_) | None => {
+                *latest = Some((progress, Instant::now()));
+                Duration::ZERO
+            }
+        }
     }
 
     /// Returns the version of the state that is active.

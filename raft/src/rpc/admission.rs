@@ -263,6 +263,13 @@ impl Drop for Charge {
     }
 }
 
+impl<T> Lane<T> {
+    /// Returns whether its first request [has expired](Permit::is_expired) in the tick `now`.
+    fn is_expired(&self, now: u64) -> bool {
+        self.expired > 0 || self.queue.front().is_some_and(|first| now >= first.since + EXPIRY_TICKS)
+    }
+}
+
 impl<T> Lanes<T> {
     pub(super) fn new(control: Arc<AdmissionControl>) -> Self {
         Self { lanes: BTreeMap::new(), backlogged: VecDeque::new(), control, ticks: 0 }
@@ -279,14 +286,14 @@ impl<T> Lanes<T> {
     }
 
     /// Takes the next request that may begin. If there is none, that changes only when a request of this
-    /// connection ends.
+    /// connection ends or expires.
     pub(super) fn begin(&mut self) -> Option<(T, Arc<Permit>)> {
         let turn = self.backlogged.iter().position(|id| self.may_begin(*id))?;
         self.backlogged.rotate_left(turn);
         let id = self.backlogged.pop_front()?;
         let lane = self.lanes.get_mut(&id)?;
-        let Waiting { request, count, bytes, since } = lane.queue.pop_front()?;
-        let is_expired = lane.expired > 0 || self.ticks >= since + EXPIRY_TICKS;
+        let is_expired = lane.is_expired(self.ticks);
+        let Waiting { request, count, bytes, .. } = lane.queue.pop_front()?;
         if is_expired {
             lane.expired = lane.expired.checked_sub(1).unwrap_or(lane.queue.len());
         }
@@ -307,7 +314,7 @@ impl<T> Lanes<T> {
     }
 
     fn may_begin(&self, id @ (_, kind): LaneId) -> bool {
-        let Some(Lane { queue, in_flight, window, .. }) = self.lanes.get(&id) else { return false };
+        let Some(lane @ Lane { queue, in_flight, window, .. }) = self.lanes.get(&id) else { return false };
         let own = in_flight.held();
         let count = queue.front().map_or(0, |next| next.count);
         let max = match kind {
@@ -315,6 +322,8 @@ impl<T> Lanes<T> {
             RequestKind::Lookup => return own < 64,
             RequestKind::ForwardedWatch => return own < 4_096,
             RequestKind::Command => self.control.max_commands,
+            // It is only refused, which must not wait for room. A read that hangs never gives its room back.
+            RequestKind::Read | RequestKind::Watch if lane.is_expired(self.ticks) => return true,
             RequestKind::Read | RequestKind::Watch => self.control.max_reads,
         };
         own == 0 || count + own / 4 <= window.room(max)

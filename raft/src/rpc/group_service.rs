@@ -233,7 +233,8 @@ fn cancel_if_late(replica: &Replica, options: ReadOptions, permit: &Permit) -> i
                 applied_before = applied;
             }
         }
-        since.elapsed() >= READ_START_TIMEOUT
+        // If earlier reads have waited for the same call, each further one need not wait as long again.
+        since.elapsed().max(replica.time_in_call()) >= READ_START_TIMEOUT
     };
     poll_fn(move |_| if is_late() && permit.cancel() { Poll::Ready(()) } else { Poll::Pending })
 }
@@ -276,7 +277,7 @@ fn forward(forwarder: Arc<Forwarder>, group: GroupId, request: GroupRequest, max
         _ => (RequestKind::Control, 1),
     };
     NextStep::queued((group, kind), count, move |permit| async move {
-        if kind == RequestKind::Read && !permit.begin_read() {
+        if kind == RequestKind::Read && (permit.is_expired || !permit.begin_read()) {
             return NextStep::Ready(busy(&permit));
         }
         let response = charged(forwarder.forward(group, request), |response| response, &permit, max_bytes);

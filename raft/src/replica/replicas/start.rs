@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::{Replicas, Runtime, remove_earlier_replica};
 use crate::{
     consensus::{Envelope, Membership, Storage as _, StorageWriter as _},
+    env::sync::Mutex,
     error::ServerError,
     group::GroupId,
     log::OpenError,
@@ -122,6 +123,7 @@ impl Replicas {
             versions: Arc::clone(&self.versions),
             failures: Arc::clone(&self.failures),
             read_threads: Arc::clone(&self.read_threads),
+            latest_call: Mutex::default(),
             session_usage,
             earlier_status: slot.latest().map(|earlier| Box::new(earlier.cumulative_status())),
             earlier_evictions: slot.latest().map_or(0, |earlier| earlier.session_usage().evictions),

@@ -55,6 +55,33 @@ fn a_query_that_hangs_blocks_no_later_batch_and_runs_once() {
     }
 }
 
+/// The batch that hangs keeps its room in the server's window, so that no full batch fits there.
+#[test]
+fn full_batches_leave_a_server_on_which_an_earlier_one_hangs() {
+    simulate(|| {
+        let (_servers, client) = cluster_at::<Words>(10 * MILLISECOND);
+        let _hold = Hold::new("hangs");
+        let _hung = client.query_async(count("hangs"));
+        sleep(SECOND);
+        let queries = (0..1_000).map(|_| client.query_async(count("a"))).collect();
+        assert_eq!(takes_ms(0..4_000, || wait_in_turn(queries)), [0; 1_000]);
+    });
+}
+
+#[test]
+fn a_server_whose_state_has_hung_for_long_refuses_reads_at_once() {
+    simulate(|| {
+        let (servers, _) = cluster_at::<Words>(MILLISECOND);
+        let follower = format!("{}:7000", servers[1].process.machine().host());
+        let new_client = || client::<Words>(&[&follower]).with_consistency(Consistency::Local);
+        let _hold = Hold::new("hangs");
+        let _hung = new_client().query_async(count("hangs"));
+        sleep(SECOND);
+        assert_eq!(takes_ms(2_000..3_300, || new_client().query(count("a"))), Ok(0));
+        assert_eq!(takes_ms(0..50, || new_client().query(count("a"))), Ok(0));
+    });
+}
+
 #[test]
 fn reads_that_are_awaited_in_turn_follow_a_new_leader_like_commands() {
     type Send = fn(&Client<Words>) -> Pending<u64>;
