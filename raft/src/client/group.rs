@@ -271,7 +271,8 @@ impl<S: State> Group<S> {
         self.read_async(read).wait(self.timeout)
     }
 
-    /// Like [`read`](Self::read), but does not wait.
+    /// Like [`read`](Self::read), but does not wait. If this process has no replica, the [`Pending`] holds a
+    /// copy of the state until you wait for it, and `read` runs on your thread then.
     pub fn read_async<T: Send + 'static>(
         &self,
         read: impl FnOnce(&S::View) -> T + Send + 'static,

@@ -7,7 +7,7 @@
 use std::{
     any::Any,
     panic::resume_unwind,
-    sync::Arc,
+    sync::{Arc, Weak},
     task::{Context, Poll},
     time::Duration,
 };
@@ -48,7 +48,8 @@ pub(super) struct Reader {
     queue: Arc<RequestQueue>,
     /// What the caller wants. For a closure, that is the state.
     pub(super) read: Read,
-    closure: Option<Closure>,
+    /// The caller owns the closure, so that no thread of the client runs the `Drop` of what it has captured.
+    closure: Option<Weak<Closure>>,
     /// Whether it continues until the state has changed as expected.
     waits: bool,
     pub(super) options: ReadOptions,
@@ -62,7 +63,7 @@ pub(super) struct Reader {
 }
 
 /// Gets a state, and returns `None` if that is not the one for which the caller waits.
-type Closure = Arc<dyn Fn(&dyn Any) -> Option<Answer> + Send + Sync>;
+type Closure = dyn Fn(&dyn Any) -> Option<Answer> + Send + Sync;
 
 /// The answer of a replica.
 pub(super) enum Answer {
@@ -85,11 +86,11 @@ pub(super) fn run_closure<S: State, T: Send + 'static>(
     closure: impl Fn(&S::View) -> Option<T> + Send + Sync + 'static,
     waits: bool,
 ) -> Pending<T> {
-    let closure: Closure = Arc::new(move |state| {
+    let closure: Arc<Closure> = Arc::new(move |state| {
         let found = closure(state.downcast_ref()?)?;
         Some(Answer::Closure(Ok(Box::new(found))))
     });
-    let reader = Reader::new(group, Read::State, Some(Arc::clone(&closure)), waits);
+    let reader = Reader::new(group, Read::State, Some(Arc::downgrade(&closure)), waits);
     let mut next_fetch = sleep(FETCH_INTERVAL);
     let first = reader.send(reader.options.consistency);
     Arc::clone(&reader).into_pending(async move {
@@ -122,7 +123,7 @@ fn value_in(answer: Answer) -> Result<Bytes, CallError> {
 }
 
 impl Reader {
-    fn new<S: State>(group: &Group<S>, read: Read, closure: Option<Closure>, waits: bool) -> Arc<Self> {
+    fn new<S: State>(group: &Group<S>, read: Read, closure: Option<Weak<Closure>>, waits: bool) -> Arc<Self> {
         let options = group.reads;
         // A read that any replica can serve goes to the nearest one.
         let prefers_leader = options.needs_leader() && !group.reads_from_followers;
@@ -176,13 +177,15 @@ impl Reader {
     /// Runs one attempt on the replica in this process. If the read waits for a change, and there is none for
     /// a while, the answer is [`Unchanged`](ReadResult::Unchanged).
     pub(super) async fn run_on(&self, replica: &Replica, options: ReadOptions) -> Outcome<Answer> {
-        let check = self.closure.clone().unwrap_or_else(|| {
+        let check: Arc<Closure> = if let Some(closure) = self.closure.clone() {
+            Arc::new(move |state| closure.upgrade()?(state))
+        } else {
             let evaluate = replica.evaluator(self.read.clone(), usize::MAX);
             Arc::new(move |state| match evaluate(state) {
                 ReadResult::Unchanged => None,
                 result => Some(Answer::Encoded(result)),
             })
-        });
+        };
         let begun = Instant::now();
         let outcome = if self.waits {
             let on_waiting = || {

@@ -165,9 +165,14 @@ impl GroupRoute {
             Ok(response) => error_in(&response),
             Err(error) => error,
         };
-        if count > 1 && matches!(error.refusal_reason(), Some(RefusalReason::TooLarge { .. })) {
-            // The messages of this cluster are smaller than a batch, so each read is sent alone.
-            return Vec::new();
+        if let Some(RefusalReason::TooLarge { size, max }) = error.refusal_reason() {
+            if count > 1 {
+                // The messages of this cluster are smaller than a batch, so each read is sent alone.
+                return Vec::new();
+            }
+            let reason =
+                format!("the read has {size} bytes, more than the {max} that `tcp.max_message_bytes` allows");
+            return vec![ReadOutcome::Failed(CallError::ReadFailed(reason.into()))];
         }
         (0..count).map(|_| self.failed_read(error.clone(), preference)).collect()
     }

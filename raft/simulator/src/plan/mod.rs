@@ -30,7 +30,7 @@ pub use corruption::Corruption;
 pub(crate) use drawing::settings::for_catching_up;
 pub use fault::{Direction, Fault, PowerLoss};
 pub use load::{Load, SlowPart};
-pub use pipeline::{Pipeline, PipelineRequests, Waiting};
+pub use pipeline::{HungRead, Pipeline, PipelineRequests, Waiting};
 pub use profile::{Profile, UnknownProfile};
 pub use settings::NodeSettings;
 pub use validate::PlanError;

@@ -18,9 +18,8 @@ pub struct Pipeline {
     pub waiting: Waiting,
     /// What happens to the leader right after they were sent.
     pub fault: Option<Fault>,
-    /// Whether an earlier query of the program hangs on the leader, instead of the fault. That needs three
-    /// voters.
-    pub follows_hung_query: bool,
+    /// An earlier read of the program that hangs on the leader, instead of the fault. That needs three voters.
+    pub hung_read: Option<HungRead>,
 }
 
 /// The kind of the requests in a [`Pipeline`].
@@ -55,6 +54,16 @@ pub enum Waiting {
     Late,
 }
 
+/// A read that never ends.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum HungRead {
+    /// A query in a batch.
+    Query,
+    /// A watch, when it is checked after a change.
+    Watch,
+}
+
 impl PipelineRequests {
     /// Returns the kind of the request with this number.
     pub(crate) const fn at(self, number: usize) -> Self {
@@ -69,10 +78,10 @@ impl PipelineRequests {
 impl fmt::Display for Pipeline {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} requests ({:?}, awaited {:?}", self.count, self.requests, self.waiting)?;
-        match self.fault {
-            _ if self.follows_hung_query => f.write_str(", after a query that hangs)"),
-            Some(fault) => write!(f, ", with {fault:?} on the leader)"),
-            None => f.write_str(")"),
+        match (self.hung_read, self.fault) {
+            (Some(read), _) => write!(f, ", after a {read:?} that hangs)"),
+            (None, Some(fault)) => write!(f, ", with {fault:?} on the leader)"),
+            (None, None) => f.write_str(")"),
         }
     }
 }

@@ -65,13 +65,17 @@ fn client_bytes(plan: &Plan) -> usize {
     CLIENT_BYTES[Random::new(plan.seed, "budgets").index(3)]
 }
 
+/// Returns how many small requests of one connection a server holds at a time, at least.
+pub(super) fn requests_in_budget(plan: &Plan) -> usize {
+    // Each needs a little more than 2 KiB. A connection has 16 KiB, and half of the budget.
+    ((16 << 10) + client_bytes(plan) / 2) / (3 << 10)
+}
+
 /// Returns how many small reads of one connection a server begins together, at least.
 pub(super) fn reads_at_a_time(plan: &Plan) -> usize {
-    // Each needs a little more than 2 KiB. A connection has 16 KiB, and half of the budget.
-    let in_budget = ((16 << 10) + client_bytes(plan) / 2) / (3 << 10);
     // One connection gets four fifths of the window, which begins with 64.
     let in_window = (plan.nodes.max_pending_requests / 4).min(64) * 4 / 5;
-    in_budget.min(in_window).max(1)
+    requests_in_budget(plan).min(in_window).max(1)
 }
 
 pub(super) type RemoteClient = Client<Ledger<LATEST>>;
@@ -120,6 +124,8 @@ pub(super) enum Request {
     WaitUntil(u64),
     /// Waits until the state differs from this one.
     Watch(View),
+    /// Does the same as `Watch`, with [`Command::SlowGet`].
+    SlowWatch(View),
 }
 
 /// An administrative operation. Servers are given by their addresses.
@@ -434,7 +440,7 @@ impl<S: AnyLedger> Handle for Group<S> {
             Request::Query(_, command) => *command == Command::BackgroundGet,
             Request::Read => true,
             Request::WaitUntil(position) | Request::Watch(View { position, .. }) => position % 2 == 0,
-            Request::Call(_) => false,
+            Request::Call(_) | Request::SlowWatch(_) => false,
         };
         let group = if in_background { self.with_background_reads() } else { self.clone() };
         let group = if matches!(request, Request::Read) { group.with_follower_reads() } else { group };
@@ -447,6 +453,7 @@ impl<S: AnyLedger> Handle for Group<S> {
             Request::WaitUntil(least) => {
                 group.wait_until_async(move |state| Some(view(state)).filter(|view| view.position >= least))
             }
+            Request::SlowWatch(seen) => group.watch_async(known::<S>(Command::SlowGet)?, &seen),
             Request::Watch(seen) => group.watch_async(known::<S>(Command::Get)?, &seen),
         })
     }

@@ -42,6 +42,9 @@ pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// it if there is a better one.
 const SUSPECT_CHECKS: u32 = 3;
 
+/// A server that owes only responses to watches begins its pongs this number of checks later.
+const QUIET_CHECKS: u32 = 4;
+
 /// After this number of checks without a received byte, the client closes the stream.
 const DEAD_CHECKS: u32 = 12;
 
@@ -129,12 +132,14 @@ struct Requests {
 impl Outgoing {
     pub(super) fn new(id: u64, request: &Request, on_response: OnResponse, pin: &ClusterPin) -> Self {
         let frame = frame::encode(Kind::Request, &protocol::encode(id, request));
-        let (is_watch, has_index) = match request {
-            Request::Group { request: request @ GroupRequest::Read { consistency, .. }, .. } => {
-                (request.is_watch(), matches!(consistency, Consistency::AtLeast(LogIndex(1..))))
+        let is_watch = request.for_group().is_some_and(GroupRequest::is_watch);
+        let has_index = matches!(
+            request,
+            Request::Group {
+                request: GroupRequest::Read { consistency: Consistency::AtLeast(LogIndex(1..)), .. },
+                ..
             }
-            _ => (false, false),
-        };
+        );
         let caller = Caller { bytes: frame.len(), is_watch, on_response };
         // An index of the log means nothing in another cluster.
         Self { id, frame, generation: has_index.then(|| pin.generation()), caller }
@@ -322,7 +327,9 @@ impl Stream {
 
     /// Returns whether the server has been silent for longer than the interval of its pongs explains.
     pub(super) fn is_suspect(&self) -> bool {
-        self.requests.lock().silent_checks >= SUSPECT_CHECKS
+        let requests = self.requests.lock();
+        let quiet_checks = if requests.sent.len() == requests.sent_watches { QUIET_CHECKS } else { 0 };
+        requests.silent_checks >= SUSPECT_CHECKS + quiet_checks
     }
 
     /// Closes the stream at once. The reading thread notices this, and tells all callers.

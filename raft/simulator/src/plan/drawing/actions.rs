@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use crate::{
     plan::{
-        Action, AdminOp, Bug, Direction, Fault, Impairment, LeaderLoss, NetworkConditions, Pipeline,
-        PipelineRequests, Plan, Planned, PowerLoss, Target, Via, Waiting, drawing::around,
+        Action, AdminOp, Bug, Direction, Fault, HungRead, Impairment, LeaderLoss, NetworkConditions,
+        Pipeline, PipelineRequests, Plan, Planned, PowerLoss, Target, Via, Waiting, drawing::around,
     },
     random::Random,
 };
@@ -184,8 +184,8 @@ impl Drawing<'_> {
         let crashes = [Fault::Crash(PowerLoss::None), Fault::Crash(PowerLoss::Whole), Fault::CrashAll];
         let fault = self.pick(&[crashes, [Fault::Stop, Fault::Pause, ISOLATE]].concat());
         let fault = if self.random.per_mille(800) { Some(fault) } else { None };
-        let follows_hung_query = self.random.per_mille(250);
-        self.add(self.at, Action::Pipeline(Pipeline { requests, count, waiting, fault, follows_hung_query }));
+        let hung_read = self.pick(&[Some(HungRead::Query), Some(HungRead::Watch), None, None, None, None]);
+        self.add(self.at, Action::Pipeline(Pipeline { requests, count, waiting, fault, hung_read }));
     }
 
     fn endure(&mut self, target: Target) {

@@ -309,7 +309,7 @@ impl Caller {
             Request::Call(_) => Count::Commands,
             Request::Query(Consistency::Local | Consistency::Sequential, _) => Count::ReadsLocal,
             Request::Query(Consistency::Lease, _) if self.context.plan.nodes.lease_reads => Count::ReadsLease,
-            Request::Watch(_) | Request::WaitUntil(_) => Count::ChangesTold,
+            Request::Watch(_) | Request::SlowWatch(_) | Request::WaitUntil(_) => Count::ChangesTold,
             Request::Query(..) | Request::Read => Count::ReadsLinearizable,
         });
         let history = &mut shared.groups[self.group].history;

@@ -19,7 +19,7 @@ use super::inject;
 use crate::{
     counts::Count,
     os,
-    plan::{Pipeline, PipelineRequests, Plan, Target, Waiting},
+    plan::{HungRead, Pipeline, PipelineRequests, Plan, Target, Waiting},
     servers::{
         Step,
         api::{self, Request},
@@ -39,6 +39,9 @@ const SILENCE: Duration = Duration::from_millis(3_500);
 /// The longest pause before a client dials an address again, and one pause of its requests.
 const PAUSE: Duration = Duration::from_millis(2_200);
 
+/// The longest time that seeds draw for a command which waits for a state machine.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// The rounds in which a client finds the leader, and in which the server's window grows.
 const FIRST_ROUNDS: usize = 8;
 
@@ -48,7 +51,10 @@ const COST: Duration = Duration::from_millis(5);
 /// How long the fault lasts.
 const FAULT_TIME: Duration = Duration::from_millis(300);
 
-/// The number of queries among which one hangs.
+/// Long enough for a server to check a watch.
+const WATCH_TIME: Duration = Duration::from_millis(500);
+
+/// The number of queries that are sent with a read that hangs.
 const BESIDE_HUNG: usize = 100;
 
 /// How far the program and the main thread have got.
@@ -60,24 +66,25 @@ enum Phase {
     Sending,
     /// The faults have ended, and a leader has served another client.
     Served,
+    /// All requests have ended, except for those that are exempt.
+    Ended,
 }
 
 pub(super) fn pipeline(cluster: &mut ServerCluster, group: usize, pipeline: Pipeline) -> Step {
     require(!workload::exists(), "a user's state has other commands")?;
     cluster.heal()?;
-    let follows_hung_query = pipeline.follows_hung_query && cluster.hosts.voters().len() >= 3;
-    let is_usable = !follows_hung_query && cluster.context.wanted_groups().contains(&group);
+    let hung_read = if cluster.hosts.voters().len() >= 3 { pipeline.hung_read } else { None };
+    let is_usable = hung_read.is_none() && cluster.context.wanted_groups().contains(&group);
     let group = if is_usable { group } else { 0 };
     let phase = Arc::new(Mutex::new(Phase::Started));
     let own = Arc::clone(&phase);
-    let pipeline = Pipeline { follows_hung_query, ..pipeline };
+    let pipeline = Pipeline { hung_read, ..pipeline };
     let run = move |caller: &Caller| run_program(caller, pipeline, &own);
-    load::hold_queries();
     let program = cluster.clients.start_one_shot(group, cluster.hosts.contact_addresses(), run);
     let has_begun = || *phase.lock() == Phase::Connected || program.is_finished();
     cluster.expect(|_| (!has_begun()).then(|| "a program with many requests has not begun".to_owned()))?;
 
-    if follows_hung_query {
+    if hung_read.is_some() {
         cluster.expect(|_| (load::query_runs() == 0).then(|| "a slow query has not begun".to_owned()))?;
     } else {
         *phase.lock() = Phase::Sending;
@@ -91,26 +98,31 @@ pub(super) fn pipeline(cluster: &mut ServerCluster, group: usize, pipeline: Pipe
     // This is also the change for which the watches wait.
     cluster.run_one_shot(group, "a command beside many requests", Caller::append)?;
     *phase.lock() = Phase::Served;
-    check_prompt_end(cluster, program, pipeline)?;
-    load::release_queries();
-    cluster.hosts.disturb();
-    Ok(())
-}
-
-/// Checks that the program ends in time. No fault is active, and a leader serves.
-fn check_prompt_end(cluster: &mut ServerCluster, program: OneShot, pipeline: Pipeline) -> Step {
-    let limit = time_limit(&cluster.context.plan, pipeline) + backlog_time(&cluster.hosts);
-    if !cluster.run_until(limit, |_| program.is_finished())? {
-        let message = format!("{pipeline} have not ended {limit:?} after a leader has served another client");
-        return Err(cluster.context.violate(program.group, PROMPT_END, message));
-    }
+    check_prompt_end(cluster, program, pipeline, &phase)?;
     let runs = load::query_runs();
+    load::release_queries();
     if runs > 1 {
         return Err(cluster.context.violate(
             0,
             "one run of a slow query",
             format!("it has begun {runs} times"),
         ));
+    }
+    cluster.hosts.disturb();
+    Ok(())
+}
+
+/// Checks that the program ends in time. No fault is active, and a leader serves.
+fn check_prompt_end(
+    cluster: &mut ServerCluster,
+    program: OneShot,
+    pipeline: Pipeline,
+    phase: &Mutex<Phase>,
+) -> Step {
+    let limit = time_limit(&cluster.context.plan, pipeline) + backlog_time(&cluster.hosts);
+    if !cluster.run_until(limit, |_| *phase.lock() == Phase::Ended || program.is_finished())? {
+        let message = format!("{pipeline} have not ended {limit:?} after a leader has served another client");
+        return Err(cluster.context.violate(program.group, PROMPT_END, message));
     }
     cluster.await_one_shot(program, "a program with many requests")?;
     cluster.context.count(Count::Pipelines);
@@ -128,7 +140,12 @@ fn time_limit(plan: &Plan, pipeline: Pipeline) -> Duration {
     // The client's server may have to ask the leader, and that asks its followers.
     let round = 6 * plan.network.delay_max + 2 * plan.disks.sync_max;
     let times = |count: usize, time: Duration| time * u32::try_from(count).unwrap_or(u32::MAX);
-    SILENCE + PAUSE + times(rounds, round) + times(expensive, COST)
+    // A server reads nothing from a connection whose budget is used up. If its state hangs, commands hold their
+    // part of the budget until they time out.
+    let in_budget = api::requests_in_budget(plan);
+    let is_throttled = pipeline.hung_read.is_some() && pipeline.count > in_budget;
+    let timeouts = if is_throttled { commands.div_ceil(in_budget) } else { 0 };
+    SILENCE + PAUSE + times(rounds, round) + times(expensive, COST) + times(timeouts, REQUEST_TIMEOUT)
 }
 
 fn run_program(caller: &Caller, pipeline: Pipeline, phase: &Mutex<Phase>) -> Result<View, CallError> {
@@ -140,14 +157,10 @@ fn run_program(caller: &Caller, pipeline: Pipeline, phase: &Mutex<Phase>) -> Res
     // After the first command, the client knows the leader.
     caller.append()?;
     let seen = caller.append()?;
-    let mut exempt = Vec::new();
     *phase.lock() = Phase::Connected;
-    if pipeline.follows_hung_query {
-        // The other queries of its batch hang with it.
-        for number in 1..=BESIDE_HUNG {
-            let command = if number == BESIDE_HUNG * 3 / 4 { Command::SlowGet } else { Command::Get };
-            exempt.push(caller.begin(Request::Query(Consistency::Linearizable, command))?);
-        }
+    let mut exempt = Vec::new();
+    if let Some(read) = pipeline.hung_read {
+        exempt = send_hung_read(caller, read, &seen)?;
         await_phase(Phase::Served, Duration::from_millis(20));
     }
     await_phase(Phase::Sending, Duration::from_millis(1));
@@ -173,7 +186,35 @@ fn run_program(caller: &Caller, pipeline: Pipeline, phase: &Mutex<Phase>) -> Res
             wait_in_turn(caller, requests);
         }
     }
+    *phase.lock() = Phase::Ended;
+    if !exempt.is_empty() {
+        // The read that hangs must not move to another server meanwhile.
+        os::sleep(SILENCE);
+    }
     caller.append()
+}
+
+/// Sends a read that hangs, and further queries. Those in its batch hang with it.
+fn send_hung_read(caller: &Caller, read: HungRead, seen: &View) -> Result<Vec<Outstanding>, CallError> {
+    let mut requests = Vec::new();
+    if read == HungRead::Watch {
+        requests.push(caller.begin(Request::SlowWatch(seen.clone()))?);
+        os::sleep(WATCH_TIME);
+    }
+    load::hold_queries();
+    if read == HungRead::Watch {
+        caller.append()?;
+        os::sleep(WATCH_TIME);
+    }
+    // A late command of another client may have ended the watch.
+    let needs_query = load::query_runs() == 0
+        && requests.iter_mut().all(|watch| watch.pending.wait(Duration::ZERO).is_ok());
+    for number in 1..=BESIDE_HUNG {
+        let command =
+            if needs_query && number == BESIDE_HUNG * 3 / 4 { Command::SlowGet } else { Command::Get };
+        requests.push(caller.begin(Request::Query(Consistency::Linearizable, command))?);
+    }
+    Ok(requests)
 }
 
 fn wait_in_turn(caller: &Caller, requests: Vec<Outstanding>) {

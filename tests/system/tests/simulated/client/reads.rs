@@ -1,5 +1,7 @@
 //! Reads get through as reliably as commands, however their caller waits for them.
 
+use std::sync::Arc;
+
 use quorate::{Consistency, Replicated, admin::ConditionKind, client::Pending};
 use quorate_simulator::os::Link;
 
@@ -65,6 +67,45 @@ fn full_batches_leave_a_server_on_which_an_earlier_one_hangs() {
         sleep(SECOND);
         let queries = (0..1_000).map(|_| client.query_async(count("a"))).collect();
         assert_eq!(takes_ms(0..4_000, || wait_in_turn(queries)), [0; 1_000]);
+    });
+}
+
+/// After its last other response, a server sends no pongs for a second while it owes only those to watches.
+#[test]
+fn a_watch_that_hangs_after_a_change_runs_on_one_server() {
+    simulate(|| {
+        let (_servers, client) = cluster_at::<Words>(MILLISECOND);
+        let _watches = ["hangs", "a"].map(|word| client.watch_async(count(word), &0));
+        sleep(SECOND / 2);
+        let hold = Hold::new("hangs");
+        client.call(add("b")).unwrap();
+        for _ in 0..100 {
+            let _query = client.query_async(count("a"));
+            sleep(200 * MILLISECOND);
+        }
+        assert_eq!(hold.calls(), 1);
+        assert_eq!(client.call(add("b")), Ok(2));
+    });
+}
+
+/// The `Drop` of what a closure owns may call the group, which the thread that reads the responses must not do.
+#[test]
+fn the_closure_of_a_dropped_read_is_dropped_by_its_caller() {
+    simulate(|| {
+        let (_servers, client) = cluster_at::<Words>(10 * MILLISECOND);
+        let owned = Arc::new(());
+        let own = Arc::clone(&owned);
+        drop(client.read_async(move |_| drop(own)));
+        assert_eq!(Arc::strong_count(&owned), 1);
+    });
+}
+
+#[test]
+fn a_query_that_is_too_large_names_the_setting() {
+    simulate(|| {
+        let (_server, client) = (single_server(), client::<Words>(&[ADDRESS]));
+        let error = client.query(count(&"x".repeat(17 * MIB))).unwrap_err();
+        assert_contains(&error, "that `tcp.max_message_bytes` allows");
     });
 }
 
@@ -144,8 +185,8 @@ fn a_dropped_read_is_not_repeated() {
     simulate(|| {
         let state = Costly::default();
         let (server, client) = state.serve(|_| {});
-        let looks = state.clone();
-        let local = server.wait_until_async(move |_| looks.query(&Cost::Millis(0)).and(None::<()>));
+        let seen = Receipt { commands: 1, runs: 1, ..Receipt::default() };
+        let local = server.watch_async(Cost::Millis(0), &seen);
         sleep(SECOND);
         drop(local);
         client.call(Cost::Free).unwrap();
