@@ -49,6 +49,9 @@ pub struct Config {
 
     /// Whether a leader steps down if no quorum has answered for an election timeout, and whether nodes
     /// refuse to vote while they hear from a leader (thesis §6.2, §4.2.3). Default: true.
+    ///
+    /// A leader that has no vote, or whose log has a pending change of membership, steps down in that case
+    /// even without this setting.
     pub check_quorum: bool,
 
     /// Whether a leader may answer [lease reads](super::RawNode::read_lease) without a round of heartbeats,

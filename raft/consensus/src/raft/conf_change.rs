@@ -94,6 +94,15 @@ impl Raft {
         self.role.as_leader().is_some_and(|leader| self.change_barrier(leader) > self.log.applied())
     }
 
+    /// Whether this node has lost its vote, or has a change in its log that may have taken it.
+    ///
+    /// The other nodes may then have applied its removal, and forgotten its address. As a leader, it would
+    /// never learn that the change is committed or settled, and its heartbeats would prevent an election. So
+    /// it applies CheckQuorum, even if that is turned off.
+    pub(crate) fn may_be_removed(&self) -> bool {
+        !self.membership.voters.contains(self.id) || self.log.latest_change() > self.log.applying()
+    }
+
     /// Refuses the leader of `term` if this node is a cluster of its own, so that it cannot have that leader.
     pub(crate) fn require_same_cluster(&self, leader: NodeId, term: Term) -> Result<(), StepError> {
         let is_alone =

@@ -30,7 +30,7 @@ impl Raft {
         let now = self.now;
         if now >= self.election_timer + self.config.election_ticks {
             self.election_timer = now;
-            if self.config.check_quorum {
+            if self.config.check_quorum || self.may_be_removed() {
                 self.check_quorum();
             }
         }

@@ -2,7 +2,7 @@
 
 use harness::{Cluster, envelope, kind};
 use quorate_consensus::{
-    ChangeStep::{AddLearner, AddVoter, Remove},
+    ChangeStep::{self, AddLearner, AddVoter, Remove},
     ConfChange, ConfChangeError, EntryId, EntryKind, LogIndex, NodeId, RawNode, StateRole, Storage,
     Transition,
 };
@@ -275,4 +275,78 @@ fn joint_configuration_admits_no_other_change() {
     let mut cluster = joint();
     let refused = cluster.try_change(1, &ConfChange::single(AddVoter(NodeId(2))));
     assert!(matches!(refused, Err(ConfChangeError::Change(_))), "{refused:?}");
+}
+
+/// Returns three voters without CheckQuorum, of which n1 leads.
+fn without_check_quorum() -> Cluster {
+    let mut cluster = Cluster::with_config(3, |config| config.check_quorum = false);
+    cluster.elect(1);
+    cluster
+}
+
+/// The programs of n2 and n3 forget the address of n1. They must then elect one of themselves.
+fn expect_successor_although_n1_gets_no_answers(cluster: &mut Cluster) {
+    for follower in [2, 3] {
+        cluster.network.cut_one_way(NodeId(follower), NodeId(1));
+    }
+    cluster.pass(10 * ELECTION);
+    assert!(!cluster.leads(1), "n1 still leads");
+    let successor = cluster.leader().unwrap();
+    cluster.propose(successor, "afterwards");
+    cluster.settle();
+    assert_eq!(cluster.applied(successor), ["afterwards"]);
+}
+
+/// Lets n1 commit and apply a change of its own role. The followers have not heard that yet.
+fn commit_own_change(cluster: &mut Cluster, step: ChangeStep) {
+    cluster.change(1, [step]);
+    cluster.deliver(|_| true);
+    cluster.deliver(|_| true);
+    assert!(!cluster.status(1).membership.voters.contains(NodeId(1)));
+}
+
+/// Second issue: a leader that is not part of the new configuration must step down in the end.
+#[test]
+fn leader_without_a_vote_steps_down_if_nobody_answers_even_without_check_quorum() {
+    for step in [Remove(NodeId(1)), AddLearner(NodeId(1))] {
+        let mut cluster = without_check_quorum();
+        commit_own_change(&mut cluster, step);
+        expect_successor_although_n1_gets_no_answers(&mut cluster);
+    }
+}
+
+/// A node can be elected without knowing that its removal is committed. If its followers find that out first,
+/// it never applies the removal, and so it keeps its vote.
+#[test]
+fn leader_that_has_missed_its_removal_steps_down_even_without_check_quorum() {
+    let mut cluster = Cluster::with_config(3, |config| config.check_quorum = false);
+    cluster.elect(2);
+    cluster.change(2, [Remove(NodeId(1))]);
+    cluster.deliver(|_| true);
+    cluster.deliver(|_| true);
+    cluster.isolate(2);
+    cluster.lose("append_accepted");
+    cluster.elect(1);
+    cluster.network.heal();
+    cluster.network.cut(NodeId(1), NodeId(2));
+    cluster.on(2, RawNode::step_down);
+    cluster.on(2, RawNode::campaign).unwrap();
+    cluster.settle();
+    assert_eq!([1, 3].map(|id| cluster.membership(id)), ["voters=[n1 n2 n3]", "voters=[n2 n3]"]);
+    assert!(cluster.leads(1));
+    cluster.heal();
+    expect_successor_although_n1_gets_no_answers(&mut cluster);
+}
+
+#[test]
+fn leader_without_a_vote_leads_while_the_new_voters_answer() {
+    let mut cluster = without_check_quorum();
+    commit_own_change(&mut cluster, Remove(NodeId(1)));
+    cluster.lose_in_flight();
+    cluster.lose("append_request");
+    cluster.pass(10 * ELECTION);
+    assert!(cluster.leads(1), "the change is not settled");
+    cluster.heal();
+    cluster.pass(ELECTION);
+    assert!(!cluster.leads(1) && cluster.leader().is_some());
 }

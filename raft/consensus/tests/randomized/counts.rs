@@ -10,13 +10,14 @@ pub(crate) struct Counts {
 
 impl Counts {
     /// All that is counted, and must happen.
-    const ALL: [&str; 85] = [
+    const ALL: [&str; 87] = [
         "elections",
         "leaders",
         "entries committed",
         "snapshots installed",
         "messages lost",
         "messages doubled",
+        "messages to forgotten addresses",
         "stray messages",
         "second leaders refused",
         "reports delayed",
@@ -62,6 +63,7 @@ impl Counts {
         "learners removed",
         "former members added again",
         "leaders removed",
+        "leaders removed after the faults",
         "spares added",
         "uninitialized nodes added",
         "leaders that began with empty storage",

@@ -1,11 +1,11 @@
 //! The ways to drive a node that the documents allow. Each node keeps its way in the liveness phase.
 
 use harness::{IoMode, Machine, Node};
-use quorate_consensus::LogIndex;
+use quorate_consensus::{Envelope, LogIndex};
 use rand::{Rng, seq::SliceRandom};
 use rand_pcg::Pcg64Mcg;
 
-use crate::world::World;
+use crate::{stray_messages::STRANGER, world::World};
 
 /// How the program of one node uses the core, beyond what its [`Node`] decides.
 pub(crate) struct Driver {
@@ -14,6 +14,8 @@ pub(crate) struct Driver {
     /// Whether it ever calls `report_snapshot` and `report_unreachable`.
     pub(crate) reports_transport: bool,
     pub(crate) releases_entries: bool,
+    /// Whether it forgets the address of a node as soon as it applies its removal.
+    pub(crate) forgets_removed_nodes: bool,
     /// `Some` if the loop takes only one `Ready` after each input. It says whether that one is still due.
     pub(crate) turn: Option<bool>,
     /// The state that a background thread is encoding for a snapshot.
@@ -25,6 +27,8 @@ impl Driver {
     pub(crate) fn draw_all(nodes: &mut [Node], random: &mut Pcg64Mcg) -> Vec<Self> {
         // Most clusters have no such loop, so that the liveness phase can demand quick progress of them.
         let has_single_readys = random.random_bool(0.2);
+        // Most clusters run one program on all nodes.
+        let share_that_forgets = [0.0, 0.5, 1.0, 1.0][random.random_range(0..4)];
         let draw = |node: &mut Node| {
             node.order.shuffle(random);
             node.takes_persisted_messages = random.random_bool(0.5);
@@ -34,6 +38,7 @@ impl Driver {
                 advances: [0, 0, 5, 50][random.random_range(0..4)],
                 reports_transport: random.random_bool(0.7),
                 releases_entries: random.random_bool(0.5),
+                forgets_removed_nodes: random.random_bool(share_that_forgets),
                 turn: (has_single_readys && random.random_bool(0.7)).then_some(true),
                 encoding: None,
             }
@@ -63,6 +68,23 @@ impl World {
             return Some(IoMode::AtOnce);
         }
         Some(self.nodes[at].io_mode())
+    }
+
+    /// Puts the messages of a node on the network, if it has the addresses of their receivers. The operator
+    /// gives everybody the address of a node that is added again.
+    pub(crate) fn transmit(&mut self, at: usize, messages: impl IntoIterator<Item = Envelope>) {
+        for message in messages {
+            if message.to == STRANGER {
+                continue;
+            }
+            let is_removed = self.nodes[at].membership().is_some_and(|own| !own.contains(message.to))
+                && !self.oracle.memberships.latest().contains(message.to);
+            if is_removed && self.drivers[at].forgets_removed_nodes {
+                self.counts.count("messages to forgotten addresses");
+            } else {
+                self.network.send([message]);
+            }
+        }
     }
 
     /// Executes a few writes. Their reports may be late, skipped or repeated.

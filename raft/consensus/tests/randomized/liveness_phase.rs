@@ -1,7 +1,7 @@
 //! After the fault phase: nothing fails any more, and the cluster must come to rest.
 
 use harness::Node;
-use quorate_consensus::{ConfChange, Envelope, Membership, NodeId, Proposed, RawNode, Status};
+use quorate_consensus::{ChangeStep, ConfChange, Envelope, Membership, NodeId, Proposed, RawNode, Status};
 
 use crate::world::World;
 
@@ -27,7 +27,8 @@ impl World {
         self.wait_for("a leader of its own membership", |world| world.leader());
         self.stop_who_disturbs();
         self.wait_for("no joint configuration", |world| world.is_out_of_joint());
-        // Others have left with that.
+        self.remove_leader();
+        // Others have left with these changes.
         self.stop_who_disturbs();
         // Something new, so that all that went before must be settled too.
         let proposed = self.wait_for("a proposal to be taken", |world| {
@@ -54,6 +55,20 @@ impl World {
         });
         self.oracle.check_end(self.members());
         self.expect_silence();
+    }
+
+    /// Lets the leader remove itself, and waits for its successor. In the fault phase, the next fault would
+    /// hide that the leader never steps down.
+    fn remove_leader(&mut self) {
+        let at = self.wait_for("a leader", |world| world.leader());
+        if self.profile.changes == 0 || !self.chance(50) {
+            return;
+        }
+        let removal = ConfChange::single(ChangeStep::Remove(self.nodes[at].id()));
+        if self.propose_change(at, &removal) {
+            self.counts.count("leaders removed after the faults");
+            self.wait_for("a successor of the removed leader", |world| world.leader());
+        }
     }
 
     /// The leader commits more between two heartbeats than fits into a window. Every member must have all of

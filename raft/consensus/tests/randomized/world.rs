@@ -191,7 +191,7 @@ impl World {
             Oracle::check_commit_is_stored(&self.nodes[at]);
             return false;
         };
-        self.network.send(sent.drain(..checked).filter(|message| message.to != STRANGER));
+        self.transmit(at, sent.drain(..checked));
         self.send(at, sent);
         true
     }
@@ -200,7 +200,7 @@ impl World {
         for message in &messages {
             self.oracle.on_sent(message, self.nodes[at].disk(), &mut self.counts);
         }
-        self.network.send(messages.into_iter().filter(|message| message.to != STRANGER));
+        self.transmit(at, messages);
     }
 
     /// What is checked after each step.
