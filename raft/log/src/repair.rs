@@ -146,7 +146,7 @@ impl DiskLog {
     }
 
     /// Records the damaged entries that a check has found, and restores the lost copies of records. If both
-    /// copies of one are lost, moves everything to a new segment.
+    /// copies of one are lost, or the file is cut short, moves everything to a new segment.
     pub fn finish_check(&self, check: SegmentCheck) -> Result<(), StorageError> {
         let SegmentCheck { segment, walk, invalid, has_gap, .. } = check;
         let mut writer = self.open.writer()?;
@@ -161,10 +161,11 @@ impl DiskLog {
         if !writer.segments.iter().any(|needed| Arc::ptr_eq(needed, &segment)) {
             return Ok(());
         }
-        if has_gap || findings.has_lost_copies {
+        let prevents_start = has_gap || findings.cut_short.is_some();
+        if prevents_start || findings.has_lost_copies {
             findings.report(&shared.conditions);
         }
-        if has_gap {
+        if prevents_start {
             return writer.evacuate(!findings.unreadable.is_empty());
         }
         if Arc::ptr_eq(writer.staged.segment(), &segment) {

@@ -160,9 +160,6 @@ impl Replay {
             let file = files.open(&path, options.mode).and_then(|file| Ok((file.size()?, file)));
             let Some((size, file)) = self.or_gap(sequence, file.context("open", &path))? else { continue };
             let header = self.or_gap(sequence, Header::read(&*file, &path, size, sequence))?;
-            if header.is_some_and(|header| size < header.size) {
-                self.gaps.insert(sequence, Damage::new(&path, size, "the file is cut short").into());
-            }
             opened.push((sequence, path, file, size, header));
         }
         let logs: Vec<_> = opened.iter().filter_map(|(.., header)| Some(header.as_ref()?.log)).collect();
@@ -232,7 +229,11 @@ impl Replay {
             let path = FileName::Segment(next).path(segment.path.parent().unwrap_or(&segment.path));
             self.gaps.entry(next).or_insert(Damage::new(&path, 0, "this segment is missing").into());
         }
-        self.segments.push(walk.finish());
+        let findings = walk.finish();
+        if let Some(damage) = &findings.cut_short {
+            self.gaps.insert(segment.sequence(), damage.clone().into());
+        }
+        self.segments.push(findings);
         Ok(())
     }
 

@@ -76,6 +76,8 @@ impl Slot {
 pub(crate) struct Findings {
     pub(crate) segment: Arc<Segment>,
     pub(crate) damage: Vec<Damage>,
+    /// Set if the file is shorter than its header says. Like a gap, this keeps the log from being opened.
+    pub(crate) cut_short: Option<Damage>,
     /// Whether a copy of the header or of a confirmed record is lost.
     pub(crate) has_lost_copies: bool,
     /// The numbers of the pages that cannot be read.
@@ -102,6 +104,8 @@ pub(crate) struct Walk {
 }
 
 impl Walk {
+    /// Checks the size of the file and both copies of its header. The start of a server and its scrubber both
+    /// begin here, so that they find the same damage. No write changes the size or the header.
     pub(crate) fn new(
         segment: &Arc<Segment>,
         limit: Option<u64>,
@@ -109,12 +113,10 @@ impl Walk {
     ) -> Result<Self, OpenError> {
         let window = Window::new(segment, on_damage)?;
         let at = segment.zones().first_write();
-        let segment = Arc::clone(segment);
-        let header = segment.header.encode();
-        let starts = segment.zones().start;
         let findings = Findings {
-            segment,
+            segment: Arc::clone(segment),
             damage: Vec::new(),
+            cut_short: None,
             has_lost_copies: false,
             unreadable: BTreeSet::new(),
             patches: Vec::new(),
@@ -122,7 +124,12 @@ impl Walk {
             is_torn: false,
         };
         let mut walk = Self { window, limit, at, last: (at, None), is_done: false, findings };
-        for offset in starts.both() {
+        if walk.window.size < segment.header.size {
+            walk.findings.cut_short =
+                Some(Damage::new(&segment.path, walk.window.size, "the file is cut short"));
+        }
+        let header = segment.header.encode();
+        for offset in segment.zones().start.both() {
             if walk.window.bytes(offset, header.len() as u64)? != header {
                 walk.findings.restore(offset, header.clone(), Some("header"));
             }

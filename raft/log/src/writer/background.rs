@@ -120,7 +120,12 @@ impl BackgroundWorker {
             while spares.ready.is_empty() && spares.in_progress {
                 self.runner.changed.wait(&mut spares);
             }
-            if let Some(spare) = spares.ready.pop_front() {
+            while let Some(spare) = spares.ready.pop_front() {
+                // With a segment that is cut short, the log could not be opened again.
+                if spare.file.size().is_ok_and(|size| size != spare.size) {
+                    drop(self.runner.shared.files.remove(&spare.path));
+                    continue;
+                }
                 spares.failure = None;
                 return Ok(spare);
             }

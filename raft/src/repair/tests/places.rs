@@ -297,3 +297,67 @@ fn the_scrubber_finds_damage_in_a_log_that_is_in_use() {
     assert_eq!(own.repair(&others([&peer])).unwrap(), "a snapshot with 3");
     assert_eq!(own.held(), "3@1 4@1 5@1 6@1", "entries do not wait for the snapshot");
 }
+
+/// Changes the size of a file of a running log.
+fn resize(server: &Server, name: &OsStr, size: usize) {
+    let file = fs::OpenOptions::new().write(true).open(server.directory.path().join(name)).unwrap();
+    file.set_len(size as u64).unwrap();
+}
+
+/// Checks all segments, as a pass of the scrubber does.
+fn scrub(log: &DiskLog) {
+    for sequence in 1..=log.last_segment().unwrap() {
+        let Some(mut check) = log.begin_check_in(sequence..=sequence).unwrap() else { continue };
+        check.read(u64::MAX).unwrap();
+        log.finish_check(check).unwrap();
+    }
+}
+
+/// Writes several segments, and checks after each write that the log could start again.
+fn check_stays_startable(own: &Server) {
+    let mut storage = own.log.group(MAIN, NodeId(1), members()).unwrap();
+    let first = own.summary().last + 1;
+    for index in (first..).step_by(60).take(12) {
+        append(&mut storage, (index..index + 60).map(|index| (index, 9)), 0);
+        let restarted = Server::try_open(options(&Observed::default()), &own.image());
+        assert!(restarted.is_ok(), "{}", restarted.err().unwrap());
+    }
+}
+
+#[test]
+fn scrubbed_log_starts_again_whatever_size_a_segment_was_given() {
+    let image = Image::written(1, true, busy_log);
+    let (intact, peer) = (Server::open(&image), Server::open(&Image::written(2, true, busy_log)));
+    for (name, bytes) in segments(&image) {
+        for size in [bytes.len() - PAGE, bytes.len() - 1, 3 * PAGE, PAGE, 30, 0, 2 * bytes.len()] {
+            let (own, place) = (Server::open(&image), format!("{size} bytes of {name:?}"));
+            resize(&own, name, size);
+            scrub(&own.log);
+            let restarted = Server::try_open(options(&Observed::default()), &own.image());
+            check_heals(restarted.unwrap_or_else(|error| panic!("{place}: {error}")), &intact, &peer, &place);
+            check_heals(own, &intact, &peer, &place);
+        }
+    }
+}
+
+#[test]
+fn scrubbed_log_starts_again_after_both_headers_were_lost() {
+    let mut image = Image::with_terms(1, true, &[1, 1], 2);
+    let own = Server::open(&image);
+    let (name, bytes) = image.0.iter_mut().find(|(_, bytes)| !bytes.is_empty()).unwrap();
+    for start in [0, PAGE] {
+        bytes[start + 22] ^= 1;
+    }
+    fs::write(own.directory.path().join(name), bytes).unwrap();
+    assert!(Server::try_open(options(&Observed::default()), &own.image()).is_err());
+    scrub(&own.log);
+    assert_eq!(Server::open(&own.image()).held(), "1@1 2@1");
+}
+
+#[test]
+fn file_that_was_cut_short_does_not_become_a_segment_again() {
+    let own = Server::open(&Image::with_terms(1, true, &[1, 1], 2));
+    resize(&own, OsStr::new("segment-0000000000000001"), 7 * PAGE);
+    scrub(&own.log);
+    check_stays_startable(&own);
+}
