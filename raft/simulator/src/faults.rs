@@ -70,6 +70,7 @@ impl Faults {
             Action::LargeCommand | Action::GreedyClient => self.network && self.operators,
             Action::Corrupt(_) => self.disks && self.processes,
             Action::Quiet { .. } | Action::CatchUp => self.network && self.processes,
+            Action::Congest(_) => self.network,
         }
     }
 
@@ -82,6 +83,7 @@ impl Faults {
             | Fault::Firewall(_)
             | Fault::SlowLinks
             | Fault::SlowClientLinks
+            | Fault::Congestion(_)
             | Fault::DegradeNetwork(_)
             | Fault::ForeignServer => self.network,
             Fault::Crash(_)

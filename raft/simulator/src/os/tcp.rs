@@ -28,6 +28,31 @@ pub struct Link {
     pub bytes_per_second: u64,
     /// How many bytes can be written to a connection before the other end reads them. The default is 256 KiB.
     pub buffer_bytes: usize,
+    /// Links with the same number and bandwidth share one queue, as if they crossed the same router. The
+    /// default is `None`.
+    pub bottleneck: Option<u8>,
+    /// If this is not zero, a foreign transfer shares the link, and fills a router's buffer that takes this
+    /// long to empty. The transfer gets half of the bandwidth. As with TCP, its queue grows until the buffer
+    /// is full, and is then halved. The default is zero.
+    pub foreign_queue: Duration,
+}
+
+impl Link {
+    /// The time in which the queue of a foreign transfer grows from half of the buffer to all of it.
+    const FOREIGN_CYCLE: Duration = Duration::from_secs(8);
+
+    /// Returns the bandwidth that a foreign transfer leaves, in bytes per second.
+    fn available_bandwidth(&self) -> u64 {
+        let transfers = if self.foreign_queue.is_zero() { 1 } else { 2 };
+        (self.bytes_per_second / transfers).max(1)
+    }
+
+    /// Returns how long a segment waits behind a foreign transfer.
+    fn foreign_wait(&self, now: Nanos) -> Nanos {
+        let cycle = nanos(Self::FOREIGN_CYCLE);
+        let per_mille = 500 + now % cycle * 500 / cycle;
+        nanos(self.foreign_queue) / 1000 * per_mille
+    }
 }
 
 impl Default for Link {
@@ -37,6 +62,8 @@ impl Default for Link {
             max_latency: Duration::from_micros(300),
             bytes_per_second: 1_000_000_000,
             buffer_bytes: 256 << 10,
+            bottleneck: None,
+            foreign_queue: Duration::ZERO,
         }
     }
 }
@@ -44,14 +71,22 @@ impl Default for Link {
 /// A sender's address and a receiver's address.
 pub(super) type Route = (IpAddr, IpAddr);
 
+/// A queue in which segments wait for their turn.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Queue {
+    Link(Route),
+    Bottleneck(u8),
+    /// Connections within a machine cross no link, so each has its own queue.
+    Loopback(Descriptor),
+}
+
 #[derive(Default)]
 pub(super) struct Tcp {
     pub(super) names: BTreeMap<String, IpAddr>,
     pub(super) default_link: Link,
     pub(super) links: BTreeMap<Route, Link>,
-    /// When each link has sent its earlier segments. With another bandwidth, it has another queue.
-    /// Connections within a machine cross no link, so each has its own.
-    free_at: BTreeMap<(Route, u64, Option<Descriptor>), Nanos>,
+    /// When each queue has sent its earlier segments. With another bandwidth, it is another queue.
+    free_at: BTreeMap<(Queue, u64), Nanos>,
     pub(super) blocked: BTreeSet<Route>,
     pub(super) refusing: BTreeSet<Route>,
     /// Both ends of each connection, until both are closed. Their descriptors differ in the lowest bit.
@@ -164,12 +199,17 @@ impl Kernel {
     pub(super) fn send(&mut self, sender: Descriptor, segment: Segment) {
         let Some(route) = self.tcp.sockets.get(&sender).map(|socket| socket.route) else { return };
         let bytes = if let Segment::Data(bytes) = &segment { bytes.len() } else { 0 };
-        let bandwidth = self.tcp.link(route).bytes_per_second.max(1);
-        let latency = self.draw_latency(route);
+        let link = self.tcp.link(route);
+        let bandwidth = link.available_bandwidth();
+        let latency = self.draw_latency(route) + link.foreign_wait(self.now);
+        let queue = match link.bottleneck {
+            Some(number) => Queue::Bottleneck(number),
+            None if route.0 == route.1 => Queue::Loopback(sender),
+            None => Queue::Link(route),
+        };
         self.add_to_digest(bytes as u64);
         let Some(socket) = self.tcp.sockets.get_mut(&sender) else { return };
-        let free_at =
-            self.tcp.free_at.entry((route, bandwidth, (route.0 == route.1).then_some(sender))).or_default();
+        let free_at = self.tcp.free_at.entry((queue, bandwidth)).or_default();
         *free_at = (*free_at).max(self.now) + bytes as u64 * 1_000_000_000 / bandwidth;
         let at = (*free_at + latency).max(socket.in_flight.back().map_or(0, |(at, _)| *at));
         socket.unread_bytes += bytes;

@@ -4,7 +4,7 @@ use std::{fmt, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Corruption, Fault, serde_micros};
+use super::{Congestion, Corruption, Fault, serde_micros};
 
 /// The machine that is affected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -47,6 +47,9 @@ pub enum Action {
     /// All faults end, and then a follower needs a large snapshot over a slow link, while a client goes on
     /// writing. The leader must keep the entries after that snapshot.
     CatchUp,
+    /// All faults end, and then the link from the leader is congested while a client writes large commands.
+    /// The link has room for them, so the client must go on at about one command for each round trip.
+    Congest(Congestion),
     /// An operator begins an operation, and repeats it if it fails.
     Admin {
         /// The operation.
@@ -404,6 +407,7 @@ impl Action {
             | Self::KillAllUnderLoad { lasts: time }
             | Self::Idle { lasts: time } => vec![time],
             Self::Corrupt(corruption) => corruption.times(),
+            Self::Congest(Congestion { latency, foreign_queue }) => vec![latency, foreign_queue],
             Self::Outage { .. }
             | Self::Endure { .. }
             | Self::CatchUp
@@ -451,6 +455,7 @@ impl fmt::Display for Action {
             }
             Self::Endure { target, fault } => write!(f, "{target}: {fault:?}, until a client is served"),
             Self::CatchUp => f.write_str("a follower catches up over a slow link"),
+            Self::Congest(congestion) => write!(f, "the leader's busy link is delayed: {congestion:?}"),
             Self::Admin { op, via, interrupt } if interrupt.is_zero() => write!(f, "{op} via {via:?}"),
             Self::Admin { op, via, interrupt } => write!(f, "{op} via {via:?}, killed after {interrupt:?}"),
             Self::Outage { target, two, before, during, via } => {

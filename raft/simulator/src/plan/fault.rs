@@ -18,6 +18,18 @@ pub enum Direction {
     Outbound,
 }
 
+/// A delay on a link that the servers have not caused.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Congestion {
+    /// The additional latency, as on a longer route.
+    #[serde(with = "serde_micros")]
+    pub latency: Duration,
+    /// The longest wait behind a foreign transfer, or zero if there is none.
+    #[serde(with = "serde_micros")]
+    pub foreign_queue: Duration,
+}
+
 /// What is lost when a process ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -47,6 +59,8 @@ pub enum Fault {
     SlowLinks,
     /// Only its links to clients and operators are slow.
     SlowClientLinks,
+    /// Its packets to all other servers share one link of 100 Mbit/s, which delays them.
+    Congestion(Congestion),
     /// The whole network has these conditions.
     DegradeNetwork(NetworkConditions),
     /// The server is killed, and a server of another cluster runs at its address.

@@ -27,7 +27,7 @@ pub use action::{
 pub use conditions::{ClientSettings, DiskSettings, NetworkConditions};
 pub use corruption::Corruption;
 pub(crate) use drawing::settings::for_catching_up;
-pub use fault::{Direction, Fault, PowerLoss};
+pub use fault::{Congestion, Direction, Fault, PowerLoss};
 pub use load::{Load, SlowPart};
 pub use profile::{Profile, UnknownProfile};
 pub use settings::NodeSettings;

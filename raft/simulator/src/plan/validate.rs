@@ -136,6 +136,10 @@ impl Plan {
         if let Action::Fault { fault: Fault::DegradeNetwork(bad), .. } = action {
             conditions(&what, bad)?;
         }
+        if let Action::Fault { fault: Fault::Congestion(congestion), .. } = action {
+            short(&what, congestion.latency)?;
+            short(&what, congestion.foreign_queue)?;
+        }
         if let Action::Fault { fault: Fault::ClockRate(rate), .. } = action {
             within(&what, *rate, RATES)?;
         }

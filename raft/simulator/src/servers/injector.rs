@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     os::{Link, Machine, Process},
-    plan::{Direction, Fault, NetworkConditions},
+    plan::{Congestion, Direction, Fault, NetworkConditions},
     trace::What,
 };
 
@@ -22,7 +22,15 @@ const SLOW: Link = Link {
     max_latency: Duration::from_millis(150),
     bytes_per_second: 50_000,
     buffer_bytes: 16 << 10,
+    bottleneck: None,
+    foreign_queue: Duration::ZERO,
 };
+
+/// The bandwidth of a [congested](Fault::Congestion) link, in bytes per second.
+const CONGESTED_BANDWIDTH: u64 = 100_000_000 / 8;
+
+/// The socket buffers of a congested link are large enough not to limit a transfer.
+const CONGESTED_BUFFER_BYTES: usize = 4 << 20;
 
 /// The faults that have begun and not ended. A machine works normally again after the last of several equal
 /// ones.
@@ -151,6 +159,23 @@ impl Injector {
         self.context.lock().apply_times.insert(machine.host(), apply);
     }
 
+    /// Returns the link from a machine to another server, which is `link` unless it is congested.
+    fn with_congestion(&self, at: usize, link: Link) -> Link {
+        let congestion = self.of(at).find_map(|fault| match fault {
+            Fault::Congestion(congestion) => Some(congestion),
+            _ => None,
+        });
+        let Some(Congestion { latency, foreign_queue }) = congestion else { return link };
+        Link {
+            min_latency: link.min_latency + latency,
+            max_latency: link.max_latency + latency,
+            bytes_per_second: link.bytes_per_second.min(CONGESTED_BANDWIDTH),
+            buffer_bytes: CONGESTED_BUFFER_BYTES,
+            bottleneck: u8::try_from(at).ok(),
+            foreign_queue,
+        }
+    }
+
     fn update_links(&mut self) {
         let (os, usual, mut blocked) = (&self.context.os, link(self.conditions()), BTreeSet::new());
         for at in 0..self.machines.len() {
@@ -172,8 +197,12 @@ impl Injector {
                     self.has(at, Fault::SlowClientLinks)
                 };
                 let link = if is_slow || self.has(at, Fault::SlowLinks) { SLOW } else { usual };
-                os.set_link(own, peer, link);
-                os.set_link(peer, own, link);
+                if other.is_some() {
+                    os.set_link(own, peer, self.with_congestion(at, link));
+                } else {
+                    os.set_link(own, peer, link);
+                    os.set_link(peer, own, link);
+                }
             }
         }
         self.blocked.difference(&blocked).for_each(|(from, to)| os.unblock(*from, *to));

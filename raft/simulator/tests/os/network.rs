@@ -117,3 +117,21 @@ fn a_machine_without_power_is_silent_until_it_is_on_again() {
         assert_eq!(read(&idle), Err(ErrorKind::WouldBlock));
     });
 }
+
+#[test]
+fn a_foreign_transfer_delays_bytes_by_half_of_the_buffer_up_to_all_of_it() {
+    check(|os| {
+        let (server, _) = echo(&os);
+        let mut stream = connect().unwrap();
+        os.set_link(TEST_HOST.into(), server.host(), Link { foreign_queue: SECOND, ..Link::default() });
+        let mut millis = Vec::new();
+        for _ in 0..30 {
+            let start = os.now();
+            stream.write_all(b"x").unwrap();
+            assert_eq!(read(&stream), Ok(1));
+            millis.push((os.now() - start).as_millis());
+        }
+        millis.sort_unstable();
+        assert!((500..560).contains(&millis[0]) && (940..=1000).contains(&millis[29]), "{millis:?}");
+    });
+}

@@ -25,18 +25,20 @@ use crate::{
 };
 
 /// See [`FlowControl::new`]. This is small, because those of all connections add up.
-const MIN_WINDOW: u64 = 16 << 10;
+const INITIAL_WINDOW: u64 = 16 << 10;
 
-/// The quickest round trip that the pacers of one peer have measured since they were all idle. Without it,
-/// each new one would take the queue of the others for the latency of the link, and add its own (the
-/// latecomer's advantage, RFC 6817 §4.4).
+/// The quickest round trip of a busy pacer of one peer, and when it has reported that. Without it, each new
+/// pacer would take the queue of the others for the latency of the link, and add its own (the latecomer's
+/// advantage, RFC 6817 §4.4).
 #[derive(Default)]
 pub(super) struct BaseDelay(Option<(Duration, Instant)>);
 
 impl BaseDelay {
-    /// Adds the measurement of one pacer, and returns the quickest of all.
-    fn merge(&mut self, mut quickest: Duration) -> Duration {
+    /// Records the measurement of one pacer. Returns it, or the known one if that is quicker and the pacer
+    /// `is_new`. Later, each pacer finds out by itself whether the latency has grown.
+    fn merge(&mut self, mut quickest: Duration, is_new: bool) -> Duration {
         if let Some((known, merged_at)) = self.0
+            && is_new
             && merged_at.elapsed() <= IDLE_TIME
         {
             quickest = quickest.min(known);
@@ -57,6 +59,8 @@ pub(super) struct Pacer {
     probes: VecDeque<(u64, Ticket<Instant>)>,
     /// The time of the last pong or reset.
     measured_at: Instant,
+    /// Whether the window has not been full since the last reset.
+    is_new: bool,
 }
 
 impl Pacer {
@@ -64,10 +68,11 @@ impl Pacer {
         Self {
             transport: Arc::downgrade(transport),
             receiver,
-            flow_control: FlowControl::new(MIN_WINDOW, 0),
+            flow_control: FlowControl::new(INITIAL_WINDOW, 0),
             position: 0,
             probes: VecDeque::new(),
             measured_at: Instant::now(),
+            is_new: true,
         }
     }
 
@@ -115,7 +120,9 @@ impl Pacer {
         {
             // A trickle builds no queue, and must not keep an old measurement alive.
             if !self.flow_control.has_room() {
-                self.flow_control.quickest = peer.base_delay.lock().merge(self.flow_control.quickest);
+                self.flow_control.quickest =
+                    peer.base_delay.lock().merge(self.flow_control.quickest, self.is_new);
+                self.is_new = false;
             }
             if let Some(writer) = &mut *peer.writer.lock() {
                 writer.probe(completion);
@@ -127,8 +134,9 @@ impl Pacer {
 
     /// Forgets what is known about the link.
     fn reset(&mut self) {
-        self.flow_control = FlowControl::new(MIN_WINDOW, self.position);
+        self.flow_control = FlowControl::new(INITIAL_WINDOW, self.position);
         self.probes.clear();
         self.measured_at = Instant::now();
+        self.is_new = true;
     }
 }

@@ -21,8 +21,8 @@ use self::actions::{Drawing, Kind};
 use crate::{
     counts::Count,
     plan::{
-        Action, ClientBehavior, ClientProgram, ClientRoute, ClientSettings, DiskSettings, GroupSettings,
-        NetworkConditions, Plan, Profile,
+        Action, ClientBehavior, ClientProgram, ClientRoute, ClientSettings, Congestion, DiskSettings,
+        GroupSettings, NetworkConditions, Plan, Planned, Profile,
     },
     random::Random,
 };
@@ -180,7 +180,10 @@ pub(super) fn draw(profile: Profile, seed: u64, initial_members: Option<u64>) ->
         let at = random.duration(Duration::ZERO, plan.fault_phase);
         Drawing { plan: &plan, random: &mut random, actions: &mut actions, at, group: 0 }.draw(Kind::Corrupt);
     }
-    if actions.iter().any(|planned| planned.action == Action::CatchUp) {
+    if profile == Profile::Mixed {
+        actions.extend(draw_congestion(&plan));
+    }
+    if actions.iter().any(|planned| matches!(planned.action, Action::CatchUp | Action::Congest(_))) {
         plan.on_disk = false;
         plan.nodes = settings::for_catching_up();
     }
@@ -201,6 +204,19 @@ fn is_likely_possible(kind: Kind, plan: &Plan) -> bool {
         Kind::Migrate => plan.voters <= plan.spares,
         _ => true,
     }
+}
+
+/// Draws a longer route, a foreign transfer or both, for some of the seeds. Together, they delay a heartbeat
+/// by less than an election timeout.
+fn draw_congestion(plan: &Plan) -> Option<Planned> {
+    let mut random = Random::new(plan.seed, "congestion");
+    if !random.per_mille(150) {
+        return None;
+    }
+    let delay = random.duration(Duration::from_millis(60), Duration::from_millis(300));
+    let latency = [Duration::ZERO, delay / 2, delay][random.index(3)];
+    let congestion = Congestion { latency, foreign_queue: delay - latency };
+    Some(Planned::new(random.duration(Duration::ZERO, plan.fault_phase), Action::Congest(congestion)))
 }
 
 fn draw_network(profile: Profile, random: &mut Random) -> NetworkConditions {

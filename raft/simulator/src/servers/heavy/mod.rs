@@ -80,6 +80,7 @@ impl Cluster {
             max_latency: plan.network.delay_max,
             bytes_per_second: plan.network.bandwidth.unwrap_or(Link::default().bytes_per_second),
             buffer_bytes: SOCKET_BYTES,
+            ..Link::default()
         };
         let mut hosts = Vec::new();
         for number in 1..=count {

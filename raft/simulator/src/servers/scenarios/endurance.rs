@@ -1,6 +1,12 @@
 //! Checks that the cluster makes progress while a fault lasts. Nothing else fails meanwhile.
 
-use std::time::Duration;
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering},
+    },
+    time::Duration,
+};
 
 use quorate::{
     client::CallError,
@@ -10,7 +16,7 @@ use quorate::{
 use super::slowness::store;
 use crate::{
     os,
-    plan::{Direction, Fault, PowerLoss, Target, for_catching_up},
+    plan::{Congestion, Direction, Fault, NetworkConditions, PowerLoss, Target, for_catching_up},
     servers::{
         Step,
         api::{Request, session_limits},
@@ -35,6 +41,16 @@ const PAUSE: Duration = Duration::from_millis(200);
 
 /// A follower has caught up when it lacks no more entries than are on their way to it.
 const LAG_MAX: u64 = 5;
+
+/// The size of each command on a congested link. With the initial window, it needs four round trips.
+const CONGESTED_COMMAND_BYTES: usize = 250_000;
+
+/// The pause after each of these commands. It leaves room on the link, and is too short to count as idle.
+const CONGESTED_PAUSE: Duration = Duration::from_millis(200);
+
+/// The time in which the leader must adapt to a congested link, and the time for which it is then measured.
+const ADAPTATION_TIME: Duration = Duration::from_secs(6);
+const MEASURING_TIME: Duration = Duration::from_secs(10);
 
 /// Gives one machine a fault, and checks that the other servers apply the commands of a client meanwhile.
 pub(super) fn endure(cluster: &mut ServerCluster, target: Target, fault: Fault) -> Step {
@@ -93,6 +109,39 @@ pub(super) fn catch_up(cluster: &mut ServerCluster) -> Step {
     writers.into_iter().for_each(OneShot::kill);
     cluster.hosts.end_network_faults();
     store(cluster, 0)?;
+    Ok(())
+}
+
+/// Delays the packets of the leader while a client writes, and checks that the client keeps its throughput.
+pub(super) fn congest(cluster: &mut ServerCluster, congestion: Congestion) -> Step {
+    let plan = &cluster.context.plan;
+    require(!workload::exists(), "a user's state has other commands")?;
+    require(plan.nodes == for_catching_up() && !plan.on_disk, "the settings do not promise it")?;
+    cluster.heal()?;
+    let leader = cluster.hosts.resolve(0, Target::Leader)?;
+    cluster.hosts.add_fault(leader, Fault::DegradeNetwork(NetworkConditions::fair()), UNTIL_ENDED);
+    let commands = Arc::new(AtomicU32::new(0));
+    let counter = Arc::clone(&commands);
+    let writer = cluster.clients.start_one_shot(0, cluster.hosts.contact_addresses(), move |caller| {
+        loop {
+            pad(caller, CONGESTED_COMMAND_BYTES)?;
+            counter.fetch_add(1, Ordering::Relaxed);
+            os::sleep(CONGESTED_PAUSE);
+        }
+    });
+    cluster.run_for(Duration::from_secs(1))?;
+    cluster.hosts.add_fault(leader, Fault::Congestion(congestion), UNTIL_ENDED);
+    cluster.run_for(ADAPTATION_TIME)?;
+    commands.store(0, Ordering::Relaxed);
+    cluster.run_for(MEASURING_TIME)?;
+    writer.kill();
+    cluster.hosts.end_network_faults();
+    let time_each = MEASURING_TIME / commands.load(Ordering::Relaxed).max(1);
+    // Each command may take two round trips, and as long as a pause for its transmission and its writes.
+    if time_each > 2 * (congestion.latency + congestion.foreign_queue + CONGESTED_PAUSE) {
+        let what = format!("the client has sent a command every {time_each:?} with {congestion:?}");
+        return Err(cluster.context.violate(0, "throughput on a congested link", what));
+    }
     Ok(())
 }
 

@@ -11,6 +11,7 @@ mod peers;
 mod quiesce;
 mod resends;
 mod secret;
+mod shared_links;
 mod slow_links;
 mod snapshots;
 

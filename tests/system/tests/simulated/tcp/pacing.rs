@@ -181,21 +181,18 @@ fn request_waits_behind_a_large_one_whose_call_has_timed_out() {
     });
 }
 
-/// This is a limit that the guide lists.
 #[test]
-fn higher_latency_is_taken_for_a_queue_until_the_next_pause() {
+fn window_grows_again_after_the_latency_of_a_busy_link_has_grown() {
     simulate(|| {
         let cluster = Cluster::start(fast(), "n1");
         cluster.add_large_word();
         let latency = 60 * MILLISECOND;
         os().set_default_link(Link { min_latency: latency, max_latency: latency, ..fast() });
-        // The window shrinks meanwhile.
-        for _ in 0..3 {
+        // The window shrinks meanwhile, until the delay is accepted.
+        for _ in 0..5 {
             cluster.add_large_word();
         }
-        takes(5 * SECOND..30 * SECOND, || cluster.add_large_word());
-        sleep(2 * SECOND);
-        takes(Duration::ZERO..2 * SECOND, || cluster.add_large_word());
+        takes(Duration::ZERO..SECOND, || cluster.add_large_word());
     });
 }
 

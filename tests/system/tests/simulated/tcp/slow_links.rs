@@ -57,6 +57,7 @@ fn large_commands_cause_no_election_on_slow_links_with_large_buffers() {
                 buffer_bytes: 4 << 20,
                 min_latency: latency,
                 max_latency: latency,
+                ..Link::default()
             });
             let (nodes, leader) = over_tcp(&defaults(), |_| {});
             let elections = || nodes.ids().map(|id| nodes.status(id).core.elections.pre_votes).sum::<u64>();

@@ -47,7 +47,7 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(100);
 /// The size of the offset that precedes the data of each piece.
 const POSITION_BYTES: usize = 8;
 /// See [`FlowControl::new`].
-const MIN_WINDOW: u64 = 16 << 10;
+const INITIAL_WINDOW: u64 = 16 << 10;
 /// The size of one read, when the sender skips the data that the receiver already has.
 const SKIP_BYTES: usize = 256 << 10;
 
@@ -259,7 +259,7 @@ impl Stream<'_> {
 
     /// Sends the remaining data. The amount of unacknowledged data is limited by [`FlowControl`].
     fn data(&mut self, source: &mut Source, backoff: &mut Backoff) -> Result<(), SendError> {
-        let mut flow_control = FlowControl::new(MIN_WINDOW, source.position());
+        let mut flow_control = FlowControl::new(INITIAL_WINDOW, source.position());
         while flow_control.arrived < source.size() {
             if self.peer.snapshot.is_superseded() {
                 return Err(SendError::Superseded);

@@ -37,7 +37,7 @@ use crate::{
 pub(super) const BATCH_BYTES: usize = 64 << 10;
 
 /// See [`FlowControl::new`]. At 10 Mbit/s, this takes 52 ms.
-const MIN_WINDOW: u64 = 64 << 10;
+const INITIAL_WINDOW: u64 = 64 << 10;
 
 /// The sending direction of a connection to a peer.
 pub(crate) struct PeerWriter {
@@ -72,7 +72,7 @@ impl PeerWriter {
             position: 0,
             body: BytesMut::new(),
             rest: Bytes::new(),
-            flow_control: FlowControl::new(MIN_WINDOW, 0),
+            flow_control: FlowControl::new(INITIAL_WINDOW, 0),
             probes: VecDeque::new(),
             max_message_bytes,
         }

@@ -1,0 +1,146 @@
+//! The flow control tells its own queues from a delay that the servers have not caused.
+
+use super::*;
+
+/// Returns a link with a round trip of 20 ms, and socket buffers that limit nothing.
+fn link(megabits: u64) -> Link {
+    let latency = 10 * MILLISECOND;
+    Link {
+        bytes_per_second: megabits * 1_000_000 / 8,
+        buffer_bytes: 4 << 20,
+        min_latency: latency,
+        max_latency: latency,
+        ..Link::default()
+    }
+}
+
+/// A group whose leader reaches all followers through one router.
+struct Cluster {
+    nodes: Nodes,
+    leader: NodeId,
+}
+
+impl Cluster {
+    fn start(size: u8, uplink: Link) -> Self {
+        os().set_default_link(link(1000));
+        let mut nodes = Nodes::new(size.into());
+        for number in 1..=size {
+            let site = Site::start(&machine(number), number.into(), &defaults(), None);
+            site.run(move |site| {
+                for peer in 4..=size {
+                    site.transport.set_peer(NodeId(peer.into()), format!("10.0.0.{peer}:7000"));
+                }
+            });
+            nodes.sites.insert(NodeId(number.into()), site);
+        }
+        nodes.start_all();
+        let leader = nodes.leader();
+        let cluster = Self { nodes, leader };
+        cluster.set_uplink(uplink);
+        sleep(2 * SECOND);
+        cluster
+    }
+
+    fn followers(&self) -> impl Iterator<Item = NodeId> {
+        self.nodes.ids().filter(|id| *id != self.leader)
+    }
+
+    fn set_uplink(&self, link: Link) {
+        for follower in self.followers() {
+            os().set_link(host(self.leader), host(follower), Link { bottleneck: Some(1), ..link });
+        }
+    }
+
+    fn pre_votes(&self) -> u64 {
+        self.nodes.ids().map(|id| self.nodes.status(id).core.elections.pre_votes).sum()
+    }
+
+    /// Writes 40 commands of this size in each second. Returns the share of them that is committed at the
+    /// end, in percent.
+    fn write(&self, bytes: usize, seconds: u64) -> u64 {
+        let status = || self.nodes.status(self.leader).core;
+        let before = status().last_index.0;
+        for _ in 0..40 * seconds {
+            drop(self.nodes.handle(self.leader).propose("x".repeat(bytes)));
+            sleep(SECOND / 40);
+        }
+        status().hard_state.commit.0.saturating_sub(before) * 100 / (40 * seconds)
+    }
+
+    /// Returns the leader's numbers about each follower.
+    fn statistics(&self) -> Vec<PeerStatistics> {
+        let metrics = self.nodes.sites[&self.leader].transport.metrics();
+        self.followers().map(|id| PeerStatistics::of(&metrics, id).unwrap()).collect()
+    }
+
+    /// Returns the average round trip from the leader to its followers in the next seconds.
+    fn average_round_trip(&self, seconds: u32) -> Duration {
+        let mut samples = Vec::new();
+        for _ in 0..10 * seconds {
+            sleep(SECOND / 10);
+            samples.extend(self.statistics().iter().filter_map(|peer| peer.round_trip));
+        }
+        samples.iter().sum::<Duration>() / samples.len().try_into().unwrap()
+    }
+}
+
+/// Checks that writes go on when the leader's busy link changes to `delayed`.
+fn check_writes_go_on(delayed: Link, bytes: usize) {
+    simulate(|| {
+        let cluster = Cluster::start(3, link(50));
+        let before = cluster.pre_votes();
+        cluster.write(5_000, 2);
+        cluster.set_uplink(delayed);
+        let percent = cluster.write(bytes, 20);
+        assert!(percent >= 90, "{percent} % of the writes are done on {delayed:?}");
+        assert_eq!(cluster.pre_votes(), before);
+    });
+}
+
+#[test]
+fn writes_go_on_beside_a_foreign_transfer() {
+    check_writes_go_on(Link { foreign_queue: 250 * MILLISECOND, ..link(50) }, 20_000);
+}
+
+/// The first latency does not shrink the window, but keeps it from growing.
+#[test]
+fn writes_go_on_when_the_latency_of_a_busy_link_grows() {
+    for (millis, bytes) in [(90, 30_000), (400, 10_000)] {
+        let latency = millis * MILLISECOND;
+        check_writes_go_on(Link { min_latency: latency, max_latency: latency, ..link(50) }, bytes);
+    }
+}
+
+/// Each pair of servers measures alone, and sees the queues of the others as a delay that it has not caused.
+#[test]
+fn own_queues_do_not_grow_on_a_full_link_with_a_deep_buffer() {
+    for (followers, megabits, millis_max) in [(3, 20, 130), (3, 5, 200), (1, 1, 250)] {
+        simulate(|| {
+            let cluster = Cluster::start(followers + 1, link(megabits));
+            let before = cluster.pre_votes();
+            // These keep the link full for 45 seconds.
+            let count = 45 * megabits * 1_000_000 / 8 / u64::from(followers) / 50_000;
+            let commands = vec!["x".repeat(50_000); count.try_into().unwrap()];
+            drop(cluster.nodes.handle(cluster.leader).propose_all(commands));
+            let averages = [(); 2].map(|()| cluster.average_round_trip(20));
+            assert!(averages[1] < millis_max * MILLISECOND, "{averages:?} at {megabits} Mbit/s");
+            assert_eq!(cluster.pre_votes(), before);
+            let bytes_sent: u64 = cluster.statistics().iter().map(|peer| peer.bytes_sent).sum();
+            let percent = bytes_sent * 100 / (40 * link(megabits).bytes_per_second);
+            assert!(percent >= 90, "{percent} % of {megabits} Mbit/s are used");
+        });
+    }
+}
+/// A window grows when the other transfers have ended. The next command would then use all windows at once.
+#[test]
+fn large_commands_with_pauses_cause_no_election_when_three_pairs_share_a_link() {
+    simulate(|| {
+        let cluster = Cluster::start(4, link(5));
+        let before = cluster.pre_votes();
+        for number in 0..100 {
+            cluster.nodes.apply(cluster.leader, &"x".repeat(400_000));
+            sleep(number % 10 * SECOND / 5);
+        }
+        assert_eq!(cluster.pre_votes(), before);
+    });
+}
