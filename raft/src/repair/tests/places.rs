@@ -313,17 +313,6 @@ fn scrub(log: &DiskLog) {
     }
 }
 
-/// Writes several segments, and checks after each write that the log could start again.
-fn check_stays_startable(own: &Server) {
-    let mut storage = own.log.group(MAIN, NodeId(1), members()).unwrap();
-    let first = own.summary().last + 1;
-    for index in (first..).step_by(60).take(12) {
-        append(&mut storage, (index..index + 60).map(|index| (index, 9)), 0);
-        let restarted = Server::try_open(options(&Observed::default()), &own.image());
-        assert!(restarted.is_ok(), "{}", restarted.err().unwrap());
-    }
-}
-
 #[test]
 fn scrubbed_log_starts_again_whatever_size_a_segment_was_given() {
     let image = Image::written(1, true, busy_log);
@@ -355,9 +344,17 @@ fn scrubbed_log_starts_again_after_both_headers_were_lost() {
 }
 
 #[test]
-fn file_that_was_cut_short_does_not_become_a_segment_again() {
-    let own = Server::open(&Image::with_terms(1, true, &[1, 1], 2));
-    resize(&own, OsStr::new("segment-0000000000000001"), 7 * PAGE);
-    scrub(&own.log);
-    check_stays_startable(&own);
+fn spare_file_that_was_cut_short_does_not_become_a_segment() {
+    let own = Server::open(&Image::with_terms(1, true, &[1], 1));
+    let mut storage = own.log.group(MAIN, NodeId(1), members()).unwrap();
+    let mut spares_cut = 0;
+    for first in (2..).step_by(30).take(20) {
+        append(&mut storage, (first..first + 30).map(|index| (index, 1)), 0);
+        for name in own.image().0.keys().filter(|name| name.to_string_lossy().starts_with("spare")) {
+            resize(&own, name, 7 * PAGE);
+            spares_cut += 1;
+        }
+        assert_eq!(Server::open(&own.image()).summary().last, first + 29);
+    }
+    assert!(spares_cut > 0 && own.log.last_segment().unwrap() > 1);
 }
