@@ -408,6 +408,7 @@ impl Action {
             | Self::Renumber { again: time, .. }
             | Self::Quiet { lasts: time, .. }
             | Self::KillAllUnderLoad { lasts: time }
+            | Self::Pipeline(Pipeline { latency: time, .. })
             | Self::Idle { lasts: time } => vec![time],
             Self::Corrupt(corruption) => corruption.times(),
             Self::Congest(Congestion { latency, foreign_queue }) => vec![latency, foreign_queue],
@@ -417,7 +418,6 @@ impl Action {
             | Self::CancelReplace { .. }
             | Self::Migrate { .. }
             | Self::SlowQuery { .. }
-            | Self::Pipeline(_)
             | Self::Overload { .. }
             | Self::CheckHealth { .. }
             | Self::Rebuild { .. }

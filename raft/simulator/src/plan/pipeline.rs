@@ -1,10 +1,10 @@
 //! A program that sends many requests before it waits for the first one.
 
-use std::fmt;
+use std::{fmt, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use super::Fault;
+use super::{Fault, serde_micros};
 
 /// What the program of an [`Action::Pipeline`](super::Action::Pipeline) sends, and how it waits.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
@@ -16,6 +16,10 @@ pub struct Pipeline {
     pub count: usize,
     /// How it waits for them.
     pub waiting: Waiting,
+    /// The delay of all messages meanwhile, unless it is zero. With a short one, a round trip for each request
+    /// would go unnoticed.
+    #[serde(with = "serde_micros")]
+    pub latency: Duration,
     /// What happens to the leader right after they were sent.
     pub fault: Option<Fault>,
     /// An earlier read of the program that hangs on the leader, instead of the fault. That needs three voters.

@@ -184,8 +184,9 @@ impl Drawing<'_> {
         let crashes = [Fault::Crash(PowerLoss::None), Fault::Crash(PowerLoss::Whole), Fault::CrashAll];
         let fault = self.pick(&[crashes, [Fault::Stop, Fault::Pause, ISOLATE]].concat());
         let fault = if self.random.per_mille(800) { Some(fault) } else { None };
+        let latency = Duration::from_millis(self.pick(&[0, 10, 25, 25]));
         let hung_read = self.pick(&[Some(HungRead::Query), Some(HungRead::Watch), None, None, None, None]);
-        self.add(self.at, Action::Pipeline(Pipeline { requests, count, waiting, fault, hung_read }));
+        self.add(self.at, Action::Pipeline(Pipeline { requests, count, waiting, latency, fault, hung_read }));
     }
 
     fn endure(&mut self, target: Target) {

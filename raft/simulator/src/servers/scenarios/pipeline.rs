@@ -19,13 +19,14 @@ use super::inject;
 use crate::{
     counts::Count,
     os,
-    plan::{HungRead, Pipeline, PipelineRequests, Plan, Target, Waiting},
+    plan::{Fault, HungRead, NetworkConditions, Pipeline, PipelineRequests, Plan, Target, Waiting},
     servers::{
         Step,
         api::{self, Request},
         checks::liveness::backlog_time,
         clients::{Caller, OneShot, Outstanding},
         cluster::ServerCluster,
+        injector::UNTIL_ENDED,
         ledger::{Command, View},
         load, require, workload,
     },
@@ -76,6 +77,14 @@ pub(super) fn pipeline(cluster: &mut ServerCluster, group: usize, pipeline: Pipe
     let hung_read = if cluster.hosts.voters().len() >= 3 { pipeline.hung_read } else { None };
     let is_usable = hung_read.is_none() && cluster.context.wanted_groups().contains(&group);
     let group = if is_usable { group } else { 0 };
+    if !pipeline.latency.is_zero() {
+        let network = NetworkConditions {
+            delay_min: pipeline.latency,
+            delay_max: pipeline.latency,
+            ..NetworkConditions::fair()
+        };
+        cluster.hosts.add_fault(0, Fault::DegradeNetwork(network), UNTIL_ENDED);
+    }
     let phase = Arc::new(Mutex::new(Phase::Started));
     let own = Arc::clone(&phase);
     let pipeline = Pipeline { hung_read, ..pipeline };
@@ -92,7 +101,6 @@ pub(super) fn pipeline(cluster: &mut ServerCluster, group: usize, pipeline: Pipe
         if let Some(fault) = pipeline.fault {
             inject(cluster, group, Target::Leader, fault, FAULT_TIME)?;
             cluster.run_for(FAULT_TIME)?;
-            cluster.heal()?;
         }
     }
     // This is also the change for which the watches wait.
@@ -101,6 +109,7 @@ pub(super) fn pipeline(cluster: &mut ServerCluster, group: usize, pipeline: Pipe
     check_prompt_end(cluster, program, pipeline, &phase)?;
     let runs = load::query_runs();
     load::release_queries();
+    cluster.hosts.end_network_faults();
     if runs > 1 {
         return Err(cluster.context.violate(
             0,
@@ -138,7 +147,7 @@ fn time_limit(plan: &Plan, pipeline: Pipeline) -> Duration {
     // The limits of the log may be so small that each command needs a round of its own.
     let rounds = FIRST_ROUNDS + commands + (pipeline.count - commands).div_ceil(api::reads_at_a_time(plan));
     // The client's server may have to ask the leader, and that asks its followers.
-    let round = 6 * plan.network.delay_max + 2 * plan.disks.sync_max;
+    let round = 6 * plan.network.delay_max.max(pipeline.latency) + 2 * plan.disks.sync_max;
     let times = |count: usize, time: Duration| time * u32::try_from(count).unwrap_or(u32::MAX);
     // A server reads nothing from a connection whose budget is used up. If its state hangs, commands hold their
     // part of the budget until they time out.

@@ -121,16 +121,19 @@ fn own_queues_do_not_grow_on_a_full_link_with_a_deep_buffer() {
             // These keep the link full for 45 seconds.
             let count = 45 * megabits * 1_000_000 / 8 / u64::from(followers) / 50_000;
             let commands = vec!["x".repeat(50_000); count.try_into().unwrap()];
-            drop(cluster.nodes.handle(cluster.leader).propose_all(commands));
+            let batch = cluster.nodes.handle(cluster.leader).propose_all(commands);
             let averages = [(); 2].map(|()| cluster.average_round_trip(20));
             assert!(averages[1] < millis_max * MILLISECOND, "{averages:?} at {megabits} Mbit/s");
             assert_eq!(cluster.pre_votes(), before);
             let bytes_sent: u64 = cluster.statistics().iter().map(|peer| peer.bytes_sent).sum();
             let percent = bytes_sent * 100 / (40 * link(megabits).bytes_per_second);
             assert!(percent >= 90, "{percent} % of {megabits} Mbit/s are used");
+            let outcome = batch.wait(20 * SECOND).unwrap().map(drop);
+            assert_eq!(outcome, quorate::node::Outcome::Applied(()), "at {megabits} Mbit/s");
         });
     }
 }
+
 /// A window grows when the other transfers have ended. The next command would then use all windows at once.
 #[test]
 fn large_commands_with_pauses_cause_no_election_when_three_pairs_share_a_link() {
