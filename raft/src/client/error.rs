@@ -42,8 +42,8 @@ pub enum CallError {
     /// be able to try again without applying a command twice, use keys (`docs/guide/clients.md`).
     #[error("the timeout has passed without a result: the command may have taken effect, or may still do so")]
     TimedOut,
-    /// The timeout of a read has passed without an answer, and not because servers are down. The text says what
-    /// the client has seen of each server.
+    /// The timeout of a read has passed without an answer, and not because servers are down. The text says
+    /// what the client has seen of each server.
     #[error(
         "the read has got no answer before the timeout ({0}): wait longer (`with_timeout`), or look for the \
          cause with `quorate status`"

@@ -182,8 +182,8 @@ impl<S: State> Group<S> {
     /// of threads that each wait in `call`.
     ///
     /// You can collect the replies in any order, and as late as you like. But keep each [`Pending`] until you
-    /// have its reply, because **dropping it cancels a command that was not sent**, and one that has to be sent
-    /// again. The guide shows how to send many commands (`docs/guide/clients.md`).
+    /// have its reply, because **dropping it cancels a command that was not sent**, and one that has to be
+    /// sent again. The guide shows how to send many commands (`docs/guide/clients.md`).
     pub fn call_async(&self, command: impl Borrow<S::Command>) -> Pending<S::Reply> {
         let decode = |reply| match reply {
             Reply::User(reply) => state::decode(&reply).map_err(|_| CallError::TypeMismatch),

@@ -16,8 +16,8 @@ use crate::client::CallError;
 /// A thread can [wait](Self::wait) for it, or a task can await it as a future, with any executor. The future
 /// has no timeout. If you need one, use that of your executor.
 ///
-/// The request does not depend on your waiting for it, except that a closure without a replica in this process
-/// runs on the thread that waits. **Dropping this cancels what was not sent**:
+/// The request does not depend on your waiting for it, except that a closure without a replica in this
+/// process runs on the thread that waits. **Dropping this cancels what was not sent**:
 ///
 /// | request | while you keep this | if you drop this |
 /// |---|---|---|

@@ -1,7 +1,7 @@
 //! The queue that owns all requests of a handle and its clones: commands, reads and watches.
 //!
-//! The queue sends and repeats a request until that has ended, or its caller has dropped it. So progress never
-//! depends on how the caller waits. Each request goes through these steps:
+//! The queue sends and repeats a request until that has ended, or its caller has dropped it. So progress
+//! never depends on how the caller waits. Each request goes through these steps:
 //!
 //! 1. It is **ready**, and waits for room, or until a [batch is due](crate::protocol::is_batch_due).
 //! 2. It is **in flight**, alone or in a batch.
@@ -10,7 +10,8 @@
 //!
 //! Two tables decide what to send, and what a response means: the [session](super::session) for commands,
 //! which must take effect only once, and [that of reads](super::read_table). This file has the lock, the
-//! backoff and the timer for both. No thread runs the queue: the thread that has changed it sends what is due.
+//! backoff and the timer for both. No thread runs the queue: the thread that has changed it sends what is
+//! due.
 
 use std::{
     sync::{Arc, Weak},
@@ -202,8 +203,8 @@ impl RequestQueue {
         self.end_attempt(state, callers, awaits_leader);
     }
 
-    /// Wakes the callers whose requests have ended. If the attempt has failed because the group `needs_leader`,
-    /// also waits for an election, which ends the pause early.
+    /// Wakes the callers whose requests have ended. If the attempt has failed because the group
+    /// `needs_leader`, also waits for an election, which ends the pause early.
     fn end_attempt(
         self: &Arc<Self>,
         mut state: MutexGuard<'_, QueueState>,

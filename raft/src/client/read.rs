@@ -32,8 +32,8 @@ use crate::{
     task::{BoxFuture, Task, block_on_timeout, sleep},
 };
 
-/// The interval at which a read that waits for a change in this process asks the leader again. This server may
-/// be cut off from the others, which would know of newer changes.
+/// The interval at which a read that waits for a change in this process asks the leader again. This server
+/// may be cut off from the others, which would know of newer changes.
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(5);
 
 /// After this time, the end of an attempt no longer explains a timeout, because the next one must be stuck.
@@ -220,8 +220,8 @@ impl Reader {
         }
     }
 
-    /// Returns the consistency for the attempts after one that has found no change. Another server may respond
-    /// then, and must not show an older state.
+    /// Returns the consistency for the attempts after one that has found no change. Another server may
+    /// respond then, and must not show an older state.
     pub(super) fn later_consistency(&self) -> Consistency {
         if self.options.needs_leader() { self.options.consistency } else { Consistency::Sequential }
     }

@@ -28,8 +28,9 @@ use crate::{
 /// The longest time for which a query waits until its batch is due. The earlier batches may never end.
 const BATCH_DELAY_MAX: Duration = Duration::from_millis(20);
 
-/// The memory that the watches of one queue may hold on a server. Further ones wait for their turn. The server
-/// reads nothing from a connection that holds 16 MiB, and the rest of that is for commands and queries.
+/// The memory that the watches of one queue may hold on a server. Further ones wait for their turn. The
+/// server reads nothing from a connection that holds 16 MiB, and the rest of that is for commands and
+/// queries.
 const WATCH_BYTES_MAX: usize = 12 << 20;
 
 /// What a server charges for a request besides its bytes.

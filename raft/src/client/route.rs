@@ -113,8 +113,8 @@ impl GroupRoute {
         .unwrap_or(error)
     }
 
-    /// Returns the error for a read whose timeout has passed. `last_error` is that of its last attempt, unless
-    /// none has failed lately.
+    /// Returns the error for a read whose timeout has passed. `last_error` is that of its last attempt,
+    /// unless none has failed lately.
     pub(super) fn explain_read(&self, last_error: Option<CallError>, preference: Preference) -> CallError {
         // A read has no effect that could be in doubt.
         let error = match last_error {

@@ -262,8 +262,8 @@ impl SessionState {
         if self.is_dropped && self.slots.is_empty() { self.id.take() } else { None }
     }
 
-    /// Has the next command open a new session, if this one may expire soon. A connection that was idle for so
-    /// long may be broken, and a command that is lost in an expired session stays in doubt.
+    /// Has the next command open a new session, if this one may expire soon. A connection that was idle for
+    /// so long may be broken, and a command that is lost in an expired session stays in doubt.
     fn abandon_if_idle(&mut self) {
         if self.used_at.is_some_and(|used_at| used_at.elapsed() >= self.options.timeout / 2) {
             self.id = None;

@@ -57,8 +57,8 @@ pub(crate) struct Replica {
     /// The [progress](Handle::current_call) of the state machine, and when it was first seen.
     latest_call: Mutex<Option<(u64, Instant)>>,
     session_usage: Arc<Mutex<SessionUsage>>,
-    /// The last status and the evictions of the main group's previous replica. A repair or a skip restarts the
-    /// replica, but counters must not fall while the server runs.
+    /// The last status and the evictions of the main group's previous replica. A repair or a skip restarts
+    /// the replica, but counters must not fall while the server runs.
     earlier_status: Option<Box<NodeStatus>>,
     earlier_evictions: u64,
 }
@@ -151,8 +151,8 @@ impl Replica {
         self.node.query_uncounted(ReplicaQuery(Box::new(|_, _| {})), Consistency::Linearizable)
     }
 
-    /// Waits until a quorum has confirmed the leader, or has elected another one. A new leader accepts commands
-    /// at once, but confirms a read only when it has committed an entry.
+    /// Waits until a quorum has confirmed the leader, or has elected another one. A new leader accepts
+    /// commands at once, but confirms a read only when it has committed an entry.
     pub(crate) async fn await_leader(&self) -> Outcome<()> {
         let elected = self.node.next_leader();
         let confirmed = until(async { drop(elected.await) }, self.read_barrier()).await;

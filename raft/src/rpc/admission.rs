@@ -46,7 +46,8 @@ const READS_MAX: usize = 2_048;
 /// A lane that was not used for this number of ticks (10 s) is forgotten.
 const IDLE_TICKS: u64 = 40;
 
-/// When a request has waited in its lane for this number of ticks (3 s), all that wait there [expire](Permit::is_expired).
+/// When a request has waited in its lane for this number of ticks (3 s), all that wait there
+/// [expire](Permit::is_expired).
 const EXPIRY_TICKS: u64 = 12;
 
 /// A request that has waited in its lane for this number of ticks (5 s) is a sign of overload.
@@ -145,8 +146,9 @@ pub(crate) struct Permit {
     pub(super) window: Arc<Window>,
     /// Whether its lane had nothing in flight when it began.
     pub(super) is_first: bool,
-    /// Whether it, or a request before it, has waited too long. A read is refused then, because its caller may
-    /// have given up. The whole lane expires together, so that the client sends the rest again in their order.
+    /// Whether it, or a request before it, has waited too long. A read is refused then, because its caller
+    /// may have given up. The whole lane expires together, so that the client sends the rest again in their
+    /// order.
     pub(super) is_expired: bool,
     pub(super) request: Arc<Charge>,
     replies: Mutex<Charge>,

@@ -18,8 +18,8 @@ struct TaskState {
     has_ended: bool,
 }
 
-/// Starts a future, which has no thread of its own: the thread that wakes it also polls it. That may be a main
-/// loop or an applier, so each poll must be short, and must not block.
+/// Starts a future, which has no thread of its own: the thread that wakes it also polls it. That may be a
+/// main loop or an applier, so each poll must be short, and must not block.
 pub(crate) fn spawn(future: impl Future<Output = ()> + Send + 'static) -> Arc<Task> {
     let state = TaskState { future: Some(Box::pin(future)), is_woken: false, has_ended: false };
     let task = Arc::new(Task(Mutex::new(state)));

@@ -291,8 +291,8 @@ impl<S> Handle<S> {
         ticket
     }
 
-    /// Like [`query_at`](Self::query_at), but the metrics do not count it. A server's queries to its nodes are
-    /// not those of its clients, which it [records](Self::record_queries) itself.
+    /// Like [`query_at`](Self::query_at), but the metrics do not count it. A server's queries to its nodes
+    /// are not those of its clients, which it [records](Self::record_queries) itself.
     pub fn query_uncounted(&self, query: S::Query, consistency: Consistency) -> Ticket<S::Answer>
     where
         S: StateMachine,
@@ -319,8 +319,8 @@ impl<S> Handle<S> {
         ticket
     }
 
-    /// Returns a ticket that is applied when the [status](Self::status) names another leader than now. It stays
-    /// pending if the node stops.
+    /// Returns a ticket that is applied when the [status](Self::status) names another leader than now. It
+    /// stays pending if the node stops.
     pub fn next_leader(&self) -> Ticket<()> {
         let (completion, ticket) = self.ticket();
         let mut waiters = self.shared.leader_waiters.lock();

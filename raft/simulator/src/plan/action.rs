@@ -133,8 +133,8 @@ pub enum Action {
         /// The server.
         target: Target,
     },
-    /// All faults end, and then a program sends many requests, often right before a fault of the leader. When a
-    /// leader serves again, they must end in the time that their work needs.
+    /// All faults end, and then a program sends many requests, often right before a fault of the leader. When
+    /// a leader serves again, they must end in the time that their work needs.
     Pipeline(Pipeline),
     /// All faults end, and then clients that are greedy, do not read, or vanish send far more slow requests
     /// with large replies than the group can serve. There must be no election, and a modest client must be

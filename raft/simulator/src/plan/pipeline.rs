@@ -16,13 +16,14 @@ pub struct Pipeline {
     pub count: usize,
     /// How it waits for them.
     pub waiting: Waiting,
-    /// The delay of all messages meanwhile, unless it is zero. With a short one, a round trip for each request
-    /// would go unnoticed.
+    /// The delay of all messages meanwhile, unless it is zero. With a short one, a round trip for each
+    /// request would go unnoticed.
     #[serde(with = "serde_micros")]
     pub latency: Duration,
     /// What happens to the leader right after they were sent.
     pub fault: Option<Fault>,
-    /// An earlier read of the program that hangs on the leader, instead of the fault. That needs three voters.
+    /// An earlier read of the program that hangs on the leader, instead of the fault. That needs three
+    /// voters.
     pub hung_read: Option<HungRead>,
 }
 

@@ -526,8 +526,8 @@ impl RouterState {
                 self.current = None;
                 self.probed_at = None;
             } else if took < REROUTE_AFTER {
-                // If all servers are slow, the client must stay patient, or it would leave a backlog of copies
-                // on each.
+                // If all servers are slow, the client must stay patient, or it would leave a backlog of
+                // copies on each.
                 self.reroutes = 0;
             }
         }

@@ -273,7 +273,8 @@ impl Stream {
         let mut has_responded = false;
         loop {
             let frame = match frames.read_next() {
-                // A caller that has seen the restored cluster must not get a response of the old one afterwards.
+                // A caller that has seen the restored cluster must not get a response of the old one
+                // afterwards.
                 Ok(frame) if !self.is_outdated() => frame,
                 Err(FrameError::Broken(error)) if is_timeout(&error) && is_used() => continue,
                 _ => break,

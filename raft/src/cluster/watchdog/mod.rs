@@ -268,8 +268,8 @@ impl Check<'_> {
         }
     }
 
-    /// Checks that reads in the background end. They do not hold up a replica, so nothing else shows that they
-    /// hang.
+    /// Checks that reads in the background end. They do not hold up a replica, so nothing else shows that
+    /// they hang.
     fn background_reads(&mut self, timer: &mut StallTimer) {
         let threads = &self.watchdog.replicas.read_threads;
         if let Some(lasted) = timer.observe(threads.progress(), self.time) {

@@ -149,8 +149,8 @@ fn time_limit(plan: &Plan, pipeline: Pipeline) -> Duration {
     // The client's server may have to ask the leader, and that asks its followers.
     let round = 6 * plan.network.delay_max.max(pipeline.latency) + 2 * plan.disks.sync_max;
     let times = |count: usize, time: Duration| time * u32::try_from(count).unwrap_or(u32::MAX);
-    // A server reads nothing from a connection whose budget is used up. If its state hangs, commands hold their
-    // part of the budget until they time out.
+    // A server reads nothing from a connection whose budget is used up. If its state hangs, commands hold
+    // their part of the budget until they time out.
     let in_budget = api::requests_in_budget(plan);
     let is_throttled = pipeline.hung_read.is_some() && pipeline.count > in_budget;
     let timeouts = if is_throttled { commands.div_ceil(in_budget) } else { 0 };

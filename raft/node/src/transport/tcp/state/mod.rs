@@ -59,7 +59,8 @@ pub(crate) struct Shared {
     /// Nodes that are refused.
     pub(super) removed: RwLock<BTreeSet<NodeId>>,
     /// Current and former peers, with their counters, which must not fall when a peer is removed. A former
-    /// peer may not know of its removal yet, so messages to it cause no warning, and its address is not guessed.
+    /// peer may not know of its removal yet, so messages to it cause no warning, and its address is not
+    /// guessed.
     pub(super) known_peers: RwLock<BTreeMap<NodeId, Arc<PeerCounters>>>,
     /// Clusters that have ended, and whose state this cluster has taken over. Their nodes are refused.
     pub(super) predecessors: RwLock<BTreeSet<u64>>,
