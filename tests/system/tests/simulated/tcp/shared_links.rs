@@ -80,7 +80,7 @@ impl Cluster {
             sleep(SECOND / 10);
             samples.extend(self.statistics().iter().filter_map(|peer| peer.round_trip));
         }
-        samples.iter().sum::<Duration>() / samples.len().try_into().unwrap()
+        samples.iter().sum::<Duration>() / u32::try_from(samples.len()).unwrap()
     }
 }
 
