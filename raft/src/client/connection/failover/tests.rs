@@ -1,3 +1,5 @@
+//! The table of failover decisions.
+
 use super::*;
 
 /// Each case has the preference, what the server `b` says, what the router knows, and what it does.
