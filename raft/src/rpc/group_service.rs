@@ -94,6 +94,10 @@ pub(super) fn serve(
                 NextStep::Ready(propose(&replicas, &replica, commands, &permit, max_bytes).await)
             })
         }
+        // If earlier reads have waited for the same call, each further one need not wait as long again.
+        (GroupRequest::Read { .. }, Some(replica)) if replica.time_in_call() >= READ_START_TIMEOUT => {
+            NextStep::Ready(Response::refused(RefusalReason::ReadTimeout))
+        }
         (GroupRequest::Read { reads: Batch(reads), consistency, in_background }, Some(replica)) => {
             let is_watch = matches!(reads[..], [Read::Watch { .. }]);
             let watch_end = is_watch.then(|| Instant::now() + Read::WATCH_TIMEOUT);
@@ -233,8 +237,7 @@ fn cancel_if_late(replica: &Replica, options: ReadOptions, permit: &Permit) -> i
                 applied_before = applied;
             }
         }
-        // If earlier reads have waited for the same call, each further one need not wait as long again.
-        since.elapsed().max(replica.time_in_call()) >= READ_START_TIMEOUT
+        since.elapsed() >= READ_START_TIMEOUT
     };
     poll_fn(move |_| if is_late() && permit.cancel() { Poll::Ready(()) } else { Poll::Pending })
 }
