@@ -435,6 +435,21 @@ mod tests {
     }
 
     #[test]
+    fn reads_expire_together_with_the_first_of_their_lane() {
+        const READS: LaneId = (GroupId(1), RequestKind::Read);
+        let mut lanes = Lanes::new(AdmissionControl::new(0, 1, usize::MAX));
+        let bytes = Arc::new(lanes.control.account().charge(0));
+        let push = |lanes: &mut Lanes<()>| lanes.push(READS, 1, (), Arc::clone(&bytes));
+        let is_expired = |lanes: &mut Lanes<()>| lanes.begin().unwrap().1.is_expired;
+        push(&mut lanes);
+        (0..EXPIRY_TICKS).for_each(|_| lanes.tick());
+        push(&mut lanes);
+        assert!(is_expired(&mut lanes));
+        push(&mut lanes);
+        assert_eq!([is_expired(&mut lanes), is_expired(&mut lanes)], [true, false]);
+    }
+
+    #[test]
     fn requests_leave_half_of_the_limit_for_replies_and_small_ones_always_pass() {
         let control = AdmissionControl::new(2 << 20, 1, usize::MAX);
         let (greedy, modest) = (control.account(), control.account());

@@ -7,7 +7,7 @@ use std::sync::{
 
 use quorate_simulator::os::Link;
 
-use super::*;
+use super::{reads::cluster_at, *};
 
 #[test]
 fn a_rolling_restart_under_load_fails_no_call_and_applies_each_once() {
@@ -92,4 +92,47 @@ fn a_refused_command_is_sent_again_when_the_next_leader_is_elected() {
             assert!(delay <= control + ROUND_TRIP, "{delay:?} against {control:?}, with syncs of {sync:?}");
         });
     }
+}
+
+/// The disks of the followers delay a transfer, so that the client's pauses grow far beyond a round trip.
+#[test]
+fn a_command_that_is_refused_during_a_slow_transfer_is_sent_again_at_its_end() {
+    for stall_ms in (150..300).step_by(30) {
+        simulate(|| {
+            let (servers, client) = cluster_at::<Words>(MILLISECOND);
+            client.call(add("a")).unwrap();
+            sleep(SECOND);
+            let stall = |is_stalled| {
+                servers[1..].iter().for_each(|server| server.process.machine().stall_disk(is_stalled));
+            };
+            stall(true);
+            let _stop = servers[0].spawn(|server| server.stop().unwrap());
+            sleep(MILLISECOND);
+            let mut call = client.call_async(add("a"));
+            sleep(stall_ms * MILLISECOND);
+            stall(false);
+            assert_eq!(takes_ms(0..40, || call.wait(TIMEOUT)), Ok(2));
+        });
+    }
+}
+
+/// A new leader accepts commands one sync before it has committed an entry.
+#[test]
+fn a_client_that_awaits_a_leader_is_told_of_it_before_the_first_commit() {
+    const AWAIT_LEADER: [u8; 4] = [1, 0, 1, 3];
+    const SYNC: Duration = Duration::from_millis(40);
+    simulate(|| {
+        let (servers, _) = cluster_at::<Words>(MILLISECOND);
+        servers.iter().for_each(|server| server.process.machine().set_sync_time(SYNC, SYNC));
+        let target = format!("{}:7000", servers[1].process.machine().host());
+        let mut connection = costly::connect(&target);
+        let _transfer = servers[0].spawn(move |server| {
+            server.admin().group("main").transfer(&target).wait(TIMEOUT).unwrap();
+        });
+        sleep(SYNC / 2);
+        connection.send(1, &AWAIT_LEADER).unwrap();
+        // The election takes two syncs, and the first commit a third.
+        takes_ms(40..90, || connection.receive()).unwrap();
+        assert!(servers[1].run(leads));
+    });
 }

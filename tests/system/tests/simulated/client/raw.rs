@@ -5,7 +5,7 @@ use std::{
     net::Shutdown,
 };
 
-use quorate::{GroupId, internals::sessions::SessionCommand};
+use quorate::{Consistency, GroupId, internals::sessions::SessionCommand};
 use quorate_simulator::os::net::{TcpListener, TcpStream};
 
 use super::*;
@@ -270,5 +270,30 @@ fn a_caller_without_the_secret_is_refused() {
             assert!(told.len() <= 64, "{told:?}");
         }
         assert_eq!(server.call(add("a")).unwrap(), 1);
+    });
+}
+
+#[test]
+fn local_reads_leave_a_server_that_refuses_all_of_them_as_busy() {
+    const BUSY_ADDRESS: &str = "127.0.0.1:7999";
+    const BUSY: [u8; 4] = [1, 3, 4, 0];
+    simulate(|| {
+        let listener = TcpListener::bind(BUSY_ADDRESS).unwrap();
+        let _busy_server = spawn(move || {
+            let mut client = accept(&listener);
+            let mut header = [0; 9];
+            while client.read_exact(&mut header).is_ok() {
+                let mut body = vec![0; u32::from_be_bytes(header[4..8].try_into().unwrap()) as usize];
+                client.read_exact(&mut body).unwrap();
+                if header[8] == REQUEST {
+                    client.write_all(&frame(RESPONSE, &[&body[..8], &BUSY].concat())).unwrap();
+                }
+            }
+        });
+        let client = Client::<Words>::new([BUSY_ADDRESS, ADDRESS]).with_consistency(Consistency::Local);
+        let mut query = client.query_async(count("a"));
+        sleep(SECOND);
+        let _server = open_server(8);
+        assert_eq!(takes_ms(1_500..3_000, || query.wait(TIMEOUT)), Ok(0));
     });
 }

@@ -9,7 +9,7 @@ use super::{costly::*, *};
 
 /// Starts three servers on links with this round trip. Returns them with the leader first, and a client that
 /// is connected to the leader.
-fn cluster_at<S>(round_trip: Duration) -> ([ServerProcess<S>; 3], Client<S>)
+pub(super) fn cluster_at<S>(round_trip: Duration) -> ([ServerProcess<S>; 3], Client<S>)
 where
     S: Replicated + Default,
 {
@@ -73,19 +73,22 @@ fn full_batches_leave_a_server_on_which_an_earlier_one_hangs() {
 /// After its last other response, a server sends no pongs for a second while it owes only those to watches.
 #[test]
 fn a_watch_that_hangs_after_a_change_runs_on_one_server() {
-    simulate(|| {
-        let (_servers, client) = cluster_at::<Words>(MILLISECOND);
-        let _watches = ["hangs", "a"].map(|word| client.watch_async(count(word), &0));
-        sleep(SECOND / 2);
-        let hold = Hold::new("hangs");
-        client.call(add("b")).unwrap();
-        for _ in 0..100 {
-            let _query = client.query_async(count("a"));
-            sleep(200 * MILLISECOND);
-        }
-        assert_eq!(hold.calls(), 1);
-        assert_eq!(client.call(add("b")), Ok(2));
-    });
+    for consistency in [Consistency::Linearizable, Consistency::Local] {
+        simulate(|| {
+            let (_servers, client) = cluster_at::<Words>(MILLISECOND);
+            let client = client.with_consistency(consistency);
+            let _hung = client.watch_async(count("hangs"), &0);
+            // This one goes in a request of its own, which is answered and renewed while the other hangs.
+            sleep(100 * MILLISECOND);
+            let _other = client.watch_async(count("a"), &0);
+            sleep(700 * MILLISECOND);
+            let hold = Hold::new("hangs");
+            client.call(add("b")).unwrap();
+            sleep(20 * SECOND);
+            assert_eq!(hold.calls(), 1);
+            assert_eq!(client.call(add("b")), Ok(2));
+        });
+    }
 }
 
 /// The `Drop` of what a closure owns may call the group, which the thread that reads the responses must not do.
