@@ -237,7 +237,8 @@ fn cancel_if_late(replica: &Replica, options: ReadOptions, permit: &Permit) -> i
                 applied_before = applied;
             }
         }
-        since.elapsed() >= READ_START_TIMEOUT
+        // The read may have waited in its lane, for the call that still runs.
+        since.elapsed().max(replica.time_in_call()) >= READ_START_TIMEOUT
     };
     poll_fn(move |_| if is_late() && permit.cancel() { Poll::Ready(()) } else { Poll::Pending })
 }
