@@ -1,4 +1,4 @@
-//! A warning means that somebody should act.
+//! Tests that a server logs warnings only for problems that an operator must mend.
 
 use std::{
     io::Write as _,
