@@ -118,6 +118,9 @@ struct Requests {
     received_bytes: u64,
     /// The number of checks since a byte was received.
     silent_checks: u32,
+    /// How many of these checks found that the server owed only responses to watches, up to [`QUIET_CHECKS`].
+    /// It was right to be silent then, whatever the client has sent since.
+    quiet_checks: u32,
     /// Whether the reading thread is passing a response to its caller, whose code may take long. It does not
     /// read meanwhile, so the silence says nothing about the server.
     is_delivering: bool,
@@ -194,7 +197,7 @@ impl Stream {
                 CallError::unreachable()
             });
         }
-        let is_alone = requests.unsent.is_empty() && requests.sent.len() == requests.sent_watches;
+        let is_alone = requests.unsent.is_empty() && requests.has_sent_only_watches();
         let writes_at_once = is_alone && requests.sent_bytes + outgoing.frame.len() <= BUFFERED_BYTES;
         requests.unsent.push_back(outgoing);
         drop(requests);
@@ -329,8 +332,7 @@ impl Stream {
     /// Returns whether the server has been silent for longer than the interval of its pongs explains.
     pub(super) fn is_suspect(&self) -> bool {
         let requests = self.requests.lock();
-        let quiet_checks = if requests.sent.len() == requests.sent_watches { QUIET_CHECKS } else { 0 };
-        requests.silent_checks >= SUSPECT_CHECKS + quiet_checks
+        requests.silent_checks >= SUSPECT_CHECKS + requests.quiet_checks
     }
 
     /// Closes the stream at once. The reading thread notices this, and tells all callers.
@@ -365,10 +367,7 @@ impl Stream {
     /// Closes the stream if the server has been silent for too long. Returns whether to check again.
     fn check_silence(&self) -> bool {
         let mut requests = self.requests.lock();
-        let received_bytes = self.socket.received_bytes();
-        let has_received = mem::replace(&mut requests.received_bytes, received_bytes) != received_bytes;
-        let is_silent = !has_received && !requests.is_delivering && !requests.sent.is_empty();
-        requests.silent_checks = if is_silent { requests.silent_checks + 1 } else { 0 };
+        requests.count_check(self.socket.received_bytes());
         let is_dead = requests.silent_checks >= DEAD_CHECKS;
         if is_dead {
             self.close();
@@ -394,6 +393,25 @@ fn send_paced(writing: &mut WriteHalf, mut bytes: &[u8]) -> io::Result<()> {
 }
 
 impl Requests {
+    fn has_sent_only_watches(&self) -> bool {
+        self.sent.len() == self.sent_watches
+    }
+
+    /// Records a check for silence, at which the stream had received `received_bytes` in total.
+    fn count_check(&mut self, received_bytes: u64) {
+        let has_received = received_bytes != self.received_bytes;
+        self.received_bytes = received_bytes;
+        if has_received || self.is_delivering || self.sent.is_empty() {
+            self.silent_checks = 0;
+            self.quiet_checks = 0;
+            return;
+        }
+        self.silent_checks += 1;
+        if self.has_sent_only_watches() && self.quiet_checks < QUIET_CHECKS {
+            self.quiet_checks += 1;
+        }
+    }
+
     /// Moves the next requests to `sent`, and returns their bytes. A large request is taken alone.
     fn take_batch(&mut self) -> Vec<u8> {
         if self.sent.is_empty() {

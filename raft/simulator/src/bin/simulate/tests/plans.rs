@@ -35,6 +35,9 @@ stored! {
     /// A leader whose state on disk hung looked for a successor once in five election timeouts. Each time,
     /// its check for a quorum had just forgotten which followers had answered, so it found none.
     hung_leader_finds_no_successor,
+    /// A server that owed only the response to a hung watch sent no pongs, as it should. When the client sent
+    /// it another request, that silence counted against the server, and the watch went to a second one.
+    hung_watch_reaches_a_second_server,
     /// A group was removed and created again after a backup. The simulated client got a handle of the newer
     /// group from old servers, and kept it, although that group counts as removed in the restored cluster.
     old_servers_show_a_group_newer_than_the_backup,
