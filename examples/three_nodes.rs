@@ -1,7 +1,7 @@
 //! Three nodes with our main loop, each with a log on disk and connected over TCP. The leader fails, and
 //! comes back.
 //!
-//! It needs the crates `quorate-node`, with its feature `tcp`, and `quorate-log`. `docs/guide/nodes.md`
+//! It needs the crates `quorate-node`, `quorate-log` and `quorate-tcp`. `docs/guide/nodes.md`
 //! explains it. Run it with `cargo run --example three_nodes`. It exits by itself.
 #![expect(clippy::print_stdout, reason = "it is there to be watched")]
 
@@ -21,8 +21,8 @@ use quorate_node::{
     BoxError, GroupId, Node, Options, Outcome, StateMachine,
     consensus::{Bytes, Config, EntryId, Membership, NodeId, StateRole, WriteSnapshotFn},
     logging,
-    transport::tcp::{Identity, Secret, TcpOptions, TcpTransport},
 };
+use quorate_tcp::{Identity, Secret, TcpOptions, TcpTransport};
 
 /// The replicated state: a number to which commands add.
 #[derive(Default)]

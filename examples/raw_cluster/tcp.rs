@@ -4,10 +4,8 @@ use std::{collections::BTreeMap, fs, path::Path, thread};
 
 use crossbeam_channel::{Sender, bounded};
 use quorate_consensus::{Envelope, Membership, NodeId, SnapshotStatus, discard_logger};
-use quorate_node::transport::{
-    Inbox, Transport as _,
-    tcp::{Identity, Secret, TcpOptions, TcpTransport},
-};
+use quorate_node::transport::{Inbox, Transport as _};
+use quorate_tcp::{Identity, Secret, TcpOptions, TcpTransport};
 
 use crate::{
     Cluster, Result, Running,

@@ -7,7 +7,7 @@ use crate::{
     log::OpenError,
     node::{StartError, StopReason},
     protocol::VersionSupport,
-    transport::tcp::{SecretError, TcpError},
+    tcp::{SecretError, TcpError},
     util::list,
 };
 

@@ -6,8 +6,8 @@ mod raw_client;
 pub use self::raw_client::{Load, RawClient, Verdict};
 pub use crate::{
     log::internals::{GroupContents, LogContents, StoredEntry, inspect_in},
-    node::internals::panic_message,
     overrides::Overrides,
+    util::panics::panic_message,
 };
 pub use quorate_consensus::debug_with_message;
 

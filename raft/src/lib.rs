@@ -81,6 +81,7 @@
 //! | module | crate | contents |
 //! |---|---|---|
 //! | [`node`] | `quorate-node` | Our main loop, which runs any state machine, storage and [`transport`] with threads: the guide (`docs/guide/nodes.md`) |
+//! | [`tcp`] | `quorate-tcp` | The transport over TCP, with its secrets and certificates |
 //! | [`log`] | `quorate-log` | A durable log for any number of groups |
 //! | [`consensus`] | `quorate-consensus` | Raft without I/O, threads or clocks, for your own loop (`docs/guide/raw_node.md`). Its first page explains Raft |
 //!
@@ -123,7 +124,7 @@ mod task;
 
 use quorate_env::{self as env, group, health, overrides, util};
 #[doc(inline)]
-pub use {quorate_consensus as consensus, quorate_log as log, quorate_node as node};
+pub use {quorate_consensus as consensus, quorate_log as log, quorate_node as node, quorate_tcp as tcp};
 
 pub use self::{
     admin::Admin,

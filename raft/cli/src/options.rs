@@ -7,7 +7,7 @@ use clap_complete::Shell;
 use quorate::{
     admin::{Admin, MAIN_GROUP},
     internals::env::util::is_address,
-    transport::tcp::Tls,
+    tcp::Tls,
 };
 
 use crate::{failure::Failure, secret::SecretCommand};

@@ -11,7 +11,7 @@ use clap::{
     Subcommand,
     builder::{PossibleValuesParser, TypedValueParser},
 };
-use quorate::transport::tcp::{Role, Secret};
+use quorate::tcp::{Role, Secret};
 
 use crate::{failure::Failure, terminal::print};
 

@@ -47,6 +47,7 @@ pub mod logging;
 #[allow(clippy::disallowed_types, clippy::panic, clippy::unwrap_used, reason = "only tests use it")]
 pub mod observed;
 pub mod overrides;
+pub mod thread_role;
 #[cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 pub mod util;
 

@@ -12,6 +12,7 @@ use crate::{
     consensus::{LogIndex, NewError, NodeId, ReadyError, StorageError, UsageError},
     node::options::OptionsError,
     state_machine::{RestoreError, StateError, UnknownCommand},
+    util::panics::panic_message,
 };
 
 /// Why a node could not be started.
@@ -278,10 +279,4 @@ impl fmt::Display for Component {
             Self::Loop => "the main loop",
         })
     }
-}
-
-/// Returns the message of a panic, if it has one.
-pub fn panic_message(payload: &(dyn Any + Send)) -> &str {
-    let text = payload.downcast_ref::<&str>().copied();
-    text.or_else(|| payload.downcast_ref::<String>().map(String::as_str)).unwrap_or("it did not say why")
 }

@@ -80,7 +80,7 @@ pub use self::{
     request::{
         consistency::Consistency,
         outcome::{MembershipError, Outcome, Refusal, RefusalReason, RequestError, UnknownReason},
-        ticket::{StillPending, Ticket},
+        ticket::{Completion, StillPending, Ticket, WakeUp},
     },
     state_machine::{BoxError, RestoreError, StateError, StateMachine, UnknownCommand, extension},
     status::{
@@ -94,30 +94,14 @@ pub use self::{
 /// like the hidden methods.
 #[doc(hidden)]
 pub mod internals {
-    pub use crate::{
-        applier::{activity::Call, checkpoint::checkpoint_index, wait_for_descriptor},
-        error::panic_message,
-        main_loop::thread_role::{THREAD_ROLE, ThreadRole},
-        node::validate::check_settings,
-        request::{
-            batch::Outcomes,
-            ticket::{Completion, WakeUp, call},
-        },
-    };
-    #[cfg(feature = "tcp")]
-    pub mod frame {
-        pub use crate::transport::tcp::frame::*;
-    }
-    #[cfg(feature = "tcp")]
-    pub use crate::transport::tcp::{
-        client::{ClientAcceptor, ServerConnection, connect_to_server},
-        connect_error::ConnectError,
-        connection::{Connection, READ_BYTES, ReadHalf, WriteHalf},
-        sockets::Socket,
-    };
     pub use crate::typed::{
         encoding::{decode_new_command, encode_to_vec, encode_within, read_state},
         state_machine::write_state,
         verify::write_and_verify,
+    };
+    pub use crate::{
+        applier::{activity::Call, checkpoint::checkpoint_index},
+        node::validate::check_settings,
+        request::batch::Outcomes,
     };
 }

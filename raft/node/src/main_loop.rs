@@ -29,7 +29,6 @@ pub(crate) mod commit_notices;
 pub(crate) mod event;
 pub(crate) mod job_queue;
 pub(crate) mod running_node;
-pub(crate) mod thread_role;
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},

@@ -12,11 +12,10 @@ use std::{
 use bytes::Bytes;
 
 use crate::{
-    Options, StartError, StopReason, Ticket,
+    Completion, Options, StartError, StopReason, Ticket,
     applier::{AnyApplier as _, Applier, ApplyJob, ApplyReport},
     consensus::{Entry, EntryId, StorageWriter, WriteSnapshotFn},
     extension::{Extension, Report, Setup},
-    internals::Completion,
     main_loop::job_queue::JobQueue,
     request::batch::Waiter,
     state_machine::{BoxError, StateMachine, UnknownCommand},

@@ -89,7 +89,7 @@ const CONCURRENT_GROUPS: usize = 8;
 
 /// Administers a cluster: see [the module](self). [`Server::admin`](crate::Server::admin), [`Client::admin`]
 /// and [`Admin::builder`] return one. Without a server, its secret or certificate must have the
-/// [role](crate::transport::tcp::Role) of an admin.
+/// [role](crate::tcp::Role) of an admin.
 ///
 /// A server executes each [`Operation`]. Once it has accepted it, it continues even if this program ends. It
 /// is safe to repeat an operation. After a removal has finished, repeating it is refused if the address or

@@ -9,11 +9,8 @@ use std::{
 
 use crate::{
     client::{Pending, Waitable},
-    env::{sync::Mutex, thread},
-    node::{
-        Outcome, Ticket,
-        internals::{Completion, ThreadRole},
-    },
+    env::{sync::Mutex, thread, thread_role::ThreadRole},
+    node::{Completion, Outcome, Ticket},
     task::block_on_timeout,
 };
 

@@ -19,7 +19,7 @@ use crate::{
     env::{self, Instant, thread},
     group::GroupId,
     metadata::ServerId,
-    node::{Outcome, RefusalReason, internals::Completion},
+    node::{Completion, Outcome, RefusalReason},
     protocol::{AdminCommand, AdminRequest, Request, Response},
     recovery::RecoveryError,
     task::{BoxFuture, block_on, block_on_timeout, join_all, timeout},

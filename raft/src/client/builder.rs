@@ -9,7 +9,7 @@ use std::{
 };
 
 use super::connection::{ClusterPin, ConnectionPool};
-use crate::transport::tcp::{Secret, SecretError, TcpOptions};
+use crate::tcp::{Secret, SecretError, TcpOptions};
 
 /// Configures how a [`Client`](super::Client) or an [`Admin`](crate::admin::Admin) connects to its cluster.
 /// [`Client::builder`](super::Client::builder) and [`Admin::builder`](crate::admin::Admin::builder) return
@@ -68,9 +68,9 @@ impl<T> ClientBuilder<T> {
     }
 
     /// Uses a certificate that the cluster's certificate authority has signed, instead of a secret. That of
-    /// an admin needs the DNS name [`Tls::ADMIN`](crate::transport::tcp::Tls::ADMIN).
+    /// an admin needs the DNS name [`Tls::ADMIN`](crate::tcp::Tls::ADMIN).
     #[cfg(feature = "tls")]
-    pub fn tls(mut self, tls: crate::transport::tcp::Tls) -> Self {
+    pub fn tls(mut self, tls: crate::tcp::Tls) -> Self {
         self.tcp.tls = Some(tls.for_servers());
         self
     }

@@ -6,7 +6,7 @@ use crate::{
     node::{Outcome, Refusal, RefusalReason, UnknownReason},
     sessions::SessionRefusal,
     state::EncodingError,
-    transport::tcp::Role,
+    tcp::Role,
 };
 
 /// The error of a call or a read.
@@ -70,7 +70,7 @@ pub enum CallError {
         /// Whether the command was sent to the client's cluster before, and got no answer.
         was_sent: bool,
     },
-    /// The secret or the certificate of this program has too weak a [role](crate::transport::tcp::Role) for
+    /// The secret or the certificate of this program has too weak a [role](crate::tcp::Role) for
     /// the request. Nothing was done.
     #[error("this request needs the role `{}`: connect with {}", needs.name(), needs.credential())]
     Forbidden {

@@ -332,7 +332,7 @@ impl<S: State> Group<S> {
     /// Begins a new [epoch](crate::FencingToken::epoch), and returns its number. All later fencing tokens of
     /// the group are greater than all earlier ones. The leader gets a new guard.
     ///
-    /// This needs the [role](crate::transport::tcp::Role) of an admin.
+    /// This needs the [role](crate::tcp::Role) of an admin.
     ///
     /// Call it if resources refuse the tokens of the group because they have seen greater ones. This happens
     /// if **all** servers were reset to an earlier state, for example because the disks of their virtual

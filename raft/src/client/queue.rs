@@ -30,11 +30,9 @@ use crate::{
     env::{
         Instant,
         sync::{Mutex, MutexGuard, unlocked},
+        thread_role::ThreadRole,
     },
-    node::{
-        Outcome, RefusalReason, Ticket,
-        internals::{ThreadRole, WakeUp},
-    },
+    node::{Outcome, RefusalReason, Ticket, WakeUp},
     protocol::Replies,
     sessions::{SessionCommand, SessionOptions},
     task::wake_after,

@@ -18,10 +18,7 @@ use super::{
 use crate::{
     client::CallError,
     env::Instant,
-    node::{
-        Consistency, Outcome, Ticket,
-        internals::{Completion, WakeUp},
-    },
+    node::{Completion, Consistency, Outcome, Ticket, WakeUp},
     protocol::{BATCH_BYTES, Read, ReadResult, batch_len, is_batch_due},
 };
 

@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     client::CallError,
-    node::{Refusal, RefusalReason, StopReason, Ticket, internals::Completion},
+    node::{Completion, Refusal, RefusalReason, StopReason, Ticket},
     protocol::{Batch, GroupRequest, ReadResult, Replies, Response},
     replica::{CloseReason, ReadOptions, Replica, ReplicaSlot},
     task::spawn,

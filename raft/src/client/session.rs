@@ -25,10 +25,7 @@ use super::{connection::Attempt, queue::RequestQueue};
 use crate::{
     client::CallError,
     env::{Instant, random_u64},
-    node::{
-        Outcome, Refusal, RefusalReason, Ticket, UnknownReason,
-        internals::{Completion, WakeUp},
-    },
+    node::{Completion, Outcome, Refusal, RefusalReason, Ticket, UnknownReason, WakeUp},
     protocol::{BATCH_BYTES, Replies, Reply, batch_len, is_batch_due},
     sessions::{SessionCommand, SessionId, SessionOptions, SessionRefusal, SessionResponse},
     task::block_on_timeout,

@@ -15,7 +15,7 @@ use crate::{
     protocol::{GroupRequest, Request, Response},
     replica::MetadataCache,
     task::{join_all, timeout},
-    transport::tcp::{TcpOptions, TcpTransport},
+    tcp::{TcpOptions, TcpTransport},
 };
 
 /// The service for the connections to other servers.

@@ -7,16 +7,16 @@ use bytes::Bytes;
 
 use crate::{
     group::GroupId,
-    node::{
-        Consistency,
+    node::Consistency,
+    protocol::{self, Batch, GroupRequest, NOTICE_ID, Read, Response},
+    sessions::SessionCommand,
+    tcp::{
+        Role, TcpOptions,
         internals::{
             WriteHalf, connect_to_server,
             frame::{self, FrameReader, Kind},
         },
     },
-    protocol::{self, Batch, GroupRequest, NOTICE_ID, Read, Response},
-    sessions::SessionCommand,
-    transport::tcp::{Role, TcpOptions},
 };
 
 /// One connection to a server.

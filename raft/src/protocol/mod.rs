@@ -23,7 +23,7 @@ pub(crate) use self::{
     },
 };
 pub(crate) use crate::sessions::Reply;
-use crate::{group::GroupId, metadata::ServerId, node::RefusalReason, transport::tcp::Role, util::codec};
+use crate::{group::GroupId, metadata::ServerId, node::RefusalReason, tcp::Role, util::codec};
 
 /// A request to a server. The first two are those of clients.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -12,7 +12,7 @@ use super::{GroupRequest, PeerRequest, Request, Response};
 use crate::{
     group::GroupId,
     sessions::{SessionCommand, SystemCommand},
-    transport::tcp::Role::{self, Admin, Client, Server},
+    tcp::Role::{self, Admin, Client, Server},
 };
 
 impl Request {

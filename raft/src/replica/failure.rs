@@ -65,8 +65,9 @@ use crate::{
     env::sync::Mutex,
     error::ServerError,
     group::{GroupId, describe_group},
-    node::{Failure, FailureCause, Method, UnknownCommand, internals::panic_message},
+    node::{Failure, FailureCause, Method, UnknownCommand},
     state::DatabaseError,
+    util::panics::panic_message,
 };
 
 /// A command and a message are cut off after this many bytes in a [`Failure`].

@@ -30,7 +30,7 @@ use crate::{
     protocol::Rejection,
     sessions::{Reply, SystemState},
     state::{DatabaseError, UserState},
-    transport::tcp::TcpTransport,
+    tcp::TcpTransport,
     util::codec,
 };
 

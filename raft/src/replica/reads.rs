@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     consensus::LogIndex,
-    node::{Consistency, Handle, Outcome, RefusalReason, internals::Completion},
+    node::{Completion, Consistency, Handle, Outcome, RefusalReason},
     protocol::ReadResult,
     state::UserState,
     util::blocking_pool::BlockingPool,

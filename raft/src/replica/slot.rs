@@ -26,9 +26,10 @@ use crate::{
     env::sync::{Condvar, Mutex, MutexGuard, unlocked},
     error::ServerError,
     group::{GroupId, METADATA_NAME},
-    node::{Component, Node, StopReason, internals::panic_message},
+    node::{Component, Node, StopReason},
     state::{DatabaseError, State, StateDir, UserState},
-    transport::tcp::TcpTransport,
+    tcp::TcpTransport,
+    util::panics::panic_message,
 };
 
 /// How long [`ReplicaSlot::join`] waits for a start or a stop on another thread.

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use crate::{
     env::{Instant, sync::Mutex},
-    node::{Outcome, Ticket, internals::Completion},
+    node::{Completion, Outcome, Ticket},
     task::{Sleep, sleep},
 };
 

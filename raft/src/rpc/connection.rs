@@ -18,12 +18,15 @@ use super::{
 use crate::{
     env::Instant,
     health::event,
-    node::internals::{
-        self, ReadHalf, WriteHalf,
-        frame::{self, FrameError, Kind},
-    },
     protocol::{self, AdminRequest, NOTICE_ID, PeerRequest, Request, Response},
-    transport::tcp::Role,
+    tcp,
+    tcp::{
+        Role,
+        internals::{
+            ReadHalf, WriteHalf,
+            frame::{self, FrameError, Kind},
+        },
+    },
 };
 
 /// After this number of reads or writes, other connections have their turn.
@@ -115,8 +118,8 @@ pub(super) enum Next {
 }
 
 impl Connection {
-    pub(super) fn new(connection: internals::Connection, requests: Requests) -> Self {
-        let internals::Connection { reading, writing } = connection;
+    pub(super) fn new(connection: tcp::internals::Connection, requests: Requests) -> Self {
+        let tcp::internals::Connection { reading, writing } = connection;
         Self {
             role: reading.codec.role(),
             reading,

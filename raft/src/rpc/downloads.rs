@@ -17,7 +17,7 @@ use crate::{
         channel::{Receiver, Sender, bounded},
         thread,
     },
-    node::{Outcome, RefusalReason, internals::Completion},
+    node::{Completion, Outcome, RefusalReason},
     protocol::Response,
     task::BoxFuture,
 };

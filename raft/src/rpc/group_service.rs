@@ -22,7 +22,7 @@ use crate::{
     consensus::LogIndex,
     env::Instant,
     group::GroupId,
-    node::{Consistency, Outcome, RefusalReason, Ticket, internals::Completion},
+    node::{Completion, Consistency, Outcome, RefusalReason, Ticket},
     protocol::{BATCH_BYTES, Batch, GroupRequest, Read, ReadResult, Reply, Response, reply_size},
     replica::{NextChange, ReadFailure, ReadOptions, Replica, Replicas},
     sessions::SessionResponse,

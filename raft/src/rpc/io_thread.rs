@@ -21,11 +21,9 @@ use super::{
 use crate::{
     env::{Instant, net::Poller, sync::Mutex},
     health::event,
-    node::{
-        Outcome, Ticket,
-        internals::{self, Completion, READ_BYTES, panic_message},
-    },
-    transport::tcp::Role,
+    node::{Completion, Outcome, Ticket, internals},
+    tcp::{Role, internals::READ_BYTES},
+    util::panics::panic_message,
 };
 
 /// The interval of [pongs](Connection::tick), and of the checks for connections that are

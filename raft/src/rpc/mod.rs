@@ -49,8 +49,8 @@ pub(crate) use self::{
 use crate::{
     env::thread,
     health::Conditions,
-    node::internals::{ClientAcceptor, Connection},
     task::{any, block_on_timeout},
+    tcp::internals::{ClientAcceptor, Connection},
 };
 
 /// The maximum number of I/O threads. The node's own threads need processors too.

@@ -20,9 +20,9 @@ use super::{
 };
 use crate::{
     group::GroupId,
-    node::internals::frame::{self, Kind},
     protocol::{self, BATCH_BYTES, Request, Response, batch_len, reply_size},
     task::BoxFuture,
+    tcp::internals::frame::{self, Kind},
 };
 
 /// The memory that a request in progress needs besides its own bytes.
@@ -39,7 +39,7 @@ pub(crate) trait Service: Send + Sync {
     /// Responds to a request, either immediately or later. Never blocks.
     fn serve(&self, request: Request) -> NextStep;
 
-    /// See [`ClientAcceptor`](crate::node::internals::ClientAcceptor). A server without a cluster has no
+    /// See [`ClientAcceptor`](crate::tcp::internals::ClientAcceptor). A server without a cluster has no
     /// predecessors.
     fn knows_predecessors(&self) -> bool {
         true

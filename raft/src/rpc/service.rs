@@ -29,7 +29,7 @@ use crate::{
     group::GroupId,
     health::{Conditions, Kind},
     metadata::ServerId,
-    node::{Outcome, internals::Completion},
+    node::{Completion, Outcome},
     protocol::{AdminRequest, BootstrapState, GroupRequest, PeerRequest, Rejection, Request, Response},
     replica::Replicas,
     task::{BoxFuture, block_on},

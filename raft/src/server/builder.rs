@@ -18,7 +18,7 @@ use crate::{
     logging::{self, default_logger},
     node::Options,
     state::State,
-    transport::tcp::{Secret, SecretError, TcpOptions},
+    tcp::{Secret, SecretError, TcpOptions},
 };
 
 /// Configures a server. [`Server::builder`] returns one with defaults that suit most programs, and
@@ -205,9 +205,9 @@ impl<R: State> ServerBuilder<R> {
 
     /// Uses TLS certificates instead of a secret, by which servers and clients prove that they belong to the
     /// cluster. The certificates of servers need the DNS name
-    /// [`Tls::SERVER`](crate::transport::tcp::Tls::SERVER).
+    /// [`Tls::SERVER`](crate::tcp::Tls::SERVER).
     #[cfg(feature = "tls")]
-    pub fn tls(mut self, tls: crate::transport::tcp::Tls) -> Self {
+    pub fn tls(mut self, tls: crate::tcp::Tls) -> Self {
         self.settings.config.tcp.tls = Some(tls.for_servers());
         self
     }

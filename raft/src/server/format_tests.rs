@@ -247,7 +247,7 @@ fn responses() -> Vec<Response> {
         Response::Members(vec![address(1), address(4)]),
         Response::NoReplica,
         Response::GroupRemoved,
-        Response::Forbidden(crate::transport::tcp::Role::Admin),
+        Response::Forbidden(crate::tcp::Role::Admin),
         Response::Chunk("chunk".into()),
         Response::Entries(vec!["entry".into()]),
         Response::Removed,

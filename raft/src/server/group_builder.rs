@@ -7,11 +7,11 @@ use crate::{
     admin::AdminError,
     client::{ConnectionPool, Group},
     cluster::MetadataStore,
-    env,
+    env::{self, thread_role::ThreadRole},
     error::ServerError,
     group::{GroupId, MAIN_NAME, METADATA_NAME},
     metadata::{GroupChange, MetadataCommand},
-    node::{StopReason, internals::ThreadRole},
+    node::StopReason,
     replica::{CloseReason, GroupConfig, ReplicaSlot, Replicas},
     state::State,
 };

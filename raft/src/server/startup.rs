@@ -21,7 +21,7 @@ use crate::{
     health::Conditions,
     metadata::{MemberInfo, NewMember},
     rpc::{AdmissionControl, RpcServer, Service},
-    transport::tcp::{Identity, TcpTransport},
+    tcp::{Identity, TcpTransport},
     util::is_address,
 };
 

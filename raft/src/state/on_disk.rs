@@ -23,9 +23,8 @@ use super::{
     write_and_verify,
 };
 use crate::{
-    consensus::WriteSnapshotFn,
-    node::{UnknownCommand, internals::wait_for_descriptor},
-    sessions::Reply,
+    consensus::WriteSnapshotFn, node::UnknownCommand, sessions::Reply,
+    util::resource_errors::wait_for_descriptor,
 };
 
 /// Any error of a database. The operator `?` converts other errors into it.

@@ -20,8 +20,7 @@ use crate::{
     env::{PerProcess, sync_directories_above},
     group::GroupId,
     log::FileSystem,
-    node::internals::wait_for_descriptor,
-    util::atomic_file,
+    util::{atomic_file, resource_errors::wait_for_descriptor},
 };
 
 /// The directory with the states of a server's replicas.

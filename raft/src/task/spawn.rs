@@ -63,7 +63,7 @@ mod tests {
     use std::{future::poll_fn, task::Poll};
 
     use super::*;
-    use crate::node::{Outcome, internals::Completion};
+    use crate::node::{Completion, Outcome};
 
     #[test]
     fn a_task_continues_when_it_is_woken_unless_it_was_cancelled() {

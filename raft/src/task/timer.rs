@@ -22,7 +22,7 @@ use crate::{
         sync::{IdleThreads, Mutex, unlocked},
         thread,
     },
-    node::internals::call,
+    util::panics::call,
 };
 
 /// A future that completes when the pause has ended.

@@ -9,7 +9,7 @@ use std::{
 
 use quorate::{
     NodeId, logging,
-    transport::tcp::{Identity, TcpOptions, TcpTransport},
+    tcp::{Identity, TcpOptions, TcpTransport},
 };
 
 use crate::files;

@@ -5,7 +5,7 @@ use std::{
     net::{Shutdown, TcpStream},
 };
 
-use quorate::{Client, Server, transport::tcp::Secret};
+use quorate::{Client, Server, tcp::Secret};
 use tempfile::TempDir;
 
 use super::{choices::Choices, port::TIMEOUT};

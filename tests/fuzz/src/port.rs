@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use quorate::{
     Client, Replicated, Server,
     internals::{RawClient, Verdict},
-    transport::tcp::{Role, Secret, TcpOptions},
+    tcp::{Role, Secret, TcpOptions},
 };
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;

@@ -76,3 +76,18 @@ pub(crate) mod sync {
         }
     }
 }
+
+pub(crate) mod thread_role {
+    /// No thread here is an applier or a main loop.
+    #[derive(Clone, Copy)]
+    pub(crate) enum ThreadRole {
+        None,
+    }
+
+    impl ThreadRole {
+        pub(crate) const fn needs_this_thread(self) -> bool {
+            false
+        }
+    }
+
+}

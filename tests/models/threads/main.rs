@@ -32,18 +32,6 @@ mod runtime {
         ticket::{Completion, StillPending, Ticket},
     };
 
-    /// No thread here is an applier or a main loop.
-    #[derive(Clone, Copy)]
-    pub(crate) enum ThreadRole {
-        None,
-    }
-
-    impl ThreadRole {
-        pub(crate) const fn needs_this_thread(self) -> bool {
-            false
-        }
-    }
-
     pub(crate) mod main_loop {
         pub(crate) mod job_queue;
     }
@@ -62,16 +50,13 @@ mod runtime {
 }
 
 #[path = "../../../raft/env/src/util"]
-#[expect(unreachable_pub, reason = "other crates use it")]
+#[expect(dead_code, unreachable_pub, reason = "other crates use it")]
 mod util {
     pub(crate) mod notifier;
+    pub(crate) mod panics;
 }
 
 use self::env::sync;
-
-mod internals {
-    pub(crate) use crate::runtime::ThreadRole;
-}
 
 mod group {
     #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

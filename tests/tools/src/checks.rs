@@ -54,6 +54,7 @@ const CHECKS: [Check; 19] = [
     Check { name: "env_unit", target: &["-p", "quorate-env", "--all-features", "--lib"], module: None },
     Check { name: "log_unit", target: &["-p", "quorate-log", "--lib"], module: None },
     Check { name: "node_unit", target: &["-p", "quorate-node", "--all-features", "--lib"], module: None },
+    Check { name: "tcp_unit", target: &["-p", "quorate-tcp", "--all-features", "--lib"], module: None },
     Check { name: "unit", target: &["-p", "quorate", "--all-features", "--lib"], module: None },
     Check { name: "simulated", target: SYSTEM, module: Some("simulated::") },
     Check { name: "real", target: SYSTEM, module: Some("real::") },

@@ -160,7 +160,7 @@ fn the_guide_shows_excerpts_of_the_examples_as_they_are() {
     for file in ["service", "state", "transport"] {
         files.push(unindented(&read(format!("examples/own_transport/{file}.rs"))));
     }
-    files.push(unindented(&read("benches/peers/interop/src/import.rs")));
+    files.push(unindented(&read("tests/interop/src/import.rs")));
     let page =
         ["raw_node", "nodes", "from_raft_rs"].map(|page| read(format!("docs/guide/{page}.md"))).concat();
     let excerpts: Vec<_> =

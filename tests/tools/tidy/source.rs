@@ -30,7 +30,7 @@ fn collect(root: &Path, folder: &Path, found: &mut Vec<Source>) {
         let path = entry.unwrap().path();
         if path.is_dir() {
             // The names of other libraries do not follow our rules.
-            if !path.ends_with("target") && !path.ends_with("benches/peers") {
+            if !["target", "benches/peers", "tests/interop"].iter().any(|skipped| path.ends_with(skipped)) {
                 collect(root, &path, found);
             }
         } else if path.extension().is_some_and(|extension| extension == "rs") {

@@ -9,11 +9,7 @@ use std::{
 };
 
 use clap::Args;
-use quorate::{
-    Replicated, Server,
-    admin::Admin,
-    transport::tcp::{Role, Secret},
-};
+use quorate::{Replicated, Server, admin::Admin, tcp::{Role, Secret}};
 use quorate_examples::kv_store;
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Runtime;

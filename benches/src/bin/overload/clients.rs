@@ -11,7 +11,7 @@ use bytes::Bytes;
 use quorate::{
     Client, GroupId,
     internals::{Load, RawClient},
-    transport::tcp::TcpOptions,
+    tcp::TcpOptions,
 };
 
 use crate::cluster::{Command, Store, VALUE_BYTES};

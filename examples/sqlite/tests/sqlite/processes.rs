@@ -12,12 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use quorate::{
-    Client,
-    admin::Admin,
-    state::{OnDisk, OnDiskStateMachine as _},
-    transport::tcp::Secret,
-};
+use quorate::{Client, admin::Admin, state::{OnDisk, OnDiskStateMachine as _}, tcp::Secret};
 use quorate_simulator::Random;
 use sqlite_example::{Command, Database, Sql, Value};
 

@@ -1,6 +1,6 @@
 //! Tests with servers that identify each other by certificates.
 
-use quorate::transport::tcp::Tls;
+use quorate::tcp::Tls;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 
 use super::*;

@@ -6,9 +6,13 @@
 use std::{
     error::Error,
     io::{self, ErrorKind},
+    time::Duration,
 };
 
-use crate::is_out_of_descriptors;
+use crate::{
+    is_out_of_descriptors, thread,
+    thread_role::{THREAD_ROLE, ThreadRole},
+};
 
 /// Returns whether a call failed only because of a shortage, so that it may succeed later.
 pub fn is_exhausted(error: &io::Error) -> bool {
@@ -29,6 +33,19 @@ pub fn lacks_descriptor(error: &io::Error) -> bool {
     // `ErrorKind` has no name for this, so the error of a user's database has it only as its source.
     is_out_of_descriptors(error)
         || error.source().and_then(<dyn Error>::downcast_ref).is_some_and(lacks_descriptor)
+}
+
+/// Makes a call that opens a file. An applier cannot go on without it, so it waits for as long as the rest of
+/// the process holds all file descriptors. A node that is only starting returns the error.
+pub fn wait_for_descriptor<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    loop {
+        match call() {
+            Err(error) if lacks_descriptor(&error) && matches!(THREAD_ROLE.get(), ThreadRole::Applier(_)) => {
+                thread::sleep(Duration::from_millis(50));
+            }
+            result => return result,
+        }
+    }
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use crate::{consensus::LogIndex, main_loop::thread_role::ThreadRole};
+use crate::{consensus::LogIndex, env::thread_role::ThreadRole};
 
 /// The number of bits for the kind of the call.
 const KIND_BITS: u32 = 3;

@@ -31,12 +31,9 @@ use crate::{
     },
     driver::snapshots::{SnapshotPlan, SnapshotTask},
     env::{Instant, sync::Mutex},
-    error::{Component, StopReason, panic_message},
+    error::{Component, StopReason},
     extension::Report,
-    main_loop::{
-        job_queue::JobQueue,
-        thread_role::{THREAD_ROLE, ThreadRole},
-    },
+    main_loop::job_queue::JobQueue,
     node::export::Export,
     request::{
         batch::Waiter,
@@ -44,7 +41,7 @@ use crate::{
         ticket::WakeUp,
     },
     status::failure::Failure,
-    util::resource_errors::lacks_descriptor,
+    util::{panics::panic_message, resource_errors::wait_for_descriptor},
 };
 
 /// A job for the state machine.
@@ -474,19 +471,6 @@ impl Waiters {
             }
         }
         taken
-    }
-}
-
-/// Makes a call that opens a file. An applier cannot go on without it, so it waits for as long as the rest of
-/// the process holds all file descriptors. A node that is only starting returns the error.
-pub fn wait_for_descriptor<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
-    loop {
-        match call() {
-            Err(error) if lacks_descriptor(&error) && matches!(THREAD_ROLE.get(), ThreadRole::Applier(_)) => {
-                crate::env::thread::sleep(Duration::from_millis(50));
-            }
-            result => return result,
-        }
     }
 }
 

@@ -22,16 +22,15 @@ use crate::{
         Instant,
         sync::{Condvar, Mutex, unlocked},
         thread,
+        thread_role::THREAD_ROLE,
     },
     group::GroupId,
     handle::shared::Shared,
-    internals::call,
     main_loop::{
         event::Event,
         job_queue::{JobQueue, Next},
-        thread_role::THREAD_ROLE,
     },
-    util::latch::LatchGuard,
+    util::{latch::LatchGuard, panics::call},
 };
 
 /// The time slice for the entries of a task, and that for its queries.

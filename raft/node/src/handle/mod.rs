@@ -219,8 +219,9 @@ impl<S> Handle<S> {
     /// their own metrics to them.
     #[must_use]
     pub fn metrics(&self) -> Metrics {
-        let added = Arc::clone(self.shared.metric_sources.get_or_init(Arc::default));
-        Metrics::new(self.shared.id, Arc::new(Handle::<()>::new(Arc::clone(&self.shared))), added)
+        let mut metrics = Metrics::new(self.shared.id, Handle::<()>::new(Arc::clone(&self.shared)));
+        metrics.added = Arc::clone(self.shared.metric_sources.get_or_init(Arc::default));
+        metrics
     }
 
     /// Returns the reason why the node has stopped, or `None` while it is running.

@@ -68,16 +68,17 @@ pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; cha
 pub struct Metrics {
     node: NodeId,
     own: Arc<dyn MetricSource>,
-    added: Arc<AddedSources>,
+    pub(crate) added: Arc<AddedSources>,
 }
 
 /// The sources that were added to a node's own metrics.
 pub(crate) type AddedSources = Mutex<Vec<Arc<dyn MetricSource>>>;
 
 impl Metrics {
-    #[doc(hidden)]
-    pub fn new(node: NodeId, own: Arc<dyn MetricSource>, added: Arc<AddedSources>) -> Self {
-        Self { node, own, added }
+    /// Creates the metrics of `node` from one source. A program that runs a [`Node`](crate::Node) gets them
+    /// from [`Handle::metrics`](crate::Handle::metrics) instead.
+    pub fn new(node: NodeId, source: impl MetricSource) -> Self {
+        Self { node, own: Arc::new(source), added: Arc::default() }
     }
 
     /// Adds a source of metrics. The node's pages show it after those that were added before.

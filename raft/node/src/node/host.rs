@@ -18,6 +18,7 @@ use crate::{
     env::{
         channel::{Sender, unbounded},
         thread,
+        thread_role::{THREAD_ROLE, ThreadRole},
     },
     error::{Component, StartError},
     fetcher::Fetcher,
@@ -31,7 +32,6 @@ use crate::{
         commit_notices::CommitNotices,
         event::{Control, Event, LoopSender, NodeKey},
         running_node::{RunningNode, SnapshotThreads, WriteMode},
-        thread_role::{THREAD_ROLE, ThreadRole},
     },
     metrics::node::NodeMetrics,
     node::{Node, Threads, options::Options, validate::check_settings},
@@ -152,9 +152,8 @@ impl Host {
         Ok(Self { inner: Arc::new(inner), heartbeat_thread: None })
     }
 
-    /// Lets idle groups quiesce. This applies to nodes that are started after this call with a [sender of a
-    /// group](crate::transport::tcp::TcpTransport::sender_of) of this transport, except for
-    /// [`GroupId::DEFAULT`].
+    /// Lets idle groups quiesce. This applies to nodes that are started after this call and that send over this
+    /// transport (`TcpTransport::sender_of`), unless their [group](Transport::group) is [`GroupId::DEFAULT`].
     ///
     /// Without a transport (`None::<&TcpTransport>`), this is the only server, and each of its nodes is the
     /// only member of its group.

@@ -38,7 +38,7 @@ mod tests {
         Node,
         consensus::{Envelope, MemStorage, NodeId},
         tests::Journal,
-        transport::{Transport, tcp::TcpOptions},
+        transport::Transport,
     };
 
     struct Narrow(usize);
@@ -56,9 +56,7 @@ mod tests {
     #[test]
     fn entries_that_no_message_can_carry_are_refused_at_the_start() {
         let mut config = Config::new(NodeId(1), 1);
-        assert!(
-            check_settings(&config, &Options::default(), TcpOptions::default().max_message_bytes).is_ok()
-        );
+        assert!(check_settings(&config, &Options::default(), 16 << 20).is_ok());
         config.max_entry_bytes = 50 << 20;
         let refused = check_settings(&config, &Options::default(), 16 << 20).unwrap_err().to_string();
         assert!(

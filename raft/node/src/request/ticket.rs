@@ -3,7 +3,6 @@
 use std::{
     fmt,
     future::Future,
-    panic::{AssertUnwindSafe, catch_unwind},
     pin::Pin,
     sync::Arc,
     task::{Context, Poll, Waker},
@@ -16,8 +15,9 @@ use crate::{
         Instant,
         sync::Mutex,
         thread::{Thread, current, park_timeout},
+        thread_role::ThreadRole,
     },
-    internals::ThreadRole,
+    util::panics::call,
 };
 
 /// The future outcome of a command or a query.
@@ -185,11 +185,6 @@ pub(super) const fn stopped<T>(is_in_doubt: bool) -> Outcome<T> {
     } else {
         Outcome::refused(RefusalReason::Stopped, None)
     }
-}
-
-/// Calls a callback of the user. If it panics, the panic hook has reported that, and the node continues.
-pub fn call<T>(callback: impl FnOnce(T), argument: T) {
-    let _panic = catch_unwind(AssertUnwindSafe(|| callback(argument)));
 }
 
 impl<T> State<T> {

@@ -38,8 +38,8 @@ pub struct QuiesceNotice {
     pub last: LogIndex,
 }
 
-/// A transport that carries heartbeats between servers. [`TcpTransport`](crate::transport::tcp::TcpTransport)
-/// is the only one.
+/// A transport that carries heartbeats between servers. A [`Host`](crate::Host) needs one to let idle groups
+/// [quiesce](crate::Host::with_quiescence).
 pub trait HeartbeatTransport: Clone + Send + 'static {
     /// Returns the random number that distinguishes this process from earlier ones on the same server.
     fn boot_id(&self) -> u64;

@@ -1,12 +1,10 @@
 //! Sends messages between nodes.
 //!
 //! Raft requires little of a transport. Messages may be lost, duplicated, delayed or reordered, but not
-//! changed.
+//! changed. This module has one for tests, and the crate `quorate-tcp` has one for real networks.
 
-pub(crate) mod heartbeat;
+pub mod heartbeat;
 mod memory;
-#[cfg(feature = "tcp")]
-pub mod tcp;
 
 pub use memory::{MemNetwork, MemTransport};
 

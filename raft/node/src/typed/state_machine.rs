@@ -18,7 +18,7 @@ use crate::{
     consensus::{Entry, EntryId, EntryKind, Term, WriteSnapshotFn},
     env::sync::Mutex,
     extension::{Extension, LogClock, Report, Setup, Timestamp},
-    internals::call,
+    util::panics::call,
 };
 
 /// The [`StateMachine`] of a [`Replicated`] type: see [the module](super).

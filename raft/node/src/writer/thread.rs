@@ -18,13 +18,12 @@ use crate::{
         sync::Mutex,
         thread,
     },
-    internals::call,
     main_loop::{
         event::{Event, LoopSender},
         job_queue::{JobQueue, Next},
     },
     metrics::node::NodeMetrics,
-    util::{blocking_pool::BlockingPool, latch::LatchGuard},
+    util::{blocking_pool::BlockingPool, latch::LatchGuard, panics::call},
     writer::{AnyWriter, WriteJob},
 };
 

@@ -9,7 +9,7 @@ use quorate::{
     node::{NodeStatus, StopReason},
     server::ServerError,
     state::{OnDisk, State},
-    transport::tcp::{Role, Secret},
+    tcp::{Role, Secret},
 };
 use slog::Logger;
 

@@ -16,8 +16,10 @@ use std::{
 
 use crate::{
     env::sync::Mutex,
-    node::internals::{ConnectError, ServerConnection, connect_to_server},
-    transport::tcp::{TcpOptions, TcpTransport},
+    tcp::{
+        TcpOptions, TcpTransport,
+        internals::{ConnectError, ServerConnection, connect_to_server},
+    },
 };
 
 /// The id of a client's cluster. All connections of the client and of its clones share it.

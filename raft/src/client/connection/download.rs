@@ -9,14 +9,12 @@ use std::{
 use bytes::{Buf, Bytes};
 
 use crate::{
-    node::{
-        RefusalReason,
-        internals::{
-            ServerConnection, Socket,
-            frame::{FrameReader, Kind},
-        },
-    },
+    node::RefusalReason,
     protocol::{self, Request, Response},
+    tcp::internals::{
+        ServerConnection, Socket,
+        frame::{FrameReader, Kind},
+    },
 };
 
 /// Data that a server sends in chunks. Dropping this cancels the download.

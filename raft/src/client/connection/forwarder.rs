@@ -10,7 +10,7 @@ use crate::{
     client::CallError,
     env::sync::Mutex,
     group::GroupId,
-    node::{Outcome, RefusalReason, Ticket, internals::Completion},
+    node::{Completion, Outcome, RefusalReason, Ticket},
     protocol::{GroupRequest, PeerRequest, Response},
 };
 

@@ -29,13 +29,13 @@ use crate::{
         thread,
     },
     metadata::ServerId,
-    node::{
-        Outcome, RefusalReason, Ticket,
-        internals::{Completion, ConnectError, ServerConnection, Socket},
-    },
+    node::{Completion, Outcome, RefusalReason, Ticket},
     protocol::{Request, Response},
     task::timeout,
-    transport::tcp::{Role, TcpOptions, TcpTransport},
+    tcp::{
+        Role, TcpOptions, TcpTransport,
+        internals::{ConnectError, ServerConnection, Socket},
+    },
     util::backoff::Backoff,
 };
 

@@ -30,7 +30,7 @@ use crate::{
     client::CallError,
     env::{Instant, sync::Mutex},
     group::GroupId,
-    node::{Outcome, RefusalReason, Ticket, internals::Completion},
+    node::{Completion, Outcome, RefusalReason, Ticket},
     protocol::{GroupRequest, Read, Request, Response, Topology},
     task::wake_after,
 };

@@ -23,15 +23,13 @@ use crate::{
         sync::Mutex,
         thread,
     },
-    node::{
-        Consistency, RefusalReason,
-        internals::{
-            ReadHalf, ServerConnection, Socket, WriteHalf,
-            frame::{self, FrameError, FrameReader, Kind},
-        },
-    },
+    node::{Consistency, RefusalReason},
     protocol::{self, BATCH_MAX, GroupRequest, Replies, Request, Response},
     task::{block_on, wake_after},
+    tcp::internals::{
+        ReadHalf, ServerConnection, Socket, WriteHalf,
+        frame::{self, FrameError, FrameReader, Kind},
+    },
 };
 
 /// The interval at which a client checks a server that owes responses. Silence is counted in checks and not

@@ -17,7 +17,7 @@ use crate::{
     metadata::{InitialMember, MemberInfo, NewMember},
     protocol::{BootstrapState, PeerRequest, Request, Response, VersionSupport},
     task::block_on,
-    transport::tcp::TcpTransport,
+    tcp::TcpTransport,
     util::{backoff::Backoff, list},
 };
 

@@ -23,11 +23,7 @@ impl MetricSource for ClusterMetrics {
 impl Reporter {
     /// Returns new metrics with those of the groups, which do not keep the server alive.
     pub(crate) fn new_metrics(self: &Arc<Self>) -> Metrics {
-        Metrics::new(
-            self.metadata.server.node_id(),
-            Arc::new(ClusterMetrics(Arc::downgrade(self))),
-            Arc::default(),
-        )
+        Metrics::new(self.metadata.server.node_id(), ClusterMetrics(Arc::downgrade(self)))
     }
 
     fn collect(&self, out: &mut Encoder<'_>) {

@@ -23,12 +23,13 @@ use crate::{
     log::DiskLog,
     metadata::ServerId,
     node::{
-        Host, NodeStatus, Outcome, StartError, StateError, StopReason, Ticket,
-        internals::{Completion, check_settings},
+        Completion, Host, NodeStatus, Outcome, StartError, StateError, StopReason, Ticket,
+        internals::check_settings,
     },
     protocol::Topology,
     state::StateDirs,
-    transport::{Transport as _, tcp::TcpTransport},
+    tcp::TcpTransport,
+    transport::Transport as _,
     util::{blocking_pool::BlockingPool, latch::LatchGuard},
 };
 

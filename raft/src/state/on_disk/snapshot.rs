@@ -17,7 +17,7 @@ use super::{DatabaseError, OnDisk, OnDiskStateMachine};
 use crate::{
     consensus::WriteSnapshotFn,
     log::{FileSystem, OpenMode},
-    node::internals::wait_for_descriptor,
+    util::resource_errors::wait_for_descriptor,
 };
 
 const STREAM: u8 = 0x01;

@@ -11,10 +11,8 @@ use std::{
 use super::*;
 use crate::{
     consensus::EntryId,
-    node::{
-        StateMachine as _,
-        internals::{THREAD_ROLE, ThreadRole},
-    },
+    env::thread_role::{THREAD_ROLE, ThreadRole},
+    node::StateMachine as _,
     replica::test_support::{Host, ReplicaMachine},
     sessions::{SessionCommand, SnapshotHeader, StoredSessions, SystemState},
 };

@@ -9,7 +9,7 @@ use std::{
     thread,
 };
 
-use quorate::{Client, Server, client::CallError, node::RefusalReason, transport::tcp::Secret};
+use quorate::{Client, Server, client::CallError, node::RefusalReason, tcp::Secret};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::support::*;

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use quorate::{internals::RawClient, transport::tcp::TcpOptions};
+use quorate::{internals::RawClient, tcp::TcpOptions};
 
 use crate::support::*;
 

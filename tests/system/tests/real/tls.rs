@@ -2,7 +2,7 @@
 
 use quorate::{
     NodeId,
-    transport::tcp::{ConnectionRefusal, TcpOptions, Tls, TlsError},
+    tcp::{ConnectionRefusal, TcpOptions, Tls, TlsError},
 };
 use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};
 

@@ -2,7 +2,7 @@
 
 use std::io::{Read as _, Write as _};
 
-use quorate::transport::tcp::{ConnectionRefusal, TcpOptions};
+use quorate::tcp::{ConnectionRefusal, TcpOptions};
 use quorate_simulator::os::net::TcpStream;
 
 use crate::support::{endpoints::*, *};

@@ -3,7 +3,7 @@
 use quorate::{
     NodeId,
     admin::{Admin, AdminError, ClusterStatus, ReplicaRole},
-    transport::tcp::Secret,
+    tcp::Secret,
 };
 
 use crate::support::*;

@@ -5,7 +5,7 @@ use std::{cell::Cell, collections::BTreeSet, time::Duration};
 use quorate::{
     Consistency, Group, NodeId, Server,
     server::{JoinError, ServerError},
-    transport::tcp::Secret,
+    tcp::Secret,
 };
 use quorate_simulator::{
     disk::{SimulatedFileSystem, Unsynced},

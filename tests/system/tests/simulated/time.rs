@@ -11,7 +11,7 @@ use quorate::{
     Consistency, Group, GroupId, Replicated, Server,
     internals::sessions::SessionCommand,
     state::{self, Commit, DatabaseError, DatabaseSnapshot, OnDisk, OnDiskStateMachine, State},
-    transport::tcp::TcpOptions,
+    tcp::TcpOptions,
 };
 use quorate_simulator::os::{Process, fs};
 use serde::{Deserialize, Serialize};

@@ -16,10 +16,8 @@ use quorate::{
         SnapshotStatus, Term,
     },
     logging::{self, Logger},
-    transport::{
-        Inbox, Transport as _,
-        tcp::{ConnectionRefusal, Identity, TcpError, TcpMetrics, TcpOptions, TcpTransport},
-    },
+    tcp::{ConnectionRefusal, Identity, TcpError, TcpMetrics, TcpOptions, TcpTransport},
+    transport::{Inbox, Transport as _},
 };
 use quorate_simulator::os::{Process, net::TcpStream};
 

@@ -19,10 +19,8 @@ use quorate::{
         thread,
     },
     node::{BoxError, Handle, Host, Node, NodeStatus, Options, Outcome, StateMachine},
-    transport::{
-        MemNetwork,
-        tcp::{TcpOptions, TcpTransport},
-    },
+    tcp::{TcpOptions, TcpTransport},
+    transport::MemNetwork,
 };
 use quorate_simulator::os::{Machine, Process};
 

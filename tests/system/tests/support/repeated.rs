@@ -7,7 +7,7 @@ use quorate::{
         RawClient, Verdict,
         sessions::{SessionCommand, SessionId, SessionOptions},
     },
-    transport::tcp::{Secret, TcpOptions},
+    tcp::{Secret, TcpOptions},
 };
 use serde::{Serialize, de::DeserializeOwned};
 

@@ -8,7 +8,7 @@ use std::{
 
 use quorate::{
     Client, Server, ServerBuilder, admin::Admin, consensus::StateRole, server::ServerError, state::State,
-    transport::tcp::Secret,
+    tcp::Secret,
 };
 use quorate_simulator::os::{Machine, Process, Task};
 

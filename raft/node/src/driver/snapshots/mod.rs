@@ -31,12 +31,13 @@ use crate::{
         EntryId, LogIndex, Membership, RawNode, Snapshot, SnapshotSaver, StorageError, WriteSnapshotFn,
     },
     env::sync::Mutex,
-    error::{Component, StopReason, panic_message},
+    error::{Component, StopReason},
     health::{Kind, event, raise},
     request::{
         outcome::{Outcome, RefusalReason},
         ticket::Completion,
     },
+    util::panics::panic_message,
 };
 
 /// Clients notice if the state is paused for this long while it is copied.

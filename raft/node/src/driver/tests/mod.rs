@@ -12,10 +12,9 @@ use slog::{Discard, Logger, o};
 
 use super::{proposals::Proposal, reads::Read, snapshots::SnapshotTask, *};
 use crate::{
-    Consistency, Outcome, RefusalReason, StopReason, Ticket, UnknownReason,
+    Completion, Consistency, Outcome, RefusalReason, StopReason, Ticket, UnknownReason,
     applier::ApplyJob,
     consensus::{MemStorage, Message, Term},
-    internals::Completion,
     request::batch::Waiter,
     tests::{Extended, Journal, many, one},
     writer::{WriteJob, Writer},

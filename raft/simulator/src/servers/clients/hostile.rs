@@ -4,7 +4,7 @@ use std::{io, time::Duration};
 
 use quorate::{
     internals::{RawClient, Verdict, sessions::SessionCommand},
-    transport::tcp::{Role, TcpOptions},
+    tcp::{Role, TcpOptions},
 };
 
 use crate::{

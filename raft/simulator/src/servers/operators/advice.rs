@@ -6,7 +6,7 @@ use quorate::{
     log::OpenError,
     node::{StartError, StopReason},
     server::{JoinError, ServerError},
-    transport::tcp::TcpError,
+    tcp::TcpError,
 };
 
 use super::{Operators, begin_operation};

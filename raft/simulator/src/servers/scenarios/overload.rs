@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quorate::{
     Consistency, GroupId,
     internals::{Load, RawClient},
-    transport::tcp::{Role, TcpOptions},
+    tcp::{Role, TcpOptions},
 };
 
 use crate::{

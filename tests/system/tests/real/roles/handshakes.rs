@@ -7,7 +7,7 @@ use std::{
     thread,
 };
 
-use quorate::transport::tcp::SecretError;
+use quorate::tcp::SecretError;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
 
 use super::*;

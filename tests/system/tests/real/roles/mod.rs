@@ -11,7 +11,7 @@ use quorate::{
     client::ClientBuilder,
     internals::{RawClient, Verdict},
     logging,
-    transport::tcp::{Role, Secret, TcpOptions, Tls},
+    tcp::{Role, Secret, TcpOptions, Tls},
 };
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, date_time_ymd};
 

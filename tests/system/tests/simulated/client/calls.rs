@@ -3,7 +3,7 @@
 use quorate::{
     Consistency::{Linearizable, Local, Sequential},
     Replicated,
-    transport::tcp::Secret,
+    tcp::Secret,
 };
 use serde::{Deserialize, Serialize};
 

@@ -10,7 +10,7 @@ use quorate::{
     GroupId, Replicated,
     internals::{Load, RawClient},
     server::ServerConfig,
-    transport::tcp::TcpOptions,
+    tcp::TcpOptions,
 };
 use serde::{Deserialize, Serialize};
 

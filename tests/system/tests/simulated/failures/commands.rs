@@ -4,7 +4,7 @@ use quorate::{
     Consistency, LeadershipChange,
     admin::ReplicaRole,
     internals::{RawClient, Verdict},
-    transport::tcp::TcpOptions,
+    tcp::TcpOptions,
 };
 use quorate_simulator::os::{self, file_system};
 

@@ -8,7 +8,7 @@ use std::{
     },
 };
 
-use quorate::{Client, ServerBuilder, logging::Level, transport::tcp::Secret};
+use quorate::{Client, ServerBuilder, logging::Level, tcp::Secret};
 use quorate_simulator::os::{Link, net::TcpStream};
 
 use super::await_health;

@@ -11,10 +11,8 @@ use quorate::{
     consensus::{Config, EntryId, MemStorage, WriteSnapshotFn},
     metrics::{Encoder, Histogram, MetricSource},
     node::{BoxError, Handle, Node, Options, StateMachine},
-    transport::{
-        MemNetwork, Transport,
-        tcp::{Identity, TcpOptions, TcpTransport},
-    },
+    tcp::{Identity, TcpOptions, TcpTransport},
+    transport::{MemNetwork, Transport},
 };
 
 use self::page::Page;

@@ -5,7 +5,7 @@ use std::{error::Error, io, iter};
 use quorate::{
     log::OpenError,
     server::ServerError,
-    transport::tcp::{TcpError, TcpOptions},
+    tcp::{TcpError, TcpOptions},
 };
 
 use super::*;

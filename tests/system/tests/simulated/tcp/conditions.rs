@@ -2,7 +2,7 @@
 
 use std::net::Shutdown;
 
-use quorate::transport::tcp::TcpTransport;
+use quorate::tcp::TcpTransport;
 
 use super::*;
 

@@ -2,7 +2,7 @@
 
 use std::{io::Write as _, net::Shutdown, path::Path};
 
-use quorate::transport::tcp::{Identity, TcpError, TcpTransport};
+use quorate::tcp::{Identity, TcpError, TcpTransport};
 use quorate_simulator::os::file_system;
 
 use super::*;

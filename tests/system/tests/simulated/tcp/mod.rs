@@ -19,7 +19,7 @@ use std::{net::IpAddr, time::Duration};
 
 use quorate::{
     GroupId, NodeId,
-    transport::tcp::{ConnectionRefusal, Secret, TcpOptions},
+    tcp::{ConnectionRefusal, Secret, TcpOptions},
 };
 use quorate_simulator::os::{Link, Machine, Process, net::TcpListener};
 

@@ -1,0 +1,182 @@
+//! The handshake between nodes: both sides introduce themselves and check each other before they send
+//! anything else.
+//!
+//! The caller sends its hello first, and the other side answers with its own. Each side closes the connection
+//! if it does not accept the other. The side that answers also checks clients here.
+
+use std::{
+    io,
+    sync::{Arc, atomic::Ordering},
+};
+
+use super::{
+    connect_error::ConnectError,
+    connection::Connection,
+    hello::{ACCEPTED, CLIENT, Caller, Hello, Identity, Purpose, wrong_protocol},
+    pacer::Pacer,
+    role::Role,
+    state::Shared,
+    statistics::ConnectionRefusal,
+};
+use crate::consensus::NodeId;
+
+/// Exchanges hellos as the caller of the node `expected`. Returns its answer.
+pub(super) fn initiate(
+    shared: &Shared,
+    connection: &mut Connection,
+    expected: NodeId,
+    purpose: Purpose,
+) -> Result<Hello, ConnectError> {
+    send_hello(shared, connection, purpose.code(), expected)?;
+    let answer = Hello::read(&mut connection.reading)?;
+    // A server without a node has no identity to check, and a successor belongs to another cluster in any
+    // case.
+    if answer.own.node == NodeId(0) || answer.code == ConnectionRefusal::Predecessor.code() {
+        return Err(ConnectError::refused_by_peer(answer.code));
+    }
+    // Check the identity before the code, because a wrong identity explains more than the reason for a
+    // refusal.
+    check_cluster(answer.own.cluster, shared.identity.cluster)?;
+    if answer.own.node != expected {
+        return Err(ConnectError::other_node(Some(answer.own.node), expected));
+    }
+    connection.reading.codec.check_identity(&answer.own)?;
+    shared.incarnations.check(expected, answer.own.incarnation, true)?;
+    shared.duplicates.check(expected, answer.boot_id)?;
+    if answer.code == ACCEPTED { Ok(answer) } else { Err(ConnectError::refused_by_peer(answer.code)) }
+}
+
+/// Exchanges hellos with a caller. Returns `None` if it is a client.
+pub(super) fn respond(
+    shared: &Arc<Shared>,
+    connection: &mut Connection,
+) -> Result<Option<Caller>, ConnectError> {
+    let call = Hello::read(&mut connection.reading).inspect_err(|error| {
+        // A node with another protection or version can read enough of this answer to report the reason.
+        if let reason @ (ConnectionRefusal::SecurityMode | ConnectionRefusal::Version) = error.refusal() {
+            let _told = send_hello(shared, connection, reason.code(), NodeId(0));
+        }
+    })?;
+    let checked = if call.code == CLIENT {
+        if call.own.node != NodeId(0) && connection.reading.codec.role() == Role::Server {
+            connection.writing.pacer = Some(Box::new(Pacer::new(shared, call.own.node)));
+        }
+        check_client(shared, call.own.cluster).map(|()| None)
+    } else {
+        check_node(shared, connection, &call).map(Some)
+    };
+    let code = checked.as_ref().map_or_else(|error| error.refusal().code(), |_| ACCEPTED);
+    let sent = send_hello(shared, connection, code, call.own.node);
+    // Report the reason for the refusal before an error of sending it. The caller may already have closed the
+    // connection.
+    let caller = checked?;
+    sent?;
+    Ok(caller)
+}
+
+fn check_node(shared: &Shared, connection: &Connection, call: &Hello) -> Result<Caller, ConnectError> {
+    let Identity { cluster, node, incarnation } = call.own;
+    let own = shared.identity;
+    // This comes first, because even a refused node has an effect: its call keeps a new server from creating
+    // a cluster.
+    connection.reading.codec.check_identity(&call.own)?;
+    if own.node == NodeId(0) {
+        if cluster != 0 {
+            shared.claimed_by.store(cluster, Ordering::Relaxed);
+        }
+        return Err(not_ready());
+    }
+    if shared.predecessors.read().contains(&cluster) {
+        return Err(ConnectionRefusal::Predecessor.error(format!(
+            "{node} belongs to the old cluster, whose state this one has taken over: stop it, put its directory aside, \
+             and start it with `join` and an empty one"
+        )));
+    }
+    check_cluster(cluster, own.cluster)?;
+    if call.other != own.node {
+        return Err(ConnectError::Misdirected(call.other));
+    }
+    if node == own.node || node == NodeId(0) {
+        return Err(ConnectError::other_node(Some(node), call.other));
+    }
+    if shared.removed.read().contains(&node) {
+        let message = format!("{node} was removed from the cluster, so this node refuses it: stop {node}");
+        return Err(ConnectionRefusal::Removed.error(message));
+    }
+    let is_peer = shared.peer(node).is_some();
+    shared.incarnations.check(node, incarnation, is_peer)?;
+    if is_peer {
+        // Also close the connections of the process that was accepted before the other one called.
+        shared.duplicates.check(node, call.boot_id).inspect_err(|_| shared.incoming.close_of(node))?;
+    }
+    let purpose = Purpose::of(call.code).ok_or_else(wrong_protocol)?;
+    Ok(Caller { node, purpose, is_peer })
+}
+
+/// Checks a client that expects the cluster `theirs`, or any cluster if that is 0.
+fn check_client(shared: &Shared, theirs: u64) -> Result<(), ConnectError> {
+    let acceptor = shared.client_acceptor().ok_or_else(not_ready)?;
+    let ours = shared.identity.cluster;
+    // Ask this first. The predecessors could become complete after they were searched.
+    let knows_predecessors = acceptor.knows_predecessors();
+    if theirs == 0 || ours == 0 || shared.predecessors.read().contains(&theirs) {
+        return Ok(());
+    }
+    // A server that is still starting may accept this client a moment later.
+    check_cluster(theirs, ours).map_err(|error| if knows_predecessors { error } else { not_ready() })
+}
+
+fn check_cluster(theirs: u64, ours: u64) -> Result<(), ConnectError> {
+    if theirs == ours {
+        return Ok(());
+    }
+    Err(ConnectionRefusal::Cluster.error(format!(
+        "it belongs to cluster {theirs:016x}, and this node to cluster {ours:016x}: correct the address or the \
+         cluster's id"
+    )))
+}
+
+fn not_ready() -> ConnectError {
+    ConnectionRefusal::NotReady.error("this server is still starting, or does not belong to a cluster yet")
+}
+
+fn send_hello(shared: &Shared, connection: &mut Connection, code: u8, other: NodeId) -> io::Result<()> {
+    let max_message_bytes = shared.options.max_message_bytes;
+    let idle = shared.options.timeout;
+    let hello = Hello { code, own: shared.identity, other, max_message_bytes, idle, boot_id: shared.boot_id };
+    connection.writing.send(&hello.to_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::incarnations::Incarnations;
+
+    #[test]
+    fn incarnation_mismatch_gives_recovery_advice_on_both_sides() {
+        let incarnations = Incarnations::open(None).unwrap();
+        incarnations.check(NodeId(2), 7, true).unwrap();
+        let refused = incarnations.check(NodeId(2), 9, true).unwrap_err();
+        let told = ConnectError::refused_by_peer(refused.refusal().code());
+        for message in [refused.to_string(), told.to_string()] {
+            assert!(
+                message.to_lowercase().contains("remove it from the cluster, and add it under a new id"),
+                "{message}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_refusal_prints_the_ids_of_clusters_like_the_status() {
+        let message = check_cluster(0xc0_ffee, u64::MAX).unwrap_err().to_string();
+        assert!(message.contains("0000000000c0ffee") && message.contains("ffffffffffffffff"), "{message}");
+    }
+
+    #[test]
+    fn refusal_codes_round_trip_and_others_decode_as_unknown() {
+        for reason in ConnectionRefusal::ALL {
+            assert_eq!(ConnectionRefusal::of(reason.code()), *reason);
+        }
+        assert_eq!(ConnectionRefusal::of(200), ConnectionRefusal::Unknown);
+    }
+}

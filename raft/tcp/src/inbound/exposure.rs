@@ -1,0 +1,60 @@
+//! Checks who can reach a transport, and whether that is dangerous.
+
+use std::net::SocketAddr;
+
+use slog::{Logger, warn};
+
+use crate::{error::TcpError, options::TcpOptions};
+
+/// Returns an error if unauthorized callers could reach the transport and pretend to be nodes, unless the
+/// options allow it. Warns about settings that are allowed but dangerous.
+pub(crate) fn check(listen: &[SocketAddr], options: &TcpOptions, logger: &Logger) -> Result<(), TcpError> {
+    if let Some(path) = options.secret.as_ref().and_then(|secret| secret.readable_by_others()) {
+        warn!(
+            logger,
+            "other users of this machine can read the cluster's secret: run `chmod 600 {}`",
+            path.display()
+        );
+    }
+    let is_local = |address: &&SocketAddr| address.ip().to_canonical().is_loopback();
+    let Some(exposed) = listen.iter().find(|address| !is_local(address)) else { return Ok(()) };
+    if options.credential_status().is_some() {
+        return Ok(());
+    }
+    if !options.insecure {
+        return Err(TcpError::Unprotected(*exposed));
+    }
+    warn!(
+        logger,
+        "everybody who can reach {exposed} can read and change all data, because neither a secret nor TLS is set \
+         up: make sure that only the servers and clients of this cluster can reach it"
+    );
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use slog::{Discard, o};
+
+    use super::*;
+    use crate::Secret;
+
+    fn is_allowed(address: &str, options: &TcpOptions) -> bool {
+        let logger = Logger::root(Discard, o!());
+        check(&["127.0.0.1:7000".parse().unwrap(), address.parse().unwrap()], options, &logger).is_ok()
+    }
+
+    #[test]
+    fn without_protection_a_transport_listens_on_loopback_only() {
+        let secret = Secret::from_bytes("0123456789abcdef").unwrap();
+        let secured = TcpOptions { secret: Some(secret), ..TcpOptions::default() };
+        let insecure = TcpOptions { insecure: true, ..TcpOptions::default() };
+        let local = ["127.0.0.1:1", "127.9.9.9:1", "[::1]:1", "[::ffff:127.0.0.1]:1"];
+        let exposed =
+            ["0.0.0.0:1", "[::]:1", "10.0.0.1:1", "192.168.1.1:1", "[fe80::1]:1", "[::ffff:10.0.0.1]:1"];
+        for address in local.iter().chain(&exposed) {
+            assert_eq!(is_allowed(address, &TcpOptions::default()), local.contains(address), "{address}");
+            assert!(is_allowed(address, &secured) && is_allowed(address, &insecure), "{address}");
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! Receives a snapshot, which has its own connection.
+//!
+//! The received data is kept when the connection breaks. At the beginning of the next connection, the
+//! receiver sends the size and the checksum of the data that it has. If the sender's data begins with the
+//! same bytes, it continues from there. Otherwise, it starts from the beginning.
+
+use std::io;
+
+use bytes::{Buf as _, Bytes};
+use slog::info;
+
+use super::caller::{AcceptedCaller, ReceiveError};
+use crate::{
+    connection::{Connection, WriteHalf},
+    consensus::{Envelope, Message, wire},
+    frame::{Frame, FrameError, FrameReader, Kind},
+    group::GroupId,
+    snapshot::{
+        partial::{SnapshotId, SnapshotTransfer},
+        spool::Spool,
+    },
+    state::Shared,
+    statistics::add,
+};
+
+/// Receives one snapshot, or the missing part of it, delivers it to the node, and acknowledges it.
+pub(crate) fn receive(
+    shared: &Shared,
+    caller: &AcceptedCaller,
+    connection: Connection,
+) -> Result<(), ReceiveError> {
+    let Connection { reading, writing } = connection.blocking(shared.options.timeout)?;
+    let socket = reading.socket().clone();
+    let frames = FrameReader::new(reading, shared.options.max_message_bytes);
+    let mut conversation = SnapshotConnection { shared, caller, frames, writing };
+    let (group, mut envelope, id) = conversation.head()?;
+    let slot = shared.partial_snapshots.enter(group, &socket);
+    let mut unfinished = slot.lock();
+    let mut spool = match unfinished.take().filter(|arrival| arrival.id == id) {
+        Some(arrival) => arrival.spool,
+        None => conversation.begin(id.size)?,
+    };
+    if let Err(error) = conversation.receive_chunks(id.size, &mut spool) {
+        // This is an error of the connection, so the data that was received before is still valid.
+        if matches!(error, ReceiveError::Frame(FrameError::Broken(_) | FrameError::Damaged)) {
+            let sender = caller.node;
+            let arrived = spool.arrived().bytes;
+            info!(shared.logger, "a snapshot from {sender} was interrupted after {arrived} of {} bytes, and will \
+                continue when {sender} connects again", id.size; "peer" => %sender);
+            *unfinished = Some(SnapshotTransfer::new(id, spool));
+        }
+        return Err(error);
+    }
+    drop(unfinished);
+    if let Message::SnapshotRequest { snapshot } = &mut envelope.message {
+        snapshot.data = spool.finish().map_err(ReceiveError::Spool)?;
+    }
+    if !shared.deliver(group, envelope) {
+        // The sender must not take it for delivered.
+        return Ok(());
+    }
+    if let Some(peer) = caller.peer(shared) {
+        add(&peer.counters.snapshots_received, 1);
+    }
+    Ok(conversation.writing.send_frame(Kind::SnapshotReceived, &[])?)
+}
+
+/// The receiver's side of the connection.
+struct SnapshotConnection<'a> {
+    shared: &'a Shared,
+    caller: &'a AcceptedCaller,
+    frames: FrameReader,
+    writing: WriteHalf,
+}
+
+impl SnapshotConnection<'_> {
+    fn next(&mut self) -> Result<Frame, ReceiveError> {
+        let frame = self.frames.read_next()?;
+        self.caller.count_bytes(self.shared, frame.body.len());
+        Ok(frame)
+    }
+
+    /// Reads the group, the message without the snapshot's data, and the identity of the snapshot.
+    fn head(&mut self) -> Result<(GroupId, Envelope, SnapshotId), ReceiveError> {
+        let mut frame = self.next()?;
+        let kind = frame.kind;
+        let misplaced = || ReceiveError::from(FrameError::Misplaced(kind));
+        let group = match frame.body.try_get_u32() {
+            Ok(group) if kind == Kind::SnapshotHead => GroupId(group),
+            _ => return Err(misplaced()),
+        };
+        let size = frame.body.try_get_u64().map_err(|_short| misplaced())?;
+        let envelope = self.caller.checked(self.shared, group, wire::decode(frame.body)?)?;
+        let Message::SnapshotRequest { snapshot } = &envelope.message else { return Err(misplaced()) };
+        let id = SnapshotId { sender: self.caller.node, last: snapshot.last, size };
+        Ok((group, envelope, id))
+    }
+
+    /// Starts to receive a new snapshot. Refuses it if it is too large.
+    fn begin(&mut self, size: u64) -> Result<Spool, ReceiveError> {
+        let max = self.shared.options.max_snapshot_bytes;
+        if size > max {
+            self.writing.send_frame(Kind::SnapshotRefused, &[])?;
+            return Err(ReceiveError::SnapshotTooLarge { bytes: size, max });
+        }
+        self.shared.spools.spool(size).map_err(ReceiveError::Spool)
+    }
+
+    /// Receives the missing part of `size` bytes. Acknowledges each piece, so that the sender can measure the
+    /// link.
+    fn receive_chunks(&mut self, size: u64, spool: &mut Spool) -> Result<(), ReceiveError> {
+        self.acknowledge(spool)?;
+        loop {
+            let Frame { kind, body } = self.next()?;
+            if kind == Kind::SnapshotChunk {
+                self.take_chunk(size, spool, body)?;
+                self.acknowledge(spool)?;
+            } else if kind == Kind::SnapshotEnd && spool.arrived().bytes == size {
+                let is_valid = *body == spool.arrived().checksum.to_be_bytes();
+                return if is_valid { Ok(()) } else { Err(ReceiveError::SnapshotDamaged) };
+            } else if kind != Kind::Ping {
+                // The sender uses pings to show that it is still reading the data.
+                return Err(FrameError::Misplaced(kind).into());
+            }
+        }
+    }
+
+    /// Adds a piece. It must begin at the end of the received data, or at the first byte.
+    fn take_chunk(&self, size: u64, spool: &mut Spool, mut chunk: Bytes) -> Result<(), ReceiveError> {
+        let misplaced = || ReceiveError::from(FrameError::Misplaced(Kind::SnapshotChunk));
+        let position = chunk.try_get_u64().map_err(|_short| misplaced())?;
+        if position == 0 && spool.arrived().bytes > 0 {
+            // The sender has different data, so start again.
+            *spool = self.shared.spools.spool(size).map_err(ReceiveError::Spool)?;
+        }
+        let arrived = spool.arrived().bytes;
+        let left = size - arrived;
+        if position != arrived || chunk.is_empty() || chunk.len() as u64 > left {
+            return Err(misplaced());
+        }
+        spool.push(&chunk).map_err(ReceiveError::Spool)
+    }
+
+    fn acknowledge(&mut self, spool: &Spool) -> io::Result<()> {
+        self.writing.send_frame(Kind::SnapshotWanted, &spool.arrived().encode())
+    }
+}

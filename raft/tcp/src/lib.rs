@@ -1,0 +1,500 @@
+//! A transport over TCP, with one connection from each node to each other node, and threads. Start with
+//! [`TcpTransport`].
+//!
+//! # How it works
+//!
+//! - Connections are used in one direction. Each node opens a connection to each peer to send messages, and
+//!   receives messages on the connections that its peers open. So the nodes never have to choose between two
+//!   connections, and a node that can only connect, or only accept connections, still works in one direction.
+//!   The other direction of a connection only carries the answer to the hello and the answers to pings.
+//! - Both sides check the version of the protocol, the cluster, the node, and the incarnation of its storage
+//!   ([`Identity`]). If a node comes back with an empty disk under its old id, all peers that have met it
+//!   before refuse it. They remember it across their own restarts in the file [`TcpOptions::incarnations`]. A
+//!   peer that has never been connected to the node cannot notice the loss, so give a node with an empty disk
+//!   a new id in any case.
+//! - Each process chooses a random number when it starts, and sends it in its hellos. If two processes
+//!   alternately connect with the id and the storage of the same node, somebody has started a copy of its
+//!   data directory. This is dangerous, because together they could vote twice. All peers then log an error,
+//!   and accept neither process until one of them is stopped.
+//! - The length of a frame is checked before memory is allocated for it, and a checksum protects its
+//!   contents. An unknown caller can use one connection and a few kilobytes, for at most
+//!   [`TcpOptions::timeout`].
+//! - A main loop writes small messages directly if the connection accepts them without blocking. One thread
+//!   writes the rest for all peers, and reads all that arrives.
+//! - The queue of each peer is limited. When it is full, the oldest messages are dropped. If a peer cannot be
+//!   reached, its queue is emptied after each attempt to connect. Votes, heartbeats and answers overtake the
+//!   entries that wait.
+//! - If a peer's connection to this node has ended, and this node cannot connect to the peer either, the peer
+//!   is [reported as down](quorate_node::Handle::report_down) to all groups. When a process ends, both happen within
+//!   a round trip.
+//! - A snapshot is sent on a separate connection, so that heartbeats do not have to wait for it. The receiver
+//!   acknowledges each piece. A transfer may take as long as it needs, and only ends if no data arrives. If
+//!   the connection breaks, the next one continues where it stopped.
+//! - The names of all threads begin with the node's: `n1-listen` accepts connections, and `n1-poller` serves
+//!   them. Other threads exist only for a while: `n1-dial-n2` connects to n2, `n1-snap-n2` sends it
+//!   snapshots, and `n1-caller` shakes hands with a caller or receives its snapshot. Failed operations are
+//!   repeated with exponential backoff.
+//!
+//! # Access control
+//!
+//! - With a secret, all processes that know the cluster's secret can be nodes: [`TcpOptions::secret`]. This
+//!   is the simple way.
+//! - With TLS, a process needs a certificate of the cluster's certificate authority, and can only be the node
+//!   that the certificate names: `TcpOptions::tls`, with the feature `tls`.
+//! - Without either, **everybody who can reach the address can pretend to be any node**, and then read all
+//!   messages, vote, and add entries. In this case, the transport listens only on loopback addresses, unless
+//!   [`TcpOptions::insecure`] is set. Checksums detect accidental changes, but not attacks.
+//!
+//! The guide's page on security (`docs/guide/security.md`) explains what each of them protects against.
+//!
+//! `docs/wire-format.md` specifies the protocol.
+//!
+//! # A cluster of three
+//! ```
+//! use std::io::Read;
+//!
+//! use bytes::Bytes;
+//! use quorate_log::{DiskLog, DiskOptions};
+//! use quorate_node::{
+//!     GroupId, Node, Options, BoxError, StateMachine,
+//!     consensus::{Config, EntryId, Membership, NodeId, WriteSnapshotFn},
+//! };
+//! use quorate_tcp::{Identity, TcpOptions, TcpTransport};
+//! use slog::{Discard, Logger, o};
+//!
+//! /// Counts commands.
+//! struct Count(u64);
+//!
+//! impl StateMachine for Count {
+//!     type Response = u64;
+//!     type Query = ();
+//!     type Answer = u64;
+//!     fn apply(&mut self, _id: EntryId, _command: &Bytes) -> Result<u64, BoxError> {
+//!         self.0 += 1;
+//!         Ok(self.0)
+//!     }
+//!     fn query(&self, (): ()) -> u64 {
+//!         self.0
+//!     }
+//!     fn snapshot(&self) -> WriteSnapshotFn {
+//!         let count = self.0;
+//!         Box::new(move |output| output.write_all(&count.to_be_bytes()))
+//!     }
+//!     fn restore(&mut self, _last: EntryId, snapshot: &mut dyn Read) -> Result<(), BoxError> {
+//!         let mut count = [0; 8];
+//!         snapshot.read_exact(&mut count)?;
+//!         self.0 = u64::from_be_bytes(count);
+//!         Ok(())
+//!     }
+//! }
+//!
+//! # fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! let logger = Logger::root(Discard, o!());
+//! let voters = [1, 2, 3].map(NodeId);
+//! # let data = tempfile::tempdir()?;
+//! # let data = data.path();
+//! let mut storages = Vec::new();
+//! let mut transports = Vec::new();
+//! for node in voters {
+//!     let directory = data.join(node.to_string());
+//!     let initial = Membership::of_voters(voters);
+//!     let log = DiskLog::open(directory.join("log"), DiskOptions::default(), logger.clone())?;
+//!     let storage = log.group(GroupId::DEFAULT, node, initial)?;
+//!     let identity = Identity { cluster: 7, node, incarnation: storage.incarnation() };
+//!     let options = TcpOptions { incarnations: Some(directory.join("incarnations")), ..TcpOptions::default() };
+//!     // Port 0 means any free port. A real node needs a port that its peers know.
+//!     transports.push(TcpTransport::bind("127.0.0.1:0", identity, options, logger.clone())?);
+//!     storages.push(storage);
+//! }
+//! let mut nodes = Vec::new();
+//! for ((node, storage), transport) in voters.into_iter().zip(storages).zip(&transports) {
+//!     for (peer, other) in voters.into_iter().zip(&transports) {
+//!         transport.set_peer(peer, other.local_address().to_string());
+//!     }
+//!     let config = Config::with_random_seed(node);
+//!     let sender = transport.sender();
+//!     let started = Node::start(config, Options::default(), Count(0), storage, sender, logger.clone())?;
+//!     transport.attach(started.handle());
+//!     nodes.push(started);
+//! }
+//! # Ok(())
+//! # }
+//! ```
+
+#![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
+
+#[cfg(not(unix))]
+compile_error!("quorate-tcp runs on Unix systems only.");
+
+mod client;
+mod connect_error;
+mod connection;
+mod deadline;
+mod dial;
+mod error;
+mod flow_control;
+mod frame;
+mod handshake;
+mod hello;
+mod inbound;
+#[doc(hidden)]
+pub mod internals;
+mod metrics;
+mod options;
+mod outbound;
+mod pacer;
+mod peer;
+mod poller;
+mod role;
+mod security;
+mod sender;
+mod snapshot;
+mod sockets;
+mod state;
+mod statistics;
+mod threads;
+
+use std::{
+    fmt,
+    net::{SocketAddr, ToSocketAddrs},
+    sync::{Arc, atomic::AtomicU64},
+    time::Duration,
+};
+
+use quorate_env::{self as env, group, health, logging, overrides, util};
+use quorate_node::{
+    consensus,
+    transport::{
+        Inbox,
+        heartbeat::{HeartbeatInbox, HeartbeatTransport, ServerHeartbeat},
+    },
+};
+use slog::{Logger, info, o, warn};
+
+#[cfg(feature = "tls")]
+pub use self::security::tls::{Tls, TlsError};
+use self::{
+    deadline::Deadline,
+    peer::queue::Queued,
+    snapshot::{partial::PartialSnapshots, spool::Spools},
+    sockets::Sockets,
+    state::{Shared, duplicate_nodes::DuplicateDetector, inboxes::Inboxes, incarnations::Incarnations},
+    statistics::Counters,
+    threads::Threads,
+};
+pub use self::{
+    error::TcpError,
+    hello::Identity,
+    metrics::TcpMetrics,
+    options::{TcpOptions, TcpOptionsError},
+    role::Role,
+    security::secret::{Secret, SecretError},
+    sender::TcpSender,
+    statistics::ConnectionRefusal,
+};
+
+use self::{
+    consensus::NodeId,
+    env::{max_descriptors, random_u64, sync::RwLock},
+    group::GroupId,
+    health::Conditions,
+    util::codec,
+};
+
+/// The TCP transport of a server. It accepts connections from its peers and connects to them. Clones refer to
+/// the same transport. Its threads end when the last clone is dropped, or when [`stop`](Self::stop) is
+/// called.
+#[derive(Clone)]
+pub struct TcpTransport {
+    running: Arc<Running>,
+}
+
+/// Stops the threads when it is dropped.
+struct Running(Arc<Shared>);
+
+impl TcpTransport {
+    /// Creates a transport that listens on `listen`. It does not connect to any peer yet. Without a
+    /// [secret](TcpOptions::secret) and without TLS, it only listens on addresses that other machines cannot
+    /// reach, unless [`TcpOptions::insecure`] is set. It needs a file for [`TcpOptions::incarnations`].
+    ///
+    /// # Errors
+    /// Returns a [`TcpError`] if the transport cannot be started. No thread is left running then.
+    pub fn bind(
+        listen: impl ToSocketAddrs,
+        identity: Identity,
+        options: TcpOptions,
+        logger: Logger,
+    ) -> Result<Self, TcpError> {
+        if identity.node == NodeId(0) {
+            return Err(TcpError::Identity);
+        }
+        if options.incarnations.is_none() && !options.overrides.incarnations_in_memory {
+            return Err(TcpError::NoIncarnationsFile);
+        }
+        let bound = Self::start(listen, identity, options, &Conditions::new(logging::non_blocking(logger)));
+        logging::flush();
+        bound
+    }
+
+    fn start(
+        listen: impl ToSocketAddrs,
+        identity: Identity,
+        options: TcpOptions,
+        conditions: &Conditions,
+    ) -> Result<Self, TcpError> {
+        options.validate()?;
+        let logger = conditions.logger().new(o!("node" => identity.node.to_string()));
+        let mut options = fit_to_descriptors(options, &logger);
+        #[allow(clippy::disallowed_methods, reason = "simulations use IP addresses, which need no lookup")]
+        let listen: Vec<SocketAddr> = listen.to_socket_addrs().map_err(TcpError::Listen)?.collect();
+        inbound::exposure::check(&listen, &options, &logger)?;
+        let incarnations = Incarnations::open(options.incarnations.clone())?;
+        let spools = options.snapshot_directory.clone();
+        let spools = Spools::open(spools).map_err(|cause| TcpError::SnapshotDirectory {
+            path: options.snapshot_directory.clone().unwrap_or_default(),
+            cause,
+        })?;
+        let (poller, poller_thread) = poller::create().map_err(TcpError::Thread)?;
+        let listener = inbound::listener::bind(&listen).map_err(TcpError::Listen)?;
+        let local_address = listener.local_addr().map_err(TcpError::Listen)?;
+        if let Some(address) = options.address.as_mut().filter(|address| address.ends_with(":0")) {
+            *address = local_address.to_string();
+        }
+        let shared = Arc::new(Shared {
+            identity,
+            local_address,
+            peers: RwLock::default(),
+            inboxes: Inboxes::default(),
+            client_acceptor: RwLock::default(),
+            heartbeat_inbox: RwLock::default(),
+            incarnations,
+            boot_id: random_u64(),
+            duplicates: DuplicateDetector::new(
+                options.overrides.max_backoff.max(options.setup_timeout()).saturating_mul(4),
+            ),
+            removed: RwLock::default(),
+            known_peers: RwLock::default(),
+            predecessors: RwLock::default(),
+            claimed_by: AtomicU64::new(0),
+            unauthenticated: Sockets::new(),
+            incoming: Sockets::new(),
+            spools,
+            partial_snapshots: PartialSnapshots::default(),
+            counters: Counters::default(),
+            conditions: conditions.with_logger(logger.clone()),
+            threads: Arc::new(Threads::new(logger.clone())),
+            poller,
+            options,
+            logger,
+        });
+        let running = Arc::new(Running(Arc::clone(&shared)));
+        let own = Arc::clone(&shared);
+        shared
+            .threads
+            .spawn(shared.thread_name("poller"), move || poller_thread.run(&own))
+            .map_err(TcpError::Thread)?;
+        let own = Arc::clone(&shared);
+        let name = shared.thread_name("listen");
+        let backoff = shared.backoff(0);
+        let listen = move || inbound::listener::run(&own, &listener);
+        shared.threads.supervise(name, backoff, listen).map_err(TcpError::Thread)?;
+
+        inbound::credentials::watch(&running.0).map_err(TcpError::Thread)?;
+        if identity.node != NodeId(0) {
+            info!(running.0.logger, "listening at {local_address}");
+        }
+        Ok(Self { running })
+    }
+
+    /// Returns the address on which the transport listens, including the port if the system has chosen it.
+    #[must_use]
+    pub fn local_address(&self) -> SocketAddr {
+        self.running.0.local_address
+    }
+
+    /// Sets the address of `node`, as `host:port`. The name is resolved again for each attempt to connect.
+    /// Replaces the node's earlier address. Does nothing if `node` is this node.
+    ///
+    /// If the node cannot be reached there, the transport also tries the address that the node has last
+    /// announced itself ([`TcpOptions::address`]).
+    pub fn set_peer(&self, node: NodeId, address: impl Into<String>) {
+        self.running.0.removed.write().remove(&node);
+        self.running.0.set_peer(node, address.into());
+    }
+
+    /// Removes a peer: closes the connections to it and drops messages for it. The node can still connect and
+    /// send messages, because it may not know yet that it was removed from the cluster. If it announces its
+    /// [address](TcpOptions::address), it even becomes a peer again. Use [`refuse_peer`](Self::refuse_peer)
+    /// to prevent both.
+    pub fn remove_peer(&self, node: NodeId) {
+        self.running.0.remove_peer(node);
+    }
+
+    /// Removes a peer like [`remove_peer`](Self::remove_peer), and refuses its connections until
+    /// [`set_peer`](Self::set_peer) is called for it again. Use this for a node that was removed from the
+    /// cluster. Call it on all remaining nodes, and again after each of their restarts.
+    ///
+    /// With TLS, this also keeps out an attacker who has taken over the removed machine, because a node can
+    /// only be the one that its certificate names. With a secret, it does not, because everybody who knows
+    /// the secret can use the id of any node. In that case, change the secret.
+    pub fn refuse_peer(&self, node: NodeId) {
+        // Do this first. Then a connection whose handshake is in progress is either refused or closed below.
+        self.running.0.removed.write().insert(node);
+        self.remove_peer(node);
+    }
+
+    /// Declares that `cluster` has ended, and that this node's cluster has taken over its state. Nodes of
+    /// that cluster are told so when they connect. They are refused in any case, like the nodes of all other
+    /// clusters. Clients of that cluster are accepted.
+    pub fn add_predecessor(&self, cluster: u64) {
+        self.running.0.predecessors.write().insert(cluster);
+    }
+
+    /// Returns how many file descriptors are left for the clients of a server: the limit of the process
+    /// (`ulimit -n`), without the maximum that this transport and a log need.
+    pub fn free_descriptors(&self) -> usize {
+        // For the log's files, for snapshots, and for what every process has open.
+        const OTHER_DESCRIPTORS: usize = 64;
+        let max = max_descriptors().map_or(usize::MAX, |max| usize::try_from(max).unwrap_or(usize::MAX));
+        max.saturating_sub(self.running.0.options.max_descriptors()).saturating_sub(OTHER_DESCRIPTORS)
+    }
+
+    /// Returns the sender with which to start the node.
+    #[must_use]
+    pub fn sender(&self) -> TcpSender {
+        self.sender_of(GroupId::DEFAULT)
+    }
+
+    /// Returns the sender with which to start this server's replica of `group`. All groups share the
+    /// connections to other servers.
+    #[must_use]
+    pub fn sender_of(&self, group: GroupId) -> TcpSender {
+        TcpSender::new(Arc::clone(&self.running.0), group)
+    }
+
+    /// Delivers received messages to `inbox`, such as the [`Handle`](quorate_node::Handle) of a node. Messages that
+    /// arrive before this call are dropped.
+    pub fn attach(&self, inbox: impl Inbox) {
+        self.running.0.inboxes.attach(GroupId::DEFAULT, self.running.0.identity.node, Arc::new(inbox));
+    }
+
+    /// Delivers messages for `replica` of `group` to `inbox`, which replaces the group's earlier inbox.
+    ///
+    /// # Errors
+    /// [`TcpError::Replica`] unless the low 32 bits of `replica` are the id of this server. In all groups but
+    /// [`GroupId::DEFAULT`], the transport finds the server of a replica by these bits.
+    pub fn attach_group(&self, group: GroupId, replica: NodeId, inbox: impl Inbox) -> Result<(), TcpError> {
+        let server = self.running.0.identity.node;
+        if group.server_of(replica) != server {
+            return Err(TcpError::Replica { replica, server });
+        }
+        self.running.0.inboxes.attach(group, replica, Arc::new(inbox));
+        Ok(())
+    }
+
+    /// Drops messages for `group` from now on.
+    pub fn detach_group(&self, group: GroupId) {
+        self.running.0.inboxes.detach(group);
+    }
+
+    /// Returns the peers to which messages can be sent now.
+    #[must_use]
+    pub fn connected_peers(&self) -> Vec<NodeId> {
+        self.running.0.peers.read().values().filter(|peer| peer.is_connected()).map(|peer| peer.id).collect()
+    }
+
+    /// Brings the conditions of the secret or the certificates up to date, without reading their files.
+    pub fn check_credentials(&self) {
+        inbound::credentials::check(&self.running.0);
+    }
+
+    /// Returns the metrics of the transport.
+    #[must_use]
+    pub fn metrics(&self) -> TcpMetrics {
+        TcpMetrics(Arc::clone(&self.running.0))
+    }
+
+    /// Closes all connections and waits until the threads have ended, even if there are other clones. No more
+    /// messages are delivered.
+    ///
+    /// This takes about [`TcpOptions::timeout`] at most. Only a thread that is blocked in a name lookup is
+    /// left behind, and ends later.
+    pub fn stop(&self) {
+        self.running.0.stop();
+    }
+}
+
+impl Shared {
+    fn stop(&self) {
+        let was_running = self.threads.stop();
+        // Later attempts to set a peer see that the transport is stopping.
+        for peer in std::mem::take(&mut *self.peers.write()).values() {
+            peer.close();
+        }
+        self.poller.wake();
+        self.unauthenticated.close();
+        self.incoming.close();
+        self.inboxes.clear();
+        let client_acceptor = self.client_acceptor.write().take();
+        let heartbeat_inbox = self.heartbeat_inbox.write().take();
+        drop((client_acceptor, heartbeat_inbox));
+        let deadline = Deadline::after(self.options.setup_timeout().saturating_mul(2));
+        let mut left = usize::MAX;
+        while left > 0 && !deadline.has_passed() {
+            inbound::listener::wake(self.local_address);
+            left = self.threads.wait((self.options.setup_timeout() / 10).min(Duration::from_secs(1)));
+        }
+        if was_running && left > 0 {
+            warn!(self.logger, "{left} network threads have not ended in time, and will end later");
+        }
+    }
+}
+
+/// Lowers the limit of connections if this process may open too few files, and tells the operator.
+fn fit_to_descriptors(options: TcpOptions, logger: &Logger) -> TcpOptions {
+    let wanted = options.max_connections;
+    let options = options.fitted(max_descriptors());
+    if options.max_connections < wanted {
+        warn!(
+            logger,
+            "this process may open only a few files, so only {} other nodes can connect instead of {wanted} \
+             (max_connections): raise the limit (`ulimit -n`)",
+            options.max_connections
+        );
+    }
+    options
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.0.stop();
+    }
+}
+
+impl fmt::Debug for TcpTransport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let shared = &self.running.0;
+        f.debug_struct("TcpTransport")
+            .field("identity", &shared.identity)
+            .field("local_address", &shared.local_address)
+            .finish_non_exhaustive()
+    }
+}
+
+impl HeartbeatTransport for TcpTransport {
+    fn boot_id(&self) -> u64 {
+        self.running.0.boot_id
+    }
+
+    fn receive_server_heartbeats(&self, inbox: Arc<dyn HeartbeatInbox>) {
+        *self.running.0.heartbeat_inbox.write() = Some(inbox);
+    }
+
+    fn send_server_heartbeat(&self, to: NodeId, heartbeat: ServerHeartbeat) {
+        // Without a connection, the heartbeat is dropped, and the receiver will notice that one is missing.
+        if let Some(peer) = self.running.0.peer(to).filter(|peer| peer.is_connected()) {
+            self.running.0.report_lost(peer.enqueue(Queued::ServerHeartbeat(codec::encode(&heartbeat))));
+            self.running.0.send_queued(&peer);
+        }
+    }
+}

@@ -1,0 +1,274 @@
+//! The handshake and the codec of connections that are protected by a secret.
+//!
+//! The handshake is the pattern `NKpsk0` of the Noise protocol, with X25519, ChaChaPoly and BLAKE2s. The
+//! caller proves its role with the pre-shared key of that role. The other side proves that it is a server
+//! with the servers' private key. So a client can neither pose as a server, nor read the connection of
+//! another client that has the same secret.
+//!
+//! Each connection has its own keys, which depend on random numbers that both sides delete afterwards. So an
+//! attacker who gets a secret later cannot decrypt recorded connections (forward secrecy).
+//! `docs/wire-format.md` specifies the format.
+//!
+//! After the handshake, the data is sent in records, which consist of a length and one message of the Noise
+//! protocol. The number of a record is part of its encryption. So if a record is changed, left out, repeated
+//! or reordered on the way, decrypting it fails, and the connection is closed.
+
+use std::{
+    io::{self, Write as _},
+    sync::atomic::{AtomicU64, Ordering},
+};
+
+use snow::{Builder, HandshakeState, StatelessTransportState};
+
+use super::{
+    Codec,
+    secret::{Secret, SecretList},
+    secret_keys::{Key, Keys},
+};
+use crate::{
+    Role,
+    connect_error::{ConnectError, Damaged},
+    env::sync::Mutex,
+    hello::{ACCEPTED, CODE_OFFSET, LENGTH, SECRET_MAGIC, SecurityMode, first_bytes, read_first_bytes},
+    sockets::SocketWithDeadline,
+    statistics::ConnectionRefusal,
+};
+
+const NOISE: &str = "Noise_NKpsk0_25519_ChaChaPoly_BLAKE2s";
+/// The size of the header before the Noise message. It contains the magic bytes, the version, the same `code`
+/// as a hello, and the role of the caller.
+const HEADER_LENGTH: usize = 16;
+const ROLE_OFFSET: usize = 11;
+/// The size of a record's length field.
+const LENGTH_BYTES: usize = 2;
+/// The number of bytes that encryption adds to the contents of a record.
+const TAG_BYTES: usize = 16;
+/// The maximum size of the contents of a record that is sent. The protocol allows more, but the receiver can
+/// only decrypt complete records, so smaller ones arrive sooner.
+const MAX_PLAIN_BYTES: usize = 32 << 10;
+/// The maximum size of the first record that is received. Until it is decrypted, the other side could be a
+/// stranger who replays a recorded handshake.
+const MAX_FIRST_RECORD_BYTES: usize = 256;
+
+/// The codec of a connection whose two sides have proved their roles.
+pub(crate) struct NoiseCodec {
+    /// The role of the other side.
+    role: Role,
+    session: StatelessTransportState,
+    /// The number of the next record that is sent.
+    next_sent: AtomicU64,
+    incoming: Mutex<IncomingRecord>,
+}
+
+/// The next record that is received.
+#[derive(Default)]
+struct IncomingRecord {
+    number: u64,
+    /// The part that has arrived, beginning with the length field.
+    bytes: Vec<u8>,
+}
+
+impl NoiseCodec {
+    /// Performs the handshake as the caller of a server.
+    pub(crate) fn initiate(secret: &Secret, socket: &mut SocketWithDeadline) -> Result<Self, ConnectError> {
+        let list = secret.list.current();
+        let mut hello = first_bytes(SECRET_MAGIC, ACCEPTED);
+        hello[ROLE_OFFSET] = list.own.role as u8;
+        let noise = builder(&list.own.shared, &hello[..HEADER_LENGTH])?.remote_public_key(&list.own.public);
+        let mut noise = noise.and_then(Builder::build_initiator).map_err(io::Error::other)?;
+        noise.write_message(&[], &mut hello[HEADER_LENGTH..]).map_err(io::Error::other)?;
+        socket.write_all(&hello)?;
+        let answer = read_first_bytes(socket, SecurityMode::Secret)?;
+        if answer[CODE_OFFSET] != ACCEPTED {
+            return Err(ConnectError::refused_by_peer(answer[CODE_OFFSET]));
+        }
+        noise.read_message(&answer[HEADER_LENGTH..], &mut []).map_err(|_| wrong_secret())?;
+        secret.list.register(&list, &socket.socket, list.own.public)?;
+        Self::new(noise, Role::Server)
+    }
+
+    /// Performs the handshake with a caller. Its first message can be replayed, so only its hello, which is
+    /// encrypted with the keys of this connection, completes the proof.
+    pub(crate) fn respond(secret: &Secret, socket: &mut SocketWithDeadline) -> Result<Self, ConnectError> {
+        let hello = read_first_bytes(socket, SecurityMode::Secret);
+        let list = secret.list.current();
+        let (mut noise, caller) =
+            hello.and_then(|hello| check_caller(&list, &hello)).inspect_err(|error| {
+                if error.is_permanent() {
+                    // The caller speaks this protocol, but has another secret, protection or version. Tell it
+                    // which.
+                    let _told = socket.write_all(&first_bytes(SECRET_MAGIC, error.refusal().code()));
+                }
+            })?;
+        secret.list.register(&list, &socket.socket, caller.public)?;
+        let mut answer = first_bytes(SECRET_MAGIC, ACCEPTED);
+        noise.write_message(&[], &mut answer[HEADER_LENGTH..]).map_err(io::Error::other)?;
+        socket.write_all(&answer)?;
+        Self::new(noise, caller.role)
+    }
+
+    fn new(noise: HandshakeState, role: Role) -> Result<Self, ConnectError> {
+        let session = noise.into_stateless_transport_mode().map_err(io::Error::other)?;
+        Ok(Self { role, session, next_sent: AtomicU64::new(0), incoming: Mutex::default() })
+    }
+}
+
+/// Checks that the caller has the role that it names, with one of the accepted secrets. Returns the caller's
+/// keys too.
+fn check_caller(list: &SecretList, hello: &[u8; LENGTH]) -> Result<(HandshakeState, Keys), ConnectError> {
+    let (header, message) = hello.split_at(HEADER_LENGTH);
+    let role = *Role::ALL.get(usize::from(header[ROLE_OFFSET])).ok_or_else(wrong_secret)?;
+    for (private, caller) in list.all().filter_map(|keys| keys.private().zip(keys.for_role(role))) {
+        let noise = builder(&caller.shared, header)?.local_private_key(&private);
+        let mut noise = noise.and_then(Builder::build_responder).map_err(io::Error::other)?;
+        if noise.read_message(message, &mut []).is_ok() {
+            return Ok((noise, caller));
+        }
+    }
+    Err(wrong_secret())
+}
+
+fn wrong_secret() -> ConnectError {
+    ConnectionRefusal::Secret.error(
+        "it does not know this node's secret: give all servers the same one, and derive those of admins and clients \
+         from it",
+    )
+}
+
+/// Creates the handshake. The proofs fail if the two sides have not seen the same `header`.
+fn builder<'a>(key: &'a Key, header: &'a [u8]) -> io::Result<Builder<'a>> {
+    let parameters = NOISE.parse().map_err(io::Error::other)?;
+    let builder = Builder::new(parameters).prologue(header).map_err(io::Error::other)?;
+    builder.psk(0, key).map_err(io::Error::other)
+}
+
+impl Codec for NoiseCodec {
+    fn open(&self, mut raw: &[u8], plain: &mut Vec<u8>) -> io::Result<()> {
+        let mut record = self.incoming.lock();
+        while !raw.is_empty() {
+            let (piece, rest) = raw.split_at(record.missing_bytes()?.min(raw.len()));
+            record.bytes.extend_from_slice(piece);
+            raw = rest;
+            if record.missing_bytes()? == 0 {
+                let sealed = &record.bytes[LENGTH_BYTES..];
+                let start = plain.len();
+                plain.resize(start + sealed.len() - TAG_BYTES, 0);
+                if self.session.read_message(record.number, sealed, &mut plain[start..]).is_err() {
+                    // Data that could not be decrypted must never be returned.
+                    plain.truncate(start);
+                    return Err(Damaged.into());
+                }
+                record.number += 1;
+                record.bytes.clear();
+            }
+        }
+        Ok(())
+    }
+
+    fn seal(&self, plain: &[u8], raw: &mut Vec<u8>) -> io::Result<()> {
+        for contents in plain.chunks(MAX_PLAIN_BYTES) {
+            let length = u16::try_from(contents.len() + TAG_BYTES).map_err(io::Error::other)?;
+            raw.extend_from_slice(&length.to_be_bytes());
+            let start = raw.len();
+            let number = self.next_sent.fetch_add(1, Ordering::Relaxed);
+            raw.resize(start + usize::from(length), 0);
+            self.session.write_message(number, contents, &mut raw[start..]).map_err(io::Error::other)?;
+        }
+        Ok(())
+    }
+
+    fn has_incomplete_record(&self) -> bool {
+        !self.incoming.lock().bytes.is_empty()
+    }
+
+    fn role(&self) -> Role {
+        self.role
+    }
+}
+
+impl IncomingRecord {
+    /// Returns how many bytes of the length field are missing, or, after that, how many of the record.
+    fn missing_bytes(&self) -> io::Result<usize> {
+        let Some(length) = self.bytes.first_chunk() else { return Ok(LENGTH_BYTES - self.bytes.len()) };
+        let length = usize::from(u16::from_be_bytes(*length));
+        // Nodes never send an empty record.
+        if length <= TAG_BYTES || (self.number == 0 && length > MAX_FIRST_RECORD_BYTES) {
+            return Err(Damaged.into());
+        }
+        Ok(LENGTH_BYTES + length - self.bytes.len())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The size of a record with four bytes.
+    const RECORD_BYTES: usize = LENGTH_BYTES + 4 + TAG_BYTES;
+
+    /// Returns the records with these contents, and the codec of their receiver.
+    fn records(contents: &[&[u8]]) -> (Vec<u8>, NoiseCodec) {
+        let builder = || Builder::new("Noise_NN_25519_ChaChaPoly_BLAKE2s".parse().unwrap());
+        let mut one = builder().build_initiator().unwrap();
+        let mut other = builder().build_responder().unwrap();
+        let mut message = [0; 48];
+        let length = one.write_message(&[], &mut message).unwrap();
+        other.read_message(&message[..length], &mut []).unwrap();
+        let length = other.write_message(&[], &mut message).unwrap();
+        one.read_message(&message[..length], &mut []).unwrap();
+        let [sender, receiver] = [one, other].map(|noise| NoiseCodec::new(noise, Role::Server).unwrap());
+        let mut sealed = Vec::new();
+        contents.iter().for_each(|plain| sender.seal(plain, &mut sealed).unwrap());
+        (sealed, receiver)
+    }
+
+    #[test]
+    fn encrypted_data_round_trips_for_any_chunk_size() {
+        // The period is a prime number, so that no two pieces are equal.
+        let plain: Vec<u8> = (0..=250).cycle().take(100_000).collect();
+        for at_once in [1, 7, 100, MAX_PLAIN_BYTES, 1 << 20] {
+            let (sealed, receiver) = records(&[&plain[..LENGTH], &plain[LENGTH..]]);
+            let mut opened = Vec::new();
+            sealed.chunks(at_once).for_each(|piece| receiver.open(piece, &mut opened).unwrap());
+            assert!(opened == plain, "{at_once} bytes at a time");
+        }
+    }
+
+    #[test]
+    fn record_is_decrypted_only_when_it_is_complete() {
+        let ((sealed, receiver), mut opened) = (records(&[b"one ", b"two "]), Vec::new());
+        for (arrived, byte) in (1_usize..).zip(sealed) {
+            receiver.open(&[byte], &mut opened).unwrap();
+            assert_eq!(opened, b"one two "[..arrived / RECORD_BYTES * 4]);
+            assert_eq!(receiver.has_incomplete_record(), !arrived.is_multiple_of(RECORD_BYTES));
+        }
+    }
+
+    #[test]
+    fn tampered_record_is_an_error_and_yields_no_plaintext() {
+        for at in 0..3 * RECORD_BYTES {
+            let ((mut sealed, receiver), mut opened) = (records(&[b"one ", b"two ", b"six "]), Vec::new());
+            sealed[at] ^= 1;
+            // If the length has grown, the receiver notices it only when more bytes arrive.
+            sealed.extend([0; 256]);
+            assert!(receiver.open(&sealed, &mut opened).is_err(), "byte {at}");
+            assert_eq!(opened, b"one two six "[..at / RECORD_BYTES * 4], "byte {at}");
+        }
+    }
+
+    #[test]
+    fn dropped_replayed_or_reordered_records_are_refused() {
+        for order in [&[1_usize][..], &[0, 0], &[1, 0]] {
+            let (sealed, receiver) = records(&[b"one ", b"two "]);
+            let moved: Vec<u8> =
+                order.iter().flat_map(|at| &sealed[at * RECORD_BYTES..][..RECORD_BYTES]).copied().collect();
+            assert!(receiver.open(&moved, &mut Vec::new()).is_err(), "{order:?}");
+        }
+    }
+
+    #[test]
+    fn a_large_first_record_is_refused_before_its_contents_arrive() {
+        let (sealed, receiver) = records(&[&[0; MAX_FIRST_RECORD_BYTES]]);
+        assert!(receiver.open(&sealed[..LENGTH_BYTES], &mut Vec::new()).is_err());
+    }
+}

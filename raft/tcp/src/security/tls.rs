@@ -1,0 +1,336 @@
+//! The certificates for mutual TLS 1.3, with which servers, admins and clients prove their roles.
+//!
+//! Each of them has a certificate that is signed by the cluster's certificate authority. A DNS name in it
+//! gives the role, or else the node and the cluster: [`Tls::name`]. Both sides of a connection check the
+//! certificate of the other. So a process without a valid certificate learns nothing, and a process with one
+//! cannot pretend to have another name.
+
+use std::{
+    fmt, io,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
+
+use rustls::{
+    CertificateError, ClientConfig, Connection, RootCertStore, ServerConfig,
+    client::{verify_server_cert_signed_by_trust_anchor, verify_server_name},
+    crypto::ring,
+    pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject},
+    server::{ParsedCertificate, WebPkiClientVerifier, danger::ClientCertVerifier},
+    version::TLS13,
+};
+
+use super::reload::{CredentialStatus, Credentials, Expiry, Reloadable};
+use crate::{Role, consensus::NodeId};
+
+/// The default for the time before the expiry of its certificate at which a server begins to warn.
+const EXPIRY_NOTICE: Duration = Duration::from_secs(28 * 24 * 3600);
+
+/// The certificates and the key of a server, an admin or a client, and the certificate authority with which
+/// it checks others.
+///
+/// If they have come [from files](Self::from_pem_files), a server reads these again every second, and a
+/// client whenever it connects. Clones share the certificates, so they change for all of them.
+#[derive(Clone)]
+pub struct Tls {
+    pub(super) certificates: Arc<Reloadable<Certificates>>,
+    /// Whether each certificate names its node. Otherwise, they all have the name of a server.
+    pub(super) names_nodes: bool,
+    expiry_notice: Duration,
+}
+
+/// The contents of the three PEM files.
+pub(super) struct Certificates {
+    /// The configuration for outgoing connections.
+    pub(super) client: Arc<ClientConfig>,
+    /// The configuration for incoming connections.
+    pub(super) server: Arc<ServerConfig>,
+    roots: Arc<RootCertStore>,
+    verifier: Arc<dyn ClientCertVerifier>,
+    role: Role,
+    /// The earliest end of validity in the own chain, as the time since 1970.
+    expires_at: Duration,
+    /// Why a server with the same authority would have refused the own certificate when it was read.
+    refusal: Option<rustls::Error>,
+}
+
+/// The certificates that the other side of a connection has presented.
+pub(super) struct PeerChain {
+    chain: Vec<CertificateDer<'static>>,
+    is_caller: bool,
+    /// The time of the handshake. A reload does not close a connection only because its certificate has
+    /// expired since then, because that would cut off the first server that is renewed late.
+    time: UnixTime,
+}
+
+/// Why certificates or a key cannot be used.
+#[derive(thiserror::Error)]
+#[non_exhaustive]
+pub enum TlsError {
+    /// A file cannot be read.
+    #[error("cannot read {path}: {cause}; check the path and who may read it")]
+    Unreadable {
+        /// The file.
+        path: String,
+        /// The error of the operating system.
+        cause: io::Error,
+    },
+    /// The data is not valid PEM, or contains something else.
+    #[error("the PEM data for the {what} is not valid: {reason}")]
+    NotPem {
+        /// The expected contents.
+        what: &'static str,
+        /// A description of the problem.
+        reason: String,
+    },
+    /// The certificates and the key do not match, or have an unsupported type.
+    #[error("the certificates or the key cannot be used: {0}; issue new ones")]
+    Unusable(String),
+}
+
+quorate_consensus::debug_with_message!(TlsError: Unreadable, NotPem, Unusable);
+
+impl Tls {
+    /// The DNS name in the certificates of all servers that are started as a `Server`.
+    pub const SERVER: &str = "server.quorate";
+
+    /// The DNS name in the certificates of [admins](Role::Admin). A certificate with neither this name nor
+    /// [`SERVER`](Self::SERVER) is that of a client.
+    pub const ADMIN: &str = "admin.quorate";
+
+    /// Returns the DNS name that the certificate of a node must have, such as `node-2.cluster-7.quorate`.
+    ///
+    /// If the certificate restricts its use (extended key usage), it must allow both `serverAuth` and
+    /// `clientAuth`, because each node opens and accepts connections.
+    #[must_use]
+    pub fn name(cluster: u64, node: NodeId) -> String {
+        format!("node-{}.cluster-{cluster}.quorate", node.0)
+    }
+
+    /// Reads PEM data: the certificates of the cluster's certificate authority, the node's own certificate
+    /// with any intermediate certificates, and the node's key. While you replace the authority, pass the
+    /// certificates of both.
+    ///
+    /// # Errors
+    /// Returns a [`TlsError`] if any of the data is not valid.
+    pub fn from_pem(authority: &[u8], certificates: &[u8], key: &[u8]) -> Result<Self, TlsError> {
+        Ok(Self::new(Reloadable::new(Certificates::from_pem(authority, certificates, key)?)))
+    }
+
+    /// Does the same as [`from_pem`](Self::from_pem), with PEM files. They are [reloaded](Self::reload) when
+    /// they change.
+    ///
+    /// # Errors
+    /// Returns a [`TlsError`] if a file cannot be read or is not valid.
+    pub fn from_pem_files(
+        authority: impl AsRef<Path>,
+        certificates: impl AsRef<Path>,
+        key: impl AsRef<Path>,
+    ) -> Result<Self, TlsError> {
+        let paths = [authority.as_ref(), certificates.as_ref(), key.as_ref()].map(Path::to_owned);
+        Reloadable::from_files(paths.into()).map(Self::new)
+    }
+
+    fn new(certificates: Reloadable<Certificates>) -> Self {
+        Self { certificates: Arc::new(certificates), names_nodes: true, expiry_notice: EXPIRY_NOTICE }
+    }
+
+    /// Sets how long before the expiry of its certificate a server begins to warn. Default: 28 days. Choose
+    /// less if your certificates are renewed automatically at a later time.
+    #[must_use]
+    pub fn with_expiry_notice(self, expiry_notice: Duration) -> Self {
+        Self { expiry_notice, ..self }
+    }
+
+    /// Returns when the own certificate expires, or an intermediate one if that is earlier.
+    #[must_use]
+    pub fn expires_at(&self) -> SystemTime {
+        UNIX_EPOCH + self.certificates.current().expires_at
+    }
+
+    /// Reads the files again now, if the certificates have come from files. Open connections stay open,
+    /// unless the certificate of their other side is from an authority that is no longer trusted.
+    ///
+    /// # Errors
+    /// Returns a [`TlsError`] if the files are not valid, or if the new certificate has expired, is for
+    /// another role, or is no longer from a trusted authority. The earlier certificates then stay in use.
+    pub fn reload(&self) -> Result<(), TlsError> {
+        self.certificates.reload()
+    }
+
+    /// Like [`reload`](Self::reload), for certificates that are not in files: replaces them by those of
+    /// `other`.
+    ///
+    /// # Errors
+    /// The same as [`reload`](Self::reload).
+    pub fn renew(&self, other: &Self) -> Result<(), TlsError> {
+        self.certificates.renew(&other.certificates)
+    }
+
+    /// Expects the name [`SERVER`](Self::SERVER) in the certificates of all peers. This is for servers whose
+    /// node ids are not known when the certificates are issued.
+    #[must_use]
+    pub fn for_servers(self) -> Self {
+        Self { names_nodes: false, ..self }
+    }
+
+    /// Returns whether the own certificate needs the name [`SERVER`](Self::SERVER) to be that of a node, and
+    /// lacks it.
+    pub(crate) fn lacks_server_name(&self) -> bool {
+        !self.names_nodes && self.certificates.current().role != Role::Server
+    }
+
+    pub(crate) fn status(&self) -> CredentialStatus {
+        let expiry = Expiry { notice: self.expiry_notice, ..self.certificates.current().expiry() };
+        CredentialStatus { expiry: Some(expiry), ..self.certificates.status() }
+    }
+}
+
+impl Certificates {
+    fn from_pem(authority: &[u8], certificates: &[u8], key: &[u8]) -> Result<Self, TlsError> {
+        let mut roots = RootCertStore::empty();
+        for certificate in parse(authority, "authority's certificate")? {
+            roots.add(certificate).map_err(unusable)?;
+        }
+        let roots = Arc::new(roots);
+        let chain = parse(certificates, "node's certificate")?;
+        let key = PrivateKeyDer::from_pem_slice(key)
+            .map_err(|error| TlsError::NotPem { what: "node's key", reason: error.to_string() })?;
+
+        let provider = Arc::new(ring::default_provider());
+        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider));
+        let verifier = verifier.build().map_err(unusable)?;
+        let mut server = ServerConfig::builder_with_provider(Arc::clone(&provider))
+            .with_protocol_versions(&[&TLS13])
+            .map_err(unusable)?
+            .with_client_cert_verifier(Arc::clone(&verifier))
+            .with_single_cert(chain.clone(), key.clone_key())
+            .map_err(unusable)?;
+        // A caller that resumes a session would be accepted after its certificate has expired.
+        server.send_tls13_tickets = 0;
+        let client = ClientConfig::builder_with_provider(provider)
+            .with_protocol_versions(&[&TLS13])
+            .map_err(unusable)?
+            .with_root_certificates(Arc::clone(&roots))
+            .with_client_auth_cert(chain.clone(), key)
+            .map_err(unusable)?;
+        let expires_at = chain.iter().filter_map(|certificate| not_after(&*verifier, certificate)).min();
+        Ok(Self {
+            client: Arc::new(client),
+            server: Arc::new(server),
+            roots,
+            role: role_of(&chain),
+            expires_at: expires_at.ok_or_else(|| unusable("the certificate has no period of validity"))?,
+            refusal: verifier.verify_client_cert(&chain[0], &chain[1..], UnixTime::now()).err(),
+            verifier,
+        })
+    }
+
+    const fn expiry(&self) -> Expiry {
+        Expiry { at: self.expires_at, notice: Duration::ZERO }
+    }
+}
+
+impl Credentials for Certificates {
+    type Error = TlsError;
+    type Proof = PeerChain;
+
+    fn unreadable(path: &Path, cause: io::Error) -> TlsError {
+        TlsError::Unreadable { path: path.display().to_string(), cause }
+    }
+
+    fn parse(_paths: &[PathBuf], contents: &[Vec<u8>]) -> Result<Self, TlsError> {
+        Self::from_pem(&contents[0], &contents[1], &contents[2])
+    }
+
+    fn check_successor(&self, next: &Self) -> Result<(), TlsError> {
+        if next.role != self.role {
+            let new = next.role.name();
+            let old = self.role.name();
+            return Err(unusable(format!("the new certificate is for the role `{new}`, not `{old}`")));
+        }
+        if next.expiry().has_passed() {
+            return Err(unusable(format!("the new certificate {}", next.expiry())));
+        }
+        match (&self.refusal, &next.refusal) {
+            (None, Some(refusal)) => {
+                Err(unusable(format!("the authority does not accept the certificate ({refusal})")))
+            }
+            // The certificates of clients may come from an authority that only the servers trust.
+            _ => Ok(()),
+        }
+    }
+
+    fn accepts(&self, peer: &PeerChain) -> bool {
+        let Some((own, intermediates)) = peer.chain.split_first() else { return false };
+        if peer.is_caller {
+            return self.verifier.verify_client_cert(own, intermediates, peer.time).is_ok();
+        }
+        let algorithms = self.client.crypto_provider().signature_verification_algorithms.all;
+        ParsedCertificate::try_from(own).is_ok_and(|own| {
+            verify_server_cert_signed_by_trust_anchor(&own, &self.roots, intermediates, peer.time, algorithms)
+                .is_ok()
+        })
+    }
+
+    fn summary(&self) -> String {
+        format!(
+            "the certificate {}, and the number of trusted authorities is {}",
+            self.expiry(),
+            self.roots.len()
+        )
+    }
+}
+
+impl PeerChain {
+    pub(super) fn of(connection: &Connection) -> Self {
+        let chain = connection.peer_certificates().unwrap_or_default().to_vec();
+        Self { chain, is_caller: matches!(connection, Connection::Server(_)), time: UnixTime::now() }
+    }
+}
+
+/// Returns the role of the first certificate in a chain.
+pub(super) fn role_of(chain: &[CertificateDer<'_>]) -> Role {
+    let named = [(Tls::SERVER, Role::Server), (Tls::ADMIN, Role::Admin)];
+    named.into_iter().find(|(name, _)| has_name(chain, name)).map_or(Role::Client, |(_, role)| role)
+}
+
+/// Returns whether the first certificate in a chain is valid for this DNS name.
+pub(super) fn has_name(chain: &[CertificateDer<'_>], name: &str) -> bool {
+    let certificate = chain.first().and_then(|own| ParsedCertificate::try_from(own).ok());
+    certificate
+        .zip(ServerName::try_from(name).ok())
+        .is_some_and(|(own, name)| verify_server_name(&own, &name).is_ok())
+}
+
+/// Returns the end of a certificate's validity. rustls tells it only in the error for an expired certificate.
+/// Asking it to verify the certificate at the end of time spares the library a second parser of X.509.
+fn not_after(verifier: &dyn ClientCertVerifier, certificate: &CertificateDer<'_>) -> Option<Duration> {
+    match verifier.verify_client_cert(certificate, &[], UnixTime::since_unix_epoch(Duration::MAX)) {
+        Err(rustls::Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. })) => {
+            Some(Duration::from_secs(not_after.as_secs()))
+        }
+        _ => None,
+    }
+}
+
+fn unusable(reason: impl fmt::Display) -> TlsError {
+    TlsError::Unusable(reason.to_string())
+}
+
+fn parse(pem: &[u8], what: &'static str) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
+    let certificates = parsed.map_err(|error| TlsError::NotPem { what, reason: error.to_string() })?;
+    if certificates.is_empty() {
+        return Err(TlsError::NotPem { what, reason: "there is none in it".to_owned() });
+    }
+    Ok(certificates)
+}
+
+/// Never shows keys.
+impl fmt::Debug for Tls {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Tls").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,113 @@
+//! The handshake and the codec of connections that are protected by [TLS](super::tls).
+
+use std::{
+    io::{self, BufRead as _, Write as _},
+    sync::Arc,
+};
+
+use rustls::{ClientConnection, Connection, ServerConnection, pki_types::ServerName};
+
+use super::{
+    Codec, require_server,
+    tls::{Certificates, PeerChain, Tls, has_name, role_of},
+};
+use crate::{
+    Role, connect_error::ConnectError, consensus::NodeId, env::sync::Mutex, hello::Identity,
+    sockets::SocketWithDeadline, statistics::ConnectionRefusal,
+};
+
+/// The codec of a TLS connection.
+pub(crate) struct TlsCodec {
+    /// Whether each certificate names its node.
+    names_nodes: bool,
+    connection: Mutex<Connection>,
+}
+
+impl TlsCodec {
+    /// Performs the TLS handshake with `peer`, which must prove its identity.
+    pub(crate) fn initiate(
+        tls: &Tls,
+        socket: &mut SocketWithDeadline,
+        cluster: u64,
+        peer: NodeId,
+    ) -> io::Result<Self> {
+        let name = if tls.names_nodes { Tls::name(cluster, peer) } else { Tls::SERVER.to_owned() };
+        let name = ServerName::try_from(name).map_err(io::Error::other)?;
+        let used = tls.certificates.current();
+        let connection = ClientConnection::new(Arc::clone(&used.client), name).map_err(io::Error::other)?;
+        Self::complete(tls, &used, connection.into(), socket)
+    }
+
+    /// Performs the TLS handshake with a caller, which must have a certificate of the cluster.
+    pub(crate) fn respond(tls: &Tls, socket: &mut SocketWithDeadline) -> io::Result<Self> {
+        let used = tls.certificates.current();
+        let connection = ServerConnection::new(Arc::clone(&used.server)).map_err(io::Error::other)?;
+        Self::complete(tls, &used, connection.into(), socket)
+    }
+
+    fn complete(
+        tls: &Tls,
+        used: &Arc<Certificates>,
+        mut connection: Connection,
+        socket: &mut SocketWithDeadline,
+    ) -> io::Result<Self> {
+        while connection.is_handshaking() {
+            connection.complete_io(socket)?;
+        }
+        tls.certificates.register(used, &socket.socket, PeerChain::of(&connection))?;
+        Ok(Self { names_nodes: tls.names_nodes, connection: Mutex::new(connection) })
+    }
+}
+
+impl Codec for TlsCodec {
+    fn open(&self, mut raw: &[u8], plain: &mut Vec<u8>) -> io::Result<()> {
+        let mut connection = self.connection.lock();
+        loop {
+            // The buffer of rustls is limited, so take out the decrypted data before adding more.
+            match connection.reader().into_first_chunk() {
+                // The other side has announced the end of the connection.
+                Ok([]) => return Ok(()),
+                Ok(chunk) => {
+                    let length = chunk.len();
+                    plain.extend_from_slice(chunk);
+                    connection.reader().consume(length);
+                }
+                Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
+                Err(_) if raw.is_empty() => return Ok(()),
+                Err(_) => {
+                    connection.read_tls(&mut raw)?;
+                    let processed = connection.process_new_packets();
+                    processed.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
+                }
+            }
+        }
+    }
+
+    fn seal(&self, mut plain: &[u8], raw: &mut Vec<u8>) -> io::Result<()> {
+        let mut connection = self.connection.lock();
+        while !plain.is_empty() {
+            // The buffer of rustls is limited, so it may accept only a part.
+            let sealed = connection.writer().write(plain)?;
+            plain = &plain[sealed..];
+            while connection.wants_write() {
+                connection.write_tls(raw)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn role(&self) -> Role {
+        role_of(self.connection.lock().peer_certificates().unwrap_or_default())
+    }
+
+    fn check_identity(&self, claimed: &Identity) -> Result<(), ConnectError> {
+        if !self.names_nodes {
+            return require_server(self.role());
+        }
+        let name = Tls::name(claimed.cluster, claimed.node);
+        if has_name(self.connection.lock().peer_certificates().unwrap_or_default(), &name) {
+            return Ok(());
+        }
+        Err(ConnectionRefusal::Certificate.error(format!("its certificate is not for {claimed}")))
+    }
+}
