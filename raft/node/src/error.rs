@@ -1,7 +1,8 @@
-//! The errors of starting a node, and the reasons why a node has stopped.
+//! The errors of starting a node and of its state machine, and the reasons why a node has stopped.
 
 use std::{
     any::Any,
+    error::Error,
     fmt, io,
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
     sync::Arc,
@@ -10,10 +11,12 @@ use std::{
 
 use crate::{
     consensus::{LogIndex, NewError, NodeId, ReadyError, StorageError, UsageError},
-    node::options::OptionsError,
-    state_machine::{RestoreError, StateError, UnknownCommand},
+    options::OptionsError,
     util::panics::panic_message,
 };
+
+/// Any error of a state machine. The operator `?` converts other errors to it.
+pub type BoxError = Box<dyn Error + Send + Sync>;
 
 /// Why a node could not be started.
 #[derive(thiserror::Error)]
@@ -278,5 +281,62 @@ impl fmt::Display for Component {
             Self::Snapshot => "the snapshot task",
             Self::Loop => "the main loop",
         })
+    }
+}
+
+/// The error for a command that this version of the state machine does not know: see
+/// [`StateMachine::check`](crate::StateMachine::check).
+#[derive(thiserror::Error)]
+#[error("this version of the state machine does not know the command ({reason})")]
+pub struct UnknownCommand {
+    reason: BoxError,
+}
+
+quorate_consensus::debug_with_message!(UnknownCommand);
+
+impl UnknownCommand {
+    /// Creates the error. `reason` says why the command cannot be decoded.
+    pub fn new(reason: impl Into<BoxError>) -> Self {
+        Self { reason: reason.into() }
+    }
+
+    /// Returns why the command cannot be decoded.
+    pub fn reason(&self) -> &(dyn Error + Send + Sync) {
+        &*self.reason
+    }
+}
+
+/// An error that the state machine has returned, usually because of its disk. The data of its last commit is
+/// still there, and the log contains all later commands.
+#[derive(thiserror::Error)]
+#[error(
+    "the state machine cannot read or write its data: check that its disk has room and works, then start the \
+     node again; nothing that was acknowledged is lost ({reason})"
+)]
+pub struct StateError {
+    reason: BoxError,
+}
+
+quorate_consensus::debug_with_message!(StateError);
+
+impl StateError {
+    /// Creates the error. `reason` says what has failed.
+    pub fn new(reason: impl Into<BoxError>) -> Self {
+        Self { reason: reason.into() }
+    }
+}
+
+/// The error for a snapshot that the state machine could not restore.
+#[derive(thiserror::Error)]
+#[error("the snapshot cannot be restored: run a version that can read it ({reason})")]
+pub struct RestoreError {
+    reason: BoxError,
+}
+
+quorate_consensus::debug_with_message!(RestoreError);
+
+impl RestoreError {
+    pub(crate) fn new(reason: impl Into<BoxError>) -> Self {
+        Self { reason: reason.into() }
     }
 }

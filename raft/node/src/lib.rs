@@ -41,16 +41,22 @@
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 
 mod applier;
+mod clock;
 mod driver;
 mod error;
+mod export;
 mod fetcher;
 mod handle;
+mod job_queue;
 pub mod leadership;
+mod log_time;
 mod main_loop;
 pub mod metrics;
 mod node;
+mod options;
 mod quiesce;
 mod request;
+mod snapshotter;
 mod state_machine;
 mod status;
 #[cfg(test)]
@@ -68,21 +74,18 @@ pub use quorate_env::{
 };
 
 pub use self::{
-    error::{Component, StartError, StopReason},
-    handle::{Handle, status_changes::StatusChanges},
+    error::{BoxError, Component, RestoreError, StartError, StateError, StopReason, UnknownCommand},
+    export::{Export, ImportError},
+    handle::{Handle, leadership_changes::LeadershipChanges, status_changes::StatusChanges},
     metrics::node::Totals,
-    node::{
-        Node,
-        export::{Export, ImportError},
-        host::Host,
-        options::{Options, OptionsError},
-    },
+    node::{Node, host::Host},
+    options::{Options, OptionsError},
     request::{
         consistency::Consistency,
         outcome::{MembershipError, Outcome, Refusal, RefusalReason, RequestError, UnknownReason},
         ticket::{Completion, StillPending, Ticket, WakeUp},
     },
-    state_machine::{BoxError, RestoreError, StateError, StateMachine, UnknownCommand, extension},
+    state_machine::{StateMachine, extension},
     status::{
         Counters, MemberStatus, NodeStatus, ReplicaRole,
         failure::{Failure, FailureCause, Method},

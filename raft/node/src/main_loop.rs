@@ -24,11 +24,10 @@
 //! handled together in the next one, for all nodes. So batches grow with the load: one write to each peer and
 //! one sync serve all groups.
 
-pub(crate) mod clock;
 pub(crate) mod commit_notices;
 pub(crate) mod event;
-pub(crate) mod job_queue;
 pub(crate) mod running_node;
+pub(crate) mod shared;
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -40,12 +39,12 @@ use std::{
 
 use crate::{
     applier::{ApplyReport, pool::ApplierPool},
+    clock::Clock,
     consensus::{Envelope, Message, StepError},
     driver::{Driver, proposals::Proposal},
     env::channel::Receiver,
     error::{Component, StopReason},
     main_loop::{
-        clock::Clock,
         event::{Event, NodeKey, PeerEvent, Request},
         running_node::{RunningNode, Tasks},
     },

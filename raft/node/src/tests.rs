@@ -12,13 +12,13 @@ use std::{
 use bytes::Bytes;
 
 use crate::{
-    Completion, Options, StartError, StopReason, Ticket,
+    BoxError, Completion, Options, StartError, StopReason, Ticket, UnknownCommand,
     applier::{AnyApplier as _, Applier, ApplyJob, ApplyReport},
     consensus::{Entry, EntryId, StorageWriter, WriteSnapshotFn},
     extension::{Extension, Report, Setup},
-    main_loop::job_queue::JobQueue,
+    job_queue::JobQueue,
     request::batch::Waiter,
-    state_machine::{BoxError, StateMachine, UnknownCommand},
+    state_machine::StateMachine,
     writer::{AnyWriter as _, WriteJob, WriteReport, Writer},
 };
 

@@ -3,7 +3,7 @@
 use std::{fmt, sync::Arc, time::Duration};
 
 use crate::{
-    node::leadership::{LeadershipChange, LeadershipChanges},
+    node::{LeadershipChanges, leadership::LeadershipChange},
     replica::ReplicaSlot,
 };
 

@@ -21,7 +21,7 @@ use super::{
 use crate::{
     env::{Instant, net::Poller, sync::Mutex},
     health::event,
-    node::{Completion, Outcome, Ticket, internals},
+    node::{Completion, Outcome, Ticket},
     tcp::{Role, internals::READ_BYTES},
     util::panics::panic_message,
 };
@@ -47,7 +47,7 @@ pub(super) struct IoThread {
 /// The new clients of an I/O thread.
 pub(super) struct Queue {
     /// `None` if the thread has ended or must end.
-    accepted: Mutex<Option<Vec<internals::Connection>>>,
+    accepted: Mutex<Option<Vec<crate::tcp::internals::Connection>>>,
     /// Waits for a [`flush`](Self::flush).
     flush: Mutex<Option<Completion<()>>>,
     wakeups: Arc<Wakeups>,
@@ -55,7 +55,7 @@ pub(super) struct Queue {
 
 impl Queue {
     /// Passes a new client to the thread. If the thread has ended, the connection is closed.
-    pub(super) fn put(&self, client: internals::Connection) {
+    pub(super) fn put(&self, client: crate::tcp::internals::Connection) {
         if let Some(accepted) = &mut *self.accepted.lock() {
             accepted.push(client);
         }

@@ -7,7 +7,7 @@ use loom::{sync::Arc, thread};
 
 use crate::{
     explore, run,
-    runtime::main_loop::job_queue::{JobQueue, Next},
+    runtime::job_queue::{JobQueue, Next},
 };
 
 /// What a thread does with a queue that was scheduled. It records each job, and the end as `None`.

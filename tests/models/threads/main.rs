@@ -32,9 +32,7 @@ mod runtime {
         ticket::{Completion, StillPending, Ticket},
     };
 
-    pub(crate) mod main_loop {
-        pub(crate) mod job_queue;
-    }
+    pub(crate) mod job_queue;
 
     pub(crate) mod request {
         pub(crate) mod batch;

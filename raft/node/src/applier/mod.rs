@@ -29,17 +29,17 @@ use crate::{
     consensus::{
         Entries, Entry, EntryId, EntryKind, LogIndex, Membership, SnapshotData, StorageError, WriteSnapshotFn,
     },
-    driver::snapshots::{SnapshotPlan, SnapshotTask},
     env::{Instant, sync::Mutex},
     error::{Component, StopReason},
+    export::Export,
     extension::Report,
-    main_loop::job_queue::JobQueue,
-    node::export::Export,
+    job_queue::JobQueue,
     request::{
         batch::Waiter,
         outcome::{Outcome, RefusalReason, UnknownReason},
         ticket::WakeUp,
     },
+    snapshotter::{SnapshotPlan, SnapshotTask},
     status::failure::Failure,
     util::{panics::panic_message, resource_errors::wait_for_descriptor},
 };

@@ -25,11 +25,8 @@ use crate::{
         thread_role::THREAD_ROLE,
     },
     group::GroupId,
-    handle::shared::Shared,
-    main_loop::{
-        event::Event,
-        job_queue::{JobQueue, Next},
-    },
+    job_queue::{JobQueue, Next},
+    main_loop::{event::Event, shared::Shared},
     util::{latch::LatchGuard, panics::call},
 };
 

@@ -14,9 +14,9 @@ use crossbeam_channel::unbounded;
 
 use super::*;
 use crate::{
-    Ticket,
+    BoxError, Ticket, UnknownCommand,
     consensus::Entry,
-    state_machine::{BoxError, StateMachine, UnknownCommand},
+    state_machine::StateMachine,
     tests::{Extended, many, one, queue_of},
 };
 

@@ -6,7 +6,7 @@ use super::contacts::Contacts;
 use crate::{
     consensus::{Config, RawNode, StepError},
     health::{Conditions, Kind, event, raise},
-    node::options::Options,
+    options::Options,
     status::Counters,
 };
 

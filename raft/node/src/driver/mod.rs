@@ -7,7 +7,6 @@ pub(crate) mod contacts;
 pub(crate) mod context;
 pub(crate) mod dispatch;
 pub(crate) mod guards;
-pub(crate) mod log_time;
 pub(crate) mod membership;
 pub(crate) mod memory_budget;
 mod pending_proposals;
@@ -24,7 +23,6 @@ use self::{
     context::Context,
     dispatch::Dispatch,
     guards::GuardIssuer,
-    log_time::LogClock,
     membership::MembershipChanges,
     proposals::Proposals,
     reads::Reads,
@@ -48,7 +46,8 @@ use crate::{
     extension::Setup,
     group::GroupId,
     health::Conditions,
-    node::options::Options,
+    log_time::LogClock,
+    options::Options,
     status::NodeStatus,
 };
 

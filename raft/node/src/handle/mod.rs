@@ -1,7 +1,7 @@
 //! The handle with which clients and transports reach a running node.
 
+pub(crate) mod leadership_changes;
 mod membership;
-pub(crate) mod shared;
 pub(crate) mod status_changes;
 
 use std::{
@@ -13,21 +13,22 @@ use std::{
 
 use bytes::Bytes;
 
-use self::status_changes::StatusChanges;
+use self::{leadership_changes::LeadershipChanges, status_changes::StatusChanges};
 use crate::{
     applier::{AnyQuery, activity::Call},
     consensus::{Envelope, LogIndex, NodeId, SnapshotStatus, Term},
     driver::{proposals::Proposal, reads::Read},
-    env::Instant,
+    env::{Instant, sync::Mutex},
     error::StopReason,
-    handle::shared::Shared,
-    leadership::LeadershipChanges,
-    main_loop::event::{Control, Event, PeerEvent, Request},
+    export::Export,
+    main_loop::{
+        event::{Control, Event, PeerEvent, Request},
+        shared::Shared,
+    },
     metrics::{
         Encoder, MetricSource, Metrics,
         node::{NodeMetrics, RequestMetrics, Totals},
     },
-    node::export::Export,
     quiesce::QuiesceSignal,
     request::{
         batch::{Outcomes, Waiter},
@@ -38,6 +39,7 @@ use crate::{
     state_machine::StateMachine,
     status::NodeStatus,
     transport::Inbox,
+    typed::{Replicated, Typed},
 };
 
 /// Proposes commands to a running node, asks its state machine, and changes the membership. Clones refer to
@@ -119,6 +121,21 @@ impl<S: StateMachine> Handle<S> {
         if let Some(waiter) = waiter {
             self.shared.request(Request::Read(Read { query: Some(Box::new(query)), consistency, waiter }));
         }
+        ticket
+    }
+}
+
+impl<R: Replicated<Command: Send>> Handle<Typed<R>> {
+    /// Answers a command with [`Replicated::query`], without a write to the log. The answer is `None` if that
+    /// method returns it, or panics.
+    pub fn query_command(&self, command: R::Command, consistency: Consistency) -> Ticket<Option<R::Reply>> {
+        let (completion, ticket) = self.ticket();
+        let reply = Arc::new(Mutex::new(None));
+        let shared = Arc::clone(&reply);
+        let query = Box::new(move |state: &R| *shared.lock() = state.query(&command));
+        self.query_at(query, consistency).on_done(move |outcome| {
+            completion.complete(outcome.map(|()| reply.lock().take()));
+        });
         ticket
     }
 }

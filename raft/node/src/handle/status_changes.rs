@@ -2,7 +2,7 @@
 
 use std::{fmt, ops::ControlFlow, sync::Arc, time::Duration};
 
-use crate::{handle::shared::Shared, status::NodeStatus};
+use crate::{main_loop::shared::Shared, status::NodeStatus};
 
 /// An iterator over the status of a node, with a new item whenever something important has changed: the
 /// leader, the role of this node, the membership, which members are silent, whether the storage is full, and

@@ -49,8 +49,15 @@
 //! - While an operator changes the election timeout of the nodes one by one, the timeouts of A and B differ.
 //!   The argument still holds if the shorter one is more than ¾ of the longer one.
 
-pub(crate) mod changes;
 pub(crate) mod guard;
 
 pub use self::guard::{LeadershipGuard, fencing_token::FencingToken};
-pub use changes::{LeadershipChange, LeadershipChanges};
+
+/// This node has become the leader, or is not the leader any more.
+#[derive(Clone, Debug)]
+pub enum LeadershipChange {
+    /// This node may act as the leader while the guard is held.
+    Started(LeadershipGuard),
+    /// The guard with this token has ended.
+    Ended(FencingToken),
+}

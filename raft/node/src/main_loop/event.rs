@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use crate::{
     applier::ApplyReport,
     consensus::{Entries, Envelope, LogIndex, Message, NodeId, SnapshotStatus},
-    driver::{membership::MembershipChange, proposals::Proposal, reads::Read, snapshots::SnapshotMade},
+    driver::{membership::MembershipChange, proposals::Proposal, reads::Read},
     env::{channel::Sender, sync::Mutex},
     error::StopReason,
     main_loop::running_node::RunningNode,
@@ -14,6 +14,7 @@ use crate::{
         outcome::{Outcome, RefusalReason},
         ticket::Completion,
     },
+    snapshotter::SnapshotMade,
     writer::WriteReport,
 };
 
@@ -24,7 +25,7 @@ pub(crate) struct NodeKey(pub(crate) u64);
 /// An event for one node of a loop.
 ///
 /// The channel has no limit, so that a report is never lost or kept waiting. Senders of the first three kinds
-/// check a [limit](crate::handle::shared::QueueLimit) first. The others only come in answer to the loop, or
+/// check a [limit](crate::main_loop::shared::QueueLimit) first. The others only come in answer to the loop, or
 /// from the node's owner.
 pub(crate) enum Event {
     Request(Request),

@@ -10,19 +10,19 @@ use super::*;
 use crate::{
     Consistency, Handle, NodeStatus, Options, Outcome, RefusalReason, Ticket,
     applier::{ApplyJob, pool::ApplyTask},
+    clock::{SystemClock, Ticker},
     consensus::{
         ChangeStep, ConfChange, Config, EntryId, Envelope, LogIndex, MemStorage, Membership, Message, NodeId,
         Snapshot, StateRole, Term,
     },
     env::channel::unbounded,
     group::GroupId,
-    handle::shared::Shared,
     health::Conditions,
     main_loop::{
-        clock::{SystemClock, Ticker},
         commit_notices::CommitNotices,
         event::LoopSender,
         running_node::{SnapshotThreads, WriteMode},
+        shared::Shared,
     },
     quiesce::node::Quiescence,
     tests::Journal,

@@ -13,6 +13,7 @@ use slog::{Logger, o};
 
 use crate::{
     applier::pool::{ApplierPool, ApplyTask},
+    clock::{Clock as _, SystemClock, Ticker},
     consensus::{Config, Storage as _, StorageWriter, Term},
     driver::{Driver, memory_budget::MemoryBudget},
     env::{
@@ -23,18 +24,18 @@ use crate::{
     error::{Component, StartError},
     fetcher::Fetcher,
     group::GroupId,
-    handle::shared::Shared,
     health::Conditions,
     logging,
     main_loop::{
         MainLoop,
-        clock::{Clock as _, SystemClock, Ticker},
         commit_notices::CommitNotices,
         event::{Control, Event, LoopSender, NodeKey},
         running_node::{RunningNode, SnapshotThreads, WriteMode},
+        shared::Shared,
     },
     metrics::node::NodeMetrics,
-    node::{Node, Threads, options::Options, validate::check_settings},
+    node::{Node, Threads, validate::check_settings},
+    options::Options,
     overrides::Overrides,
     quiesce::{heartbeat_thread::HeartbeatThread, node::Quiescence},
     state_machine::StateMachine,

@@ -1,8 +1,6 @@
 //! Starts and stops a node.
 
-pub(crate) mod export;
 pub(crate) mod host;
-pub(crate) mod options;
 pub(crate) mod validate;
 
 use std::{fmt, sync::Arc, time::Duration};
@@ -14,10 +12,14 @@ use crate::{
     consensus::{Config, StorageWriter},
     env::Instant,
     error::{Component, StartError, StopReason},
-    handle::{Handle, shared::Shared},
+    handle::Handle,
     logging,
-    main_loop::event::{Control, Event},
-    node::{host::Host, options::Options},
+    main_loop::{
+        event::{Control, Event},
+        shared::Shared,
+    },
+    node::host::Host,
+    options::Options,
     state_machine::StateMachine,
     transport::Transport,
     util::latch::Latch,

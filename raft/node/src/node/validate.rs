@@ -3,7 +3,7 @@
 use crate::{
     consensus::{Config, NewError},
     error::StartError,
-    node::options::Options,
+    options::Options,
 };
 
 /// The maximum size of a message without its entries.

@@ -7,13 +7,11 @@ use std::{
 };
 
 use crate::{
+    clock::{Clock as _, SystemClock},
     consensus::NodeId,
     env::thread,
     group::GroupId,
-    main_loop::{
-        clock::{Clock as _, SystemClock},
-        event::{Control, LoopSender},
-    },
+    main_loop::event::{Control, LoopSender},
     quiesce::{
         FailureDetector,
         registry::{Registration, Registry},

@@ -10,7 +10,8 @@ use std::time::Duration;
 use super::{QuiesceSignal, SilenceAction, registry::Registration};
 use crate::{
     consensus::{Envelope, LogIndex, Message, NodeId, RawNode, StateRole, Term},
-    driver::{Driver, log_time::LogClock},
+    driver::Driver,
+    log_time::LogClock,
     transport::heartbeat::QuiesceNotice,
 };
 

@@ -9,10 +9,9 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 
-use super::{BoxError, UnknownCommand};
-pub use crate::driver::log_time::{LogClock, Timestamp};
+pub use crate::log_time::{LogClock, Timestamp};
 use crate::{
-    Failure, Options, StartError,
+    BoxError, Failure, Options, StartError, UnknownCommand,
     consensus::{Entry, WriteSnapshotFn},
 };
 

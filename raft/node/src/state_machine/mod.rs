@@ -2,15 +2,15 @@
 
 pub mod extension;
 
-use std::{error::Error, io::Read};
+use std::io::Read;
 
 use bytes::Bytes;
 
 use self::extension::Extension;
-use crate::consensus::{EntryId, WriteSnapshotFn};
-
-/// Any error of a state machine. The operator `?` converts other errors to it.
-pub type BoxError = Box<dyn Error + Send + Sync>;
+use crate::{
+    consensus::{EntryId, WriteSnapshotFn},
+    error::{BoxError, UnknownCommand},
+};
 
 /// A replicated state machine. Every node applies the same commands in the same order to its own copy.
 ///
@@ -167,61 +167,5 @@ pub trait StateMachine: Send + 'static {
     /// it must pass on too.
     fn extension(&mut self) -> Option<&mut dyn Extension> {
         None
-    }
-}
-
-/// The error for a command that this version of the state machine does not know: see [`StateMachine::check`].
-#[derive(thiserror::Error)]
-#[error("this version of the state machine does not know the command ({reason})")]
-pub struct UnknownCommand {
-    reason: BoxError,
-}
-
-quorate_consensus::debug_with_message!(UnknownCommand);
-
-impl UnknownCommand {
-    /// Creates the error. `reason` says why the command cannot be decoded.
-    pub fn new(reason: impl Into<BoxError>) -> Self {
-        Self { reason: reason.into() }
-    }
-
-    /// Returns why the command cannot be decoded.
-    pub fn reason(&self) -> &(dyn Error + Send + Sync) {
-        &*self.reason
-    }
-}
-
-/// An error that the state machine has returned, usually because of its disk. The data of its last commit is
-/// still there, and the log contains all later commands.
-#[derive(thiserror::Error)]
-#[error(
-    "the state machine cannot read or write its data: check that its disk has room and works, then start the \
-     node again; nothing that was acknowledged is lost ({reason})"
-)]
-pub struct StateError {
-    reason: BoxError,
-}
-
-quorate_consensus::debug_with_message!(StateError);
-
-impl StateError {
-    /// Creates the error. `reason` says what has failed.
-    pub fn new(reason: impl Into<BoxError>) -> Self {
-        Self { reason: reason.into() }
-    }
-}
-
-/// The error for a snapshot that the state machine could not restore.
-#[derive(thiserror::Error)]
-#[error("the snapshot cannot be restored: run a version that can read it ({reason})")]
-pub struct RestoreError {
-    reason: BoxError,
-}
-
-quorate_consensus::debug_with_message!(RestoreError);
-
-impl RestoreError {
-    pub(crate) fn new(reason: impl Into<BoxError>) -> Self {
-        Self { reason: reason.into() }
     }
 }

@@ -3,7 +3,6 @@
 use std::{
     any::type_name,
     io::{self, Read},
-    sync::Arc,
     time::Duration,
 };
 
@@ -14,9 +13,8 @@ use super::{
     encoding::{EncodingError, decode_command, decode_new_command, read, write, write_verified},
 };
 use crate::{
-    BoxError, Consistency, Handle, Options, StartError, StateMachine, Ticket, UnknownCommand,
+    BoxError, Options, StartError, StateMachine, UnknownCommand,
     consensus::{Entry, EntryId, EntryKind, Term, WriteSnapshotFn},
-    env::sync::Mutex,
     extension::{Extension, LogClock, Report, Setup, Timestamp},
     util::panics::call,
 };
@@ -24,7 +22,8 @@ use crate::{
 /// The [`StateMachine`] of a [`Replicated`] type: see [the module](super).
 ///
 /// A query is a closure that reads the state on the state machine's thread, and passes on its result itself.
-/// If it panics, the state machine continues. [`Handle::query_command`] asks [`Replicated::query`] instead.
+/// If it panics, the state machine continues.
+/// [`Handle::query_command`](crate::Handle::query_command) asks [`Replicated::query`] instead.
 ///
 /// ```
 /// # use quorate_node::{Handle, Replicated, typed::Typed};
@@ -171,21 +170,6 @@ impl<R: Replicated> Extension for Typed<R> {
 
     fn report(&self) -> Report {
         Report { epoch: self.header.unwrap_or_default().epoch, next_deadline: self.state.next_deadline() }
-    }
-}
-
-impl<R: Replicated<Command: Send>> Handle<Typed<R>> {
-    /// Answers a command with [`Replicated::query`], without a write to the log. The answer is `None` if that
-    /// method returns it, or panics.
-    pub fn query_command(&self, command: R::Command, consistency: Consistency) -> Ticket<Option<R::Reply>> {
-        let (completion, ticket) = self.ticket();
-        let reply = Arc::new(Mutex::new(None));
-        let shared = Arc::clone(&reply);
-        let query = Box::new(move |state: &R| *shared.lock() = state.query(&command));
-        self.query_at(query, consistency).on_done(move |outcome| {
-            completion.complete(outcome.map(|()| reply.lock().take()));
-        });
-        ticket
     }
 }
 

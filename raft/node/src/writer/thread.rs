@@ -18,10 +18,8 @@ use crate::{
         sync::Mutex,
         thread,
     },
-    main_loop::{
-        event::{Event, LoopSender},
-        job_queue::{JobQueue, Next},
-    },
+    job_queue::{JobQueue, Next},
+    main_loop::event::{Event, LoopSender},
     metrics::node::NodeMetrics,
     util::{blocking_pool::BlockingPool, latch::LatchGuard, panics::call},
     writer::{AnyWriter, WriteJob},

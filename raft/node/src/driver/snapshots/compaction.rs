@@ -12,7 +12,7 @@ use rand_pcg::Pcg64;
 
 use crate::{
     consensus::{LogIndex, NodeId, Progress, ProgressState, Snapshot},
-    node::options::Options,
+    options::Options,
     writer::WriteJob,
 };
 

@@ -3,41 +3,24 @@
 //! The applier begins a snapshot, another thread writes it as a [`SnapshotTask`], and the writer installs it.
 //! Only one is made at a time.
 
-mod cancellation;
 pub(crate) mod compaction;
 pub(crate) mod streaming;
 
-use std::{
-    fmt,
-    panic::{AssertUnwindSafe, catch_unwind},
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
-};
+use std::{fmt, sync::Arc, time::Duration};
 
 use slog::debug;
 
-use self::{
-    cancellation::cancellable,
-    compaction::Compaction,
-    streaming::{StreamedSnapshots, streamed},
-};
+use self::{compaction::Compaction, streaming::StreamedSnapshots};
 use super::{context::Context, dispatch::Dispatch, writes::Writes};
 use crate::{
     applier::{ApplyJob, ApplyReport},
-    consensus::{
-        EntryId, LogIndex, Membership, RawNode, Snapshot, SnapshotSaver, StorageError, WriteSnapshotFn,
-    },
-    env::sync::Mutex,
-    error::{Component, StopReason},
+    consensus::{LogIndex, RawNode, Snapshot, StorageError},
     health::{Kind, event, raise},
     request::{
         outcome::{Outcome, RefusalReason},
         ticket::Completion,
     },
-    util::panics::panic_message,
+    snapshotter::{SharedSaver, SnapshotMade, SnapshotPlan, SnapshotTask},
 };
 
 /// Clients notice if the state is paused for this long while it is copied.
@@ -53,61 +36,6 @@ pub(crate) struct Snapshots {
     pub(super) has_warned: bool,
     /// The clients that have asked for a snapshot, each with the entry that it must contain.
     pub(crate) requests: Vec<(LogIndex, Completion<LogIndex>)>,
-}
-
-/// Saves snapshots. Only one task uses it at a time.
-pub(super) type SharedSaver = Arc<Mutex<Box<dyn SnapshotSaver>>>;
-
-/// The contents of a planned snapshot, and its purpose.
-pub(crate) struct SnapshotPlan {
-    pub(crate) last: EntryId,
-    pub(super) membership: Membership,
-    /// Saves the snapshot. `None` for a snapshot that is only sent to a follower: see [`streaming`].
-    pub(crate) saver: Option<SharedSaver>,
-}
-
-/// A task that makes a snapshot and saves it. [Run](Self::run) it outside the loop, because it may take long.
-pub(crate) struct SnapshotTask {
-    pub(crate) plan: SnapshotPlan,
-    pub(crate) write: WriteSnapshotFn,
-}
-
-/// The result of a [`SnapshotTask`].
-pub(crate) struct SnapshotMade {
-    pub(crate) result: Result<Snapshot, String>,
-    /// Whether the snapshot was not saved, but is to be sent to a follower.
-    pub(crate) is_copy: bool,
-}
-
-impl SnapshotTask {
-    /// Makes the snapshot and saves it. This takes as long as the state machine and the disk need. Setting
-    /// `is_cancelled` makes it fail soon.
-    ///
-    /// # Errors
-    /// [`StopReason`] if the storage has failed. An error or a panic while the state is written leaves only
-    /// an incomplete snapshot, so that is reported in the result.
-    pub(crate) fn run(self, is_cancelled: Arc<AtomicBool>) -> Result<SnapshotMade, StopReason> {
-        let SnapshotPlan { last, membership, saver } = self.plan;
-        let is_copy = saver.is_none();
-        let is_incomplete = Arc::new(AtomicBool::new(false));
-        let write = cancellable(self.write, is_cancelled, Arc::clone(&is_incomplete));
-        let made = catch_unwind(AssertUnwindSafe(|| match saver {
-            Some(saver) => saver.lock().save(last, membership, write),
-            None => Ok(Snapshot { last, membership, data: streamed(write)? }),
-        }));
-        let is_of_storage = !is_copy && !is_incomplete.load(Ordering::Relaxed);
-        let result = match made {
-            Ok(Err(error)) if is_of_storage && error.is_fatal() => return Err(error.into()),
-            Err(panic) if is_of_storage => return Err(StopReason::panicked(Component::Storage, &*panic)),
-            // The text of `Io` would advise to stop the node.
-            Ok(Err(StorageError::Io(cause) | StorageError::SnapshotNotSaved(cause))) => {
-                Err(cause.to_string())
-            }
-            Ok(saved) => saved.map_err(|error| error.to_string()),
-            Err(panic) => Err(format!("it panicked: {}", panic_message(&*panic))),
-        };
-        Ok(SnapshotMade { result, is_copy })
-    }
 }
 
 impl Snapshots {

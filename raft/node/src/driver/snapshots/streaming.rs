@@ -7,27 +7,16 @@
 //! asks again, it gets the copy. The copy is written directly to the follower's connection, and never to this
 //! node's disk. The same happens while the stored snapshot is damaged.
 
-use std::{
-    io::{self, BufWriter, Read, Write},
-    sync::{Arc, OnceLock},
-};
+use std::sync::{Arc, OnceLock};
 
 use crate::{
     applier::checkpoint::checkpoint_index,
-    consensus::{
-        Entries, LogIndex, RaftState, Snapshot, SnapshotData, SnapshotSource, Storage, StorageError, Term,
-        WriteSnapshotFn,
-    },
-    env::{sync::Mutex, thread},
+    consensus::{Entries, LogIndex, RaftState, Snapshot, Storage, StorageError, Term},
+    env::sync::Mutex,
     error::{Component, StopReason},
     fetcher::Fetcher,
-    util::pipe::pipe,
 };
 
-/// The maximum size of a copy that is kept in memory.
-const IN_MEMORY_MAX: usize = 1 << 20;
-/// The size of the pieces that are passed to the thread that sends the copy.
-const PIECE_BYTES: usize = 256 << 10;
 /// The number of ticks after which a copy is dropped if no follower has needed it. Until then, a database
 /// cannot free the old state that the copy refers to.
 const TIMEOUT_TICKS: u32 = 200;
@@ -159,90 +148,5 @@ impl<S: Storage> Storage for StreamingStorage<S> {
             Err(error) => return Err(error),
         };
         self.copies.fetch(replaced, self.first_index()?).map(Some)
-    }
-}
-
-/// Returns the output of `write` as snapshot data, without storing it. `write` is called again each time the
-/// data are read.
-pub(crate) fn streamed(write: WriteSnapshotFn) -> io::Result<SnapshotData> {
-    let mut measured = Measured { bytes: 0, kept: Some(Vec::new()) };
-    write(&mut measured)?;
-    Ok(match measured.kept {
-        Some(bytes) => bytes.into(),
-        None => {
-            SnapshotData::from_source(Streamed { size: measured.bytes, write: Arc::new(Mutex::new(write)) })
-        }
-    })
-}
-
-/// Counts the written bytes, and keeps them as long as they fit into memory.
-struct Measured {
-    bytes: u64,
-    kept: Option<Vec<u8>>,
-}
-
-impl Write for Measured {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.bytes += bytes.len() as u64;
-        self.kept.take_if(|kept| kept.len() + bytes.len() > IN_MEMORY_MAX);
-        if let Some(kept) = &mut self.kept {
-            kept.extend_from_slice(bytes);
-        }
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-/// Snapshot data that are produced while they are read.
-struct Streamed {
-    size: u64,
-    /// Only one reader can use this at a time.
-    write: Arc<Mutex<WriteSnapshotFn>>,
-}
-
-impl SnapshotSource for Streamed {
-    fn size(&self) -> u64 {
-        self.size
-    }
-
-    fn open(&self) -> io::Result<Box<dyn Read + Send>> {
-        let (writer, reader) = pipe();
-        let write = Arc::clone(&self.write);
-        let run = move || {
-            let mut output = BufWriter::with_capacity(PIECE_BYTES, writer);
-            let written = write.lock()(&mut output).and_then(|()| output.flush());
-            if let (Err(error), (pipe, _)) = (written, output.into_parts()) {
-                pipe.fail(error);
-            }
-        };
-        // The thread ends when everything is written, or when the reader is dropped.
-        thread::spawn("quorate-copy", run)?;
-        Ok(Box::new(reader))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn numbers(count: u32) -> WriteSnapshotFn {
-        Box::new(move |output| (0..count).try_for_each(|number| output.write_all(&number.to_le_bytes())))
-    }
-
-    #[test]
-    fn streamed_snapshot_can_be_reopened_after_a_partial_read() {
-        for count in [3, 1_000_000] {
-            let data = streamed(numbers(count)).unwrap();
-            assert_eq!(data.size(), 4 * u64::from(count));
-            let mut broken_off = data.open().unwrap();
-            broken_off.read_exact(&mut [0; 4]).unwrap();
-            // The first reader has locked the writer. The second one gets it when the first is dropped.
-            let mut again = data.open().unwrap();
-            drop(broken_off);
-            assert_eq!(io::copy(&mut again, &mut io::sink()).unwrap(), data.size());
-        }
     }
 }

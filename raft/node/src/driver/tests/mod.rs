@@ -10,7 +10,8 @@ use bytes::Bytes;
 use crossbeam_channel::unbounded;
 use slog::{Discard, Logger, o};
 
-use super::{proposals::Proposal, reads::Read, snapshots::SnapshotTask, *};
+use super::{proposals::Proposal, reads::Read, *};
+use crate::snapshotter::SnapshotTask;
 use crate::{
     Completion, Consistency, Outcome, RefusalReason, StopReason, Ticket, UnknownReason,
     applier::ApplyJob,

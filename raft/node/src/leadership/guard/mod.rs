@@ -12,8 +12,8 @@ use std::{
 };
 
 use crate::{
+    clock::{Clock, SystemClock},
     leadership::FencingToken,
-    main_loop::clock::{Clock, SystemClock},
 };
 
 /// Tells whether this node may still act as the leader. While a guard is held, no other node of the cluster

@@ -13,7 +13,7 @@ use crate::{
         event::Control,
         tests::{Bench, TICK},
     },
-    node::options::Options,
+    options::Options,
     quiesce::{
         FailureDetector,
         node::Quiescence,

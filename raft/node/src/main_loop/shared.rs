@@ -10,16 +10,14 @@ use std::{
 
 use crate::{
     applier::activity::Activity,
+    clock::SystemClock,
     consensus::{Bytes, NodeId, StateRole},
     driver::{Driver, proposals::Proposal},
     env::{Instant, sync::Mutex},
     error::StopReason,
     extension::Check,
     leadership::guard::SharedGuard,
-    main_loop::{
-        clock::SystemClock,
-        event::{Event, LoopSender, OpenProposal, PeerEvent, Request},
-    },
+    main_loop::event::{Event, LoopSender, OpenProposal, PeerEvent, Request},
     metrics::{AddedSources, node::NodeMetrics},
     request::{
         batch::Waiter,
@@ -53,7 +51,7 @@ pub(crate) struct Shared {
     /// node.
     pub(crate) notifier: Notifier,
     /// See [`Handle::next_leader`](crate::Handle::next_leader).
-    pub(super) leader_waiters: Mutex<Vec<Completion<()>>>,
+    pub(crate) leader_waiters: Mutex<Vec<Completion<()>>>,
     pub(crate) activity: Arc<Activity>,
     wants_guard: AtomicBool,
     pub(crate) metrics: Arc<NodeMetrics>,
@@ -141,7 +139,7 @@ impl Shared {
     }
 
     /// Adds a single command to those that the loop has not taken yet, or sends it, or refuses it.
-    pub(super) fn propose<T: Send + 'static>(&self, command: Bytes, completion: Completion<T>) {
+    pub(crate) fn propose<T: Send + 'static>(&self, command: Bytes, completion: Completion<T>) {
         let known = (self.check)(&command).map_err(|_| RefusalReason::UnknownCommand);
         if let Err(reason) = known.and_then(|()| self.admit()) {
             return self.refuse(Request::ProposeEach(self.proposal(command, completion)), reason);

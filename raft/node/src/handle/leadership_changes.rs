@@ -2,11 +2,10 @@
 
 use std::{fmt, ops::ControlFlow, sync::Arc, time::Duration};
 
-use super::{FencingToken, LeadershipGuard};
 use crate::{
-    handle::shared::Shared,
-    leadership::guard::SharedGuard,
-    main_loop::clock::{Clock as _, SystemClock},
+    clock::{Clock as _, SystemClock},
+    leadership::{LeadershipChange, LeadershipGuard, guard::SharedGuard},
+    main_loop::shared::Shared,
 };
 
 /// An iterator that reports when this node becomes the leader, and when it stops being the leader.
@@ -46,15 +45,6 @@ impl fmt::Debug for LeadershipChanges {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("LeadershipChanges").finish_non_exhaustive()
     }
-}
-
-/// This node has become the leader, or is not the leader any more.
-#[derive(Clone, Debug)]
-pub enum LeadershipChange {
-    /// This node may act as the leader while the guard is held.
-    Started(LeadershipGuard),
-    /// The guard with this token has ended.
-    Ended(FencingToken),
 }
 
 impl LeadershipChanges {
@@ -115,6 +105,7 @@ fn next_change(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::leadership::FencingToken;
 
     const SECOND: Duration = Duration::from_secs(1);
 

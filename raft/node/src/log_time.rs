@@ -128,7 +128,7 @@ impl LogClock {
         }
     }
 
-    pub(super) fn on_applied(&mut self, next_deadline: Option<Duration>) {
+    pub(crate) fn on_applied(&mut self, next_deadline: Option<Duration>) {
         self.next_deadline = next_deadline;
     }
 
@@ -174,7 +174,7 @@ impl LogClock {
     }
 
     /// Adds a timestamp to the log if this node leads, and no command has come for long enough.
-    pub(super) fn on_tick(&mut self, raw: &mut RawNode, applied: LogIndex) {
+    pub(crate) fn on_tick(&mut self, raw: &mut RawNode, applied: LogIndex) {
         // Until the whole log is applied, `next_deadline` may be out of date.
         let is_first = self.origin.0 != raw.hard_state().term && self.next_deadline.is_some();
         if applied >= self.last_index && (is_first || self.until_time_command().is_zero()) {

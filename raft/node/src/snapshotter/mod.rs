@@ -1,0 +1,75 @@
+//! Writes snapshots on other threads, while the state machine goes on applying commands.
+
+mod cancellation;
+mod streamed;
+
+use std::{
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+use self::{cancellation::cancellable, streamed::streamed};
+use crate::{
+    consensus::{EntryId, Membership, Snapshot, SnapshotSaver, StorageError, WriteSnapshotFn},
+    env::sync::Mutex,
+    error::{Component, StopReason},
+    util::panics::panic_message,
+};
+
+/// Saves snapshots. Only one task uses it at a time.
+pub(crate) type SharedSaver = Arc<Mutex<Box<dyn SnapshotSaver>>>;
+
+/// The contents of a planned snapshot, and its purpose.
+pub(crate) struct SnapshotPlan {
+    pub(crate) last: EntryId,
+    pub(crate) membership: Membership,
+    /// Saves the snapshot. `None` for a snapshot that is only [sent to a follower](mod@streamed).
+    pub(crate) saver: Option<SharedSaver>,
+}
+
+/// A task that makes a snapshot and saves it. [Run](Self::run) it outside the loop, because it may take long.
+pub(crate) struct SnapshotTask {
+    pub(crate) plan: SnapshotPlan,
+    pub(crate) write: WriteSnapshotFn,
+}
+
+/// The result of a [`SnapshotTask`].
+pub(crate) struct SnapshotMade {
+    pub(crate) result: Result<Snapshot, String>,
+    /// Whether the snapshot was not saved, but is to be sent to a follower.
+    pub(crate) is_copy: bool,
+}
+
+impl SnapshotTask {
+    /// Makes the snapshot and saves it. This takes as long as the state machine and the disk need. Setting
+    /// `is_cancelled` makes it fail soon.
+    ///
+    /// # Errors
+    /// [`StopReason`] if the storage has failed. An error or a panic while the state is written leaves only
+    /// an incomplete snapshot, so that is reported in the result.
+    pub(crate) fn run(self, is_cancelled: Arc<AtomicBool>) -> Result<SnapshotMade, StopReason> {
+        let SnapshotPlan { last, membership, saver } = self.plan;
+        let is_copy = saver.is_none();
+        let is_incomplete = Arc::new(AtomicBool::new(false));
+        let write = cancellable(self.write, is_cancelled, Arc::clone(&is_incomplete));
+        let made = catch_unwind(AssertUnwindSafe(|| match saver {
+            Some(saver) => saver.lock().save(last, membership, write),
+            None => Ok(Snapshot { last, membership, data: streamed(write)? }),
+        }));
+        let is_of_storage = !is_copy && !is_incomplete.load(Ordering::Relaxed);
+        let result = match made {
+            Ok(Err(error)) if is_of_storage && error.is_fatal() => return Err(error.into()),
+            Err(panic) if is_of_storage => return Err(StopReason::panicked(Component::Storage, &*panic)),
+            // The text of `Io` would advise to stop the node.
+            Ok(Err(StorageError::Io(cause) | StorageError::SnapshotNotSaved(cause))) => {
+                Err(cause.to_string())
+            }
+            Ok(saved) => saved.map_err(|error| error.to_string()),
+            Err(panic) => Err(format!("it panicked: {}", panic_message(&*panic))),
+        };
+        Ok(SnapshotMade { result, is_copy })
+    }
+}
