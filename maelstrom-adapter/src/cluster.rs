@@ -49,7 +49,7 @@ impl Cluster {
     /// Returns the position of a node among the names, if there is such a node.
     pub(crate) fn position(&self, id: NodeId) -> Option<usize> {
         let position = usize::try_from(id.0.checked_sub(1)?).ok()?;
-        (position < self.names.len()).then_some(position)
+        if position < self.names.len() { Some(position) } else { None }
     }
 
     /// Returns all names, in the order of their numbers.

@@ -74,8 +74,11 @@ fn renamed(text: &str, names: &[String]) -> String {
         // In a path such as `data/n1/log`, it is the name already.
         let is_in_path = renamed.ends_with(IN_PATHS) || piece.ends_with(IN_PATHS);
         let number = word.strip_prefix('n').and_then(|digits| digits.parse::<usize>().ok());
-        let name = number.filter(|_| !is_in_path).and_then(|number| names.get(number.checked_sub(1)?));
-        renamed += name.map_or(word, String::as_str);
+        let name = number.and_then(|number| names.get(number.checked_sub(1)?));
+        match name {
+            Some(name) if !is_in_path => renamed += name,
+            Some(_) | None => renamed += word,
+        }
         renamed += &piece[word.len()..];
     }
     renamed

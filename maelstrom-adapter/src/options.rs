@@ -89,7 +89,7 @@ impl LogLevel {
 /// The runtime gives up a request after so many election timeouts.
 const REQUEST_TIMEOUT: u32 = 5;
 
-/// The minimum of that time. A command waits a fifth of it for a leader, which is 800 ms. So even a client of
+/// The minimum of that time. A request waits a fifth of it for a leader, which is 800 ms. So even a client of
 /// `lin-kv`, which waits for only one second, learns that its command has no effect.
 const REQUEST_TIMEOUT_MIN: Duration = Duration::from_secs(4);
 
@@ -128,6 +128,8 @@ impl NodeOptions {
         Options {
             tick: Duration::from_millis(self.tick_ms),
             request_timeout: Some(self.request_timeout()),
+            // Some clients do not wait for as long as the request timeout.
+            leader_timeout: Some(self.request_timeout() / 5),
             compact_after_bytes: self.compact_after_bytes,
             ..Options::default()
         }

@@ -87,12 +87,14 @@ impl Relay {
         }
         let is_silent = peer.asked.is_some_and(|asked| now >= asked + timeout);
         let is_tried = peer.questions <= QUESTIONS_MAX || peer.questions.is_multiple_of(QUESTIONS_APART);
-        let through = match &peer.heard_through {
-            _ if is_silent && is_tried => peer.next_candidates(count, others),
-            _ if is_silent => Vec::new(),
-            None => Vec::new(),
-            Some(nodes) if nodes.is_empty() => peer.next_candidates(count, others),
-            Some(nodes) => nodes.clone(),
+        let through = if is_silent {
+            if is_tried { peer.next_candidates(count, others) } else { Vec::new() }
+        } else {
+            match &peer.heard_through {
+                None => Vec::new(),
+                Some(nodes) if nodes.is_empty() => peer.next_candidates(count, others),
+                Some(nodes) => nodes.clone(),
+            }
         };
         let heard_through = if is_silent { Some(Vec::new()) } else { peer.relayed_by(timeout) };
         Route { through, heard_through }
@@ -133,7 +135,7 @@ impl Peer {
     fn relayed_by(&self, timeout: Duration) -> Option<Vec<usize>> {
         let (passed_on, node) = self.passed_on?;
         let comes_straight = self.heard.is_some_and(|heard| heard + timeout > passed_on);
-        (!comes_straight).then(|| vec![node])
+        if comes_straight { None } else { Some(vec![node]) }
     }
 }
 

@@ -1,4 +1,8 @@
-//! A replicated node, from its first message to its last.
+//! A replicated node: it turns the requests of Maelstrom's clients into proposals and queries, and their
+//! outcomes into replies.
+//!
+//! [`Service::on_request`] parses a request. [`OpenRequest::propose`] passes it to the main loop, which
+//! replicates it. When the state has applied it, the same method's callback sends the reply.
 
 use std::{
     convert::Infallible,
@@ -28,6 +32,92 @@ use crate::{
     transport::{Arrival, Links, PeerError, PeerTransport},
 };
 
+impl<S: Replicated<Reply = Result<A>>, A: Serialize> Service<S> {
+    /// Handles the request of a client.
+    fn on_request(&self, message: &Message<'_>) {
+        let Some(member) = &self.member else { return };
+        let Some(client) = message.return_address() else {
+            warn!(self.logger, "a request without an integer as msg_id -> drop it, for no answer could name it";
+                "src" => message.sender());
+            return;
+        };
+        let client = client.with_timeout(Duration::from_millis(self.options.client_timeout_ms));
+        let request: S::Command = match message.parse() {
+            Ok(request) => request,
+            // The clients of some workloads send it to every node, even if the node does not use it.
+            Err(_) if message.kind() == "topology" => return client.answer(&Ok(())),
+            Err(error) => return client.answer::<()>(&Err(error)),
+        };
+        let command = match quorate_node::typed::encode(&request) {
+            Ok(command) => command,
+            Err(error) => return client.answer::<()>(&Err(crash(&error))),
+        };
+        let open =
+            OpenRequest { client, command, handle: member.handle.clone(), _guard: member.open_guard.clone() };
+        // The initial state is good enough for this, because it only matters whether there is an answer, and
+        // not which one.
+        let is_read = unless_it_panics(|| self.state.query(&request).is_some()).unwrap_or(false);
+        if is_read {
+            open.query();
+        } else {
+            open.propose();
+        }
+    }
+}
+
+/// A request on its way through the main loop.
+struct OpenRequest<S: Replicated> {
+    client: ReturnAddress,
+    command: Bytes,
+    handle: Handle<PanicSafe<S>>,
+    _guard: mpsc::Sender<Infallible>,
+}
+
+impl<S: Replicated<Reply = Result<A>>, A: Serialize> OpenRequest<S> {
+    /// Proposes the request as a command, which all nodes apply. Replies with what this node's state returns.
+    fn propose(self) {
+        let ticket = self.handle.propose(self.command.clone());
+        ticket.on_done(move |outcome| self.answer(&result(outcome).flatten()));
+    }
+
+    /// Answers it from the node's state, after a majority has confirmed that this is current.
+    fn query(self) {
+        self.handle.query(self.command.clone()).on_done(move |outcome| {
+            match result(outcome) {
+                Ok(Some(reply)) => self.answer(&reply),
+                // With the current state, the request is not read-only.
+                Ok(None) => self.propose(),
+                Err(error) => self.answer(&Err(error)),
+            }
+        });
+    }
+
+    /// Takes the whole request, so that a callback holds the guard until the answer is sent.
+    fn answer(self, answer: &Result<A>) {
+        self.client.answer(answer);
+    }
+}
+
+/// Returns what the state has returned, or else the error of Maelstrom that says whether the request may have
+/// taken effect.
+fn result<T>(outcome: Outcome<Result<T>>) -> Result<T> {
+    match outcome {
+        Outcome::Applied(result) => result,
+        Outcome::Refused(refusal) => {
+            let is_malformed =
+                matches!(refusal.reason, RefusalReason::TooLarge { .. } | RefusalReason::UnknownCommand);
+            let code =
+                if is_malformed { ErrorCode::MalformedRequest } else { ErrorCode::TemporarilyUnavailable };
+            Err(Error::new(code, refusal.reason.to_string()))
+        }
+        Outcome::Unknown(reason) => Err(crash(&reason)),
+    }
+}
+
+fn crash(reason: &impl ToString) -> Error {
+    Error::new(ErrorCode::Crash, reason.to_string())
+}
+
 /// How long answers may take after the input has ended.
 const LAST_ANSWERS: Duration = Duration::from_secs(1);
 
@@ -51,6 +141,54 @@ struct Member<S: Replicated> {
     /// Each open request holds a clone, so the channel stays connected until all of them are answered.
     open_guard: mpsc::Sender<Infallible>,
     all_answered: mpsc::Receiver<Infallible>,
+}
+
+impl<S, A> Handler for Service<S>
+where
+    S: Replicated<Reply = Result<A>>,
+    A: Serialize + Send,
+{
+    fn init(&mut self, node: &maelstrom::Node, _init: &Message<'_>) -> Result {
+        let cluster = Cluster::new(node.name(), node.names());
+        self.open(cluster, node.outbox())
+            .inspect_err(|error| warn!(self.logger, "{} -> refuse init", error.text()))
+    }
+
+    fn receive(&mut self, message: &Message<'_>) {
+        let Some(member) = &mut self.member else { return };
+        if member.links.cluster().id_of(message.sender()).is_some() {
+            if let Err(error) = member.receive_from_peer(message) {
+                warn!(self.logger, "a message from another node is malformed: {error} -> drop it"; "src" => message.sender());
+            }
+            return;
+        }
+        self.on_request(message);
+    }
+
+    /// # Errors
+    /// Returns why the node has stopped, if it has.
+    fn end_batch(&mut self) -> Result {
+        let Some(member) = &mut self.member else { return Ok(()) };
+        for envelope in member.arrived.drain(..) {
+            member.handle.deliver(envelope);
+        }
+        member.handle.stop_reason().map_or(Ok(()), |reason| Err(crash(&reason)))
+    }
+
+    /// Waits a moment for open answers, and stops the node, which answers the remaining requests with errors.
+    fn end(&mut self) {
+        let Some(member) = self.member.take() else { return };
+        drop(member.open_guard);
+        let _ = member.all_answered.recv_timeout(LAST_ANSWERS);
+        info!(self.logger, "stdin has ended -> stop");
+        if let Err(reason) = member.node.stop() {
+            warn!(self.logger, "the node had {reason}");
+        }
+    }
+
+    fn notice(&mut self, text: &str) {
+        warn!(self.logger, "{text}");
+    }
 }
 
 impl<S: Replicated> Service<S> {
@@ -105,30 +243,6 @@ impl<S: Replicated> Service<S> {
             Some(Member { links, outbox, node, handle, arrived: Vec::new(), open_guard, all_answered });
         Ok(())
     }
-
-    /// Sends a request to the cluster, and its answer to the client.
-    fn ask<A>(&self, request: &S::Command, client: ReturnAddress)
-    where
-        S: Replicated<Reply = Result<A>>,
-        A: Serialize,
-    {
-        let Some(Member { handle, open_guard, .. }) = &self.member else { return };
-        let command = match quorate_node::typed::encode(request) {
-            Ok(command) => command,
-            Err(error) => return client.answer::<()>(&Err(crash(&error))),
-        };
-        let open = OpenRequest { client, command, handle: handle.clone(), _guard: open_guard.clone() };
-        // The initial state is good enough for this, because it only matters whether there is an answer, and
-        // not which one.
-        let is_read = unless_it_panics(|| self.state.query(request).is_some()).unwrap_or(false);
-        if !is_read {
-            open.propose();
-        } else if handle.status().core.leader.is_some() {
-            open.query();
-        } else {
-            open.await_leader_and_query();
-        }
-    }
 }
 
 impl<S: Replicated> Member<S> {
@@ -142,129 +256,10 @@ impl<S: Replicated> Member<S> {
                 self.arrived.push(envelope);
             }
             // If the queue is full, the message is lost, like any other may be.
-            Arrival::ToPassOn(line) => drop(self.outbox.push_unless_full(&line)),
+            Arrival::ToPassOn(line) => {
+                let _is_queued = self.outbox.push_unless_full(&line);
+            }
         }
         Ok(())
     }
-}
-
-impl<S, A> Handler for Service<S>
-where
-    S: Replicated<Reply = Result<A>>,
-    A: Serialize + Send,
-{
-    fn init(&mut self, node: &maelstrom::Node, _init: &Message<'_>) -> Result {
-        let cluster = Cluster::new(node.name(), node.names());
-        self.open(cluster, node.outbox())
-            .inspect_err(|error| warn!(self.logger, "{} -> refuse init", error.text()))
-    }
-
-    fn receive(&mut self, message: &Message<'_>) {
-        let Some(member) = &mut self.member else { return };
-        if member.links.cluster().id_of(message.sender()).is_some() {
-            if let Err(error) = member.receive_from_peer(message) {
-                warn!(self.logger, "a message from another node is malformed: {error} -> drop it"; "src" => message.sender());
-            }
-            return;
-        }
-        let Some(client) = message.return_address() else {
-            warn!(self.logger, "a request without an integer as msg_id -> drop it, for no answer could name it";
-                "src" => message.sender());
-            return;
-        };
-        let client = client.with_timeout(Duration::from_millis(self.options.client_timeout_ms));
-        match message.parse() {
-            Ok(request) => self.ask(&request, client),
-            // The clients of some workloads send it to every node, even if the node does not use it.
-            Err(_) if message.kind() == "topology" => client.answer(&Ok(())),
-            Err(error) => client.answer::<()>(&Err(error)),
-        }
-    }
-
-    /// # Errors
-    /// Returns why the node has stopped, if it has.
-    fn end_batch(&mut self) -> Result {
-        let Some(member) = &mut self.member else { return Ok(()) };
-        for envelope in member.arrived.drain(..) {
-            member.handle.deliver(envelope);
-        }
-        member.handle.stop_reason().map_or(Ok(()), |reason| Err(crash(&reason)))
-    }
-
-    /// Waits a moment for open answers, and stops the node, which answers the remaining requests with errors.
-    fn end(&mut self) {
-        let Some(member) = self.member.take() else { return };
-        drop(member.open_guard);
-        let _ = member.all_answered.recv_timeout(LAST_ANSWERS);
-        info!(self.logger, "stdin has ended -> stop");
-        if let Err(reason) = member.node.stop() {
-            warn!(self.logger, "the node had {reason}");
-        }
-    }
-
-    fn notice(&mut self, text: &str) {
-        warn!(self.logger, "{text}");
-    }
-}
-
-/// A request on its way through the main loop.
-struct OpenRequest<S: Replicated> {
-    client: ReturnAddress,
-    command: Bytes,
-    handle: Handle<PanicSafe<S>>,
-    _guard: mpsc::Sender<Infallible>,
-}
-
-impl<S: Replicated<Reply = Result<A>>, A: Serialize> OpenRequest<S> {
-    /// Answers it from the node's state, after a majority has confirmed that this is current.
-    fn query(self) {
-        self.handle.query(self.command.clone()).on_done(move |outcome| {
-            match result(outcome).transpose() {
-                Some(reply) => self.answer(&reply.flatten()),
-                // With the current state, the request is not read-only.
-                None => self.propose(),
-            }
-        });
-    }
-
-    /// A query would wait for a leader longer than some clients do. So an empty command waits in its place.
-    fn await_leader_and_query(self) {
-        self.handle.propose(Bytes::new()).on_done(move |outcome| {
-            if matches!(outcome, Outcome::Refused(refusal) if refusal.reason == RefusalReason::NoLeader) {
-                self.answer(&result(outcome).flatten());
-            } else {
-                self.query();
-            }
-        });
-    }
-
-    /// Lets all nodes execute it.
-    fn propose(self) {
-        let ticket = self.handle.propose(self.command.clone());
-        ticket.on_done(move |outcome| self.answer(&result(outcome).flatten()));
-    }
-
-    /// Takes the whole request, so that a callback holds the guard until the answer is sent.
-    fn answer(self, answer: &Result<A>) {
-        self.client.answer(answer);
-    }
-}
-
-/// Returns the result of a request.
-fn result<T>(outcome: Outcome<Result<T>>) -> Result<T> {
-    match outcome {
-        Outcome::Applied(result) => result,
-        Outcome::Refused(refusal) => {
-            let is_malformed =
-                matches!(refusal.reason, RefusalReason::TooLarge { .. } | RefusalReason::UnknownCommand);
-            let code =
-                if is_malformed { ErrorCode::MalformedRequest } else { ErrorCode::TemporarilyUnavailable };
-            Err(Error::new(code, refusal.reason.to_string()))
-        }
-        Outcome::Unknown(reason) => Err(crash(&reason)),
-    }
-}
-
-fn crash(reason: &impl ToString) -> Error {
-    Error::new(ErrorCode::Crash, reason.to_string())
 }

@@ -82,8 +82,7 @@ impl<S: Replicated> StateMachine for PanicSafe<S> {
     }
 
     fn check(command: &Bytes) -> Result<(), UnknownCommand> {
-        // An empty command only lets time pass.
-        if command.is_empty() { Ok(()) } else { Typed::<S>::check(command) }
+        Typed::<S>::check(command)
     }
 
     fn query(&self, command: Bytes) -> Self::Answer {

@@ -74,7 +74,11 @@ impl Links {
     /// snapshot.
     pub(crate) fn take_overdue_snapshot(&self, node: NodeId, now: Instant) -> bool {
         let mut deadlines = self.snapshot_deadlines.lock();
-        deadlines.get(&node).is_some_and(|deadline| *deadline <= now) && deadlines.remove(&node).is_some()
+        let is_overdue = deadlines.get(&node).is_some_and(|deadline| *deadline <= now);
+        if is_overdue {
+            deadlines.remove(&node);
+        }
+        is_overdue
     }
 
     /// Handles a message with this body from the node `sender`.
@@ -105,15 +109,15 @@ impl Links {
         }
         if target.is_some() {
             let mut line = Vec::new();
-            let way = Hop { from: Some(from), heard_through, ..Hop::default() };
-            append_line(&mut line, (self.cluster.own_name(), to), &envelope, &text, way);
+            let hop = Hop { from: Some(from), heard_through, ..Hop::default() };
+            append_line(&mut line, self.cluster.own_name(), to, &envelope, &text, hop);
             return Ok(Arrival::ToPassOn(line));
         }
         let position = |name: &str| self.cluster.position_of(name);
         let heard_through =
             heard_through.map(|names| names.iter().filter_map(|name| position(name)).collect());
         if let Some(from) = position(from) {
-            let relayed_by = origin.as_ref().and_then(|_| position(sender));
+            let relayed_by = if origin.is_some() { position(sender) } else { None };
             self.relay.lock().on_receive(from, relayed_by, heard_through, self.begin.elapsed());
         }
         Ok(Arrival::ForThisNode(envelope))
@@ -135,10 +139,10 @@ impl Links {
             heard_through.map(|nodes| nodes.into_iter().filter_map(name).collect());
         let Some(to) = names.get(to) else { return };
         let straight = Hop { heard_through: heard_through.clone(), ..Hop::default() };
-        append_line(out, (own_name, to), envelope, text, straight);
+        append_line(out, own_name, to, envelope, text, straight);
         for node in through.into_iter().filter_map(name) {
             let detour = Hop { target: Some(to), heard_through: heard_through.clone(), ..Hop::default() };
-            append_line(out, (own_name, &node), envelope, text, detour);
+            append_line(out, own_name, &node, envelope, text, detour);
         }
     }
 }
@@ -212,7 +216,7 @@ struct Hop<'a> {
     heard_through: Option<Vec<Cow<'a, str>>>,
 }
 
-fn append_line(out: &mut Vec<u8>, (src, dest): (&str, &str), envelope: &Envelope, text: &str, leg: Hop<'_>) {
+fn append_line(out: &mut Vec<u8>, src: &str, dest: &str, envelope: &Envelope, text: &str, hop: Hop<'_>) {
     #[derive(serde::Serialize)]
     struct Line<'a> {
         src: &'a str,
@@ -220,7 +224,7 @@ fn append_line(out: &mut Vec<u8>, (src, dest): (&str, &str), envelope: &Envelope
         body: Body<'a>,
     }
     // This cannot fail: every string can be written as JSON, and writing to a vector always succeeds.
-    let _ = serde_json::to_writer(&mut *out, &Line { src, dest, body: Body { envelope, text, leg } });
+    let _ = serde_json::to_writer(&mut *out, &Line { src, dest, body: Body { envelope, text, hop } });
     out.push(b'\n');
 }
 
@@ -228,7 +232,7 @@ fn append_line(out: &mut Vec<u8>, (src, dest): (&str, &str), envelope: &Envelope
 struct Body<'a> {
     envelope: &'a Envelope,
     text: &'a str,
-    leg: Hop<'a>,
+    hop: Hop<'a>,
 }
 
 impl Serialize for Body<'_> {
@@ -277,13 +281,13 @@ impl Serialize for Body<'_> {
             | Message::TimeoutNow
             | Message::ReadIndex { .. } => {}
         }
-        if let Some(target) = self.leg.target {
+        if let Some(target) = self.hop.target {
             body.serialize_entry("for", target)?;
         }
-        if let Some(from) = self.leg.from {
+        if let Some(from) = self.hop.from {
             body.serialize_entry("from", from)?;
         }
-        if let Some(nodes) = &self.leg.heard_through {
+        if let Some(nodes) = &self.hop.heard_through {
             body.serialize_entry("heard_through", nodes)?;
         }
         body.serialize_entry(RAFT, self.text)?;

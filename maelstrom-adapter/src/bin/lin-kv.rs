@@ -56,7 +56,9 @@ impl Replicated for Store {
         match request {
             // This is answered by `query`.
             Request::Read { .. } => {}
-            Request::Write { key, value } => drop(self.values.insert(key, value)),
+            Request::Write { key, value } => {
+                self.values.insert(key, value);
+            }
             Request::Cas { key, from, to, create_if_not_exists } => {
                 match self.read(&key) {
                     Ok(value) if *value != from => {

@@ -74,7 +74,7 @@ fn row(status: &ClusterStatus, id: NodeId, leader: Option<&ServerStatus>) -> [St
         id.to_string(),
         server.map_or(&status.addresses[&id], |server| &server.address).as_deref().unwrap_or("-").to_owned(),
         server.map_or("no answer".to_owned(), role),
-        reported(|server| number(server.main.applied)),
+        reported(|server| number(server.main.applied.0)),
         or_unknown(status.health.behind.get(&id).copied().map(number)),
         reported(|server| bytes(server.log_bytes)),
         reported(|server| or_unknown(server.free_bytes.map(bytes))),
@@ -105,7 +105,7 @@ pub(crate) fn members(group: &GroupAdmin, json: bool) -> Result<(), Failure> {
             member.id.to_string(),
             member.role.to_string(),
             or_unknown(member.matched.map(number)),
-            or_unknown(member.matched.map(|matched| number(last.saturating_sub(matched)))),
+            or_unknown(member.matched.map(|matched| number(last.0.saturating_sub(matched)))),
             or_unknown(member.last_heard_ms.map(|time| format!("{}.{} s", time / 1_000, time % 1_000 / 100))),
             or_unknown(member.state()),
         ]

@@ -193,6 +193,7 @@ crate::debug_with_message! {
 
 /// Why a proposal was refused. It is in no log, and never will be.
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum ProposeError {
     /// No leader is known: an election is in progress, this node is cut off, or it has led and was removed.
     #[error("no leader is known: try again after an election timeout")]
@@ -243,6 +244,7 @@ crate::debug_with_message! {
 
 /// Why a change of membership was refused. It is in no log.
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum ConfChangeError {
     /// Only a leader can change the membership.
     #[error("this node does not lead: propose the change at the leader ({})", known(*leader))]
@@ -278,6 +280,7 @@ crate::debug_with_message! {
 
 /// Why leadership cannot be transferred.
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum TransferError {
     /// This node does not lead.
     #[error("this node does not lead: ask the leader ({})", known(*leader))]

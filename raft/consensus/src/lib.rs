@@ -175,7 +175,7 @@ pub use raft::role::StateRole;
 pub use raw_node::RawNode;
 pub use ready::{
     AppliedConfChange, Forward, ForwardOutcome, Leadership, Proposed, Read, ReadId, ReadOutcome, Ready,
-    Transfer, TransferOutcome,
+    Transfer, TransferOutcome, Verification,
 };
 pub use status::{Elections, Progress, ProgressState, Status};
 pub use storage::{HardState, RaftState, Snapshot, SnapshotData, Storage, StorageError, StorageWriter};

@@ -148,9 +148,10 @@ pub enum Message {
     HeartbeatResponse {
         /// That of the heartbeat.
         echo: Bytes,
-        /// The last entry that the follower has applied, or 0 if it does not say. It only helps to choose the
-        /// target of a transfer of leadership.
-        applied: LogIndex,
+        /// The last entry that the follower has applied, if there is one and the follower says so. It only
+        /// helps to choose the target of a transfer of leadership. The encodings have 0 for `None`.
+        #[cfg_attr(feature = "serde", serde(with = "crate::codec::serde::optional_index"))]
+        applied: Option<LogIndex>,
     },
     /// *Leader → follower.* Says how far the follower's log is committed, without asking for an answer.
     ///

@@ -1,10 +1,7 @@
 //! [`RawNode`], the public interface of the core: one Raft node, driven by the program that owns it.
 
 use alloc::{boxed::Box, collections::VecDeque, vec::Vec};
-use core::{
-    fmt,
-    mem::{swap, take},
-};
+use core::{fmt, mem::swap};
 
 use bytes::Bytes;
 use slog::{Logger, error};
@@ -143,10 +140,10 @@ pub struct RawNode {
     last_sync: u64,
     /// The writes that change the term or the vote, with their numbers, until they are reported.
     unverified_votes: VecDeque<(u64, HardState)>,
-    /// As the last Ready said.
+    /// The hard state that the last `Ready` has reported.
     hard_state: HardState,
     pub(super) raft: Raft,
-    /// As the last Ready said.
+    /// The leadership that the last `Ready` has reported.
     leadership: Leadership,
     /// Always empty in release builds.
     pub(super) tracers: Vec<Box<dyn Tracer>>,
@@ -197,22 +194,6 @@ impl RawNode {
         })
     }
 
-    /// Makes a call that may produce work for the next `Ready`.
-    pub(crate) fn call<T>(&mut self, call: impl FnOnce(&mut Raft) -> T) -> T {
-        self.may_have_ready = true;
-        let result = self.checked(call);
-        self.notify_tracers(&Call::Other);
-        result
-    }
-
-    #[inline(always)]
-    fn checked<T>(&mut self, call: impl FnOnce(&mut Raft) -> T) -> T {
-        let before = cfg!(debug_assertions).then(|| StateBeforeCall::capture(&self.raft));
-        let result = call(&mut self.raft);
-        before.inspect(|before| before.check(&self.raft));
-        result
-    }
-
     /// Handles a message from another node.
     ///
     /// # Errors
@@ -220,20 +201,12 @@ impl RawNode {
     /// to log the error and to go on.
     pub fn step(&mut self, envelope: Envelope) -> Result<(), StepError> {
         self.may_have_ready = true;
-        let copy = self.is_traced().then(|| envelope.clone());
+        let copy = if self.is_traced() { Some(envelope.clone()) } else { None };
         let result = self.checked(|raft| raft.step(envelope));
         if let Some(envelope) = copy {
             self.notify_tracers(&Call::Step { envelope: &envelope, is_valid: result.is_ok() });
         }
         result
-    }
-
-    /// Advances the node's clock by one tick. All timeouts in [`Config`] are counted in ticks.
-    pub fn tick(&mut self) {
-        self.call(Raft::tick);
-        // A program may have thousands of idle nodes, which should not keep the room of empty queues.
-        self.unverified_votes.shrink_to_fit();
-        self.raft.outbox.held.shrink_to_fit();
     }
 
     /// Proposes a command. A leader appends it to its log, and a follower forwards it to the leader.
@@ -245,6 +218,159 @@ impl RawNode {
         self.call(|raft| raft.propose(proposal))
     }
 
+    /// Advances the node's clock by one tick. All timeouts in [`Config`] are counted in ticks.
+    pub fn tick(&mut self) {
+        self.call(Raft::tick);
+        // A program may have thousands of idle nodes, which should not keep the room of empty queues.
+        self.unverified_votes.shrink_to_fit();
+        self.raft.outbox.held.shrink_to_fit();
+    }
+
+    /// Whether [`ready`](Self::ready) has work, or a mistake to report. A `Ready` that was dropped shows
+    /// after the next input.
+    #[must_use]
+    #[inline]
+    pub fn has_ready(&self) -> bool {
+        debug_assert!(
+            self.may_have_ready || !self.has_work(),
+            "a call has made work without `may_have_ready`"
+        );
+        let has_news = self.may_have_ready && (self.has_work() || self.awaits_advance());
+        has_news || self.raft.outbox.has_persisted()
+    }
+
+    /// Returns the work that has come up since the last `Ready`. It is boxed because it is large and is
+    /// passed between functions and threads.
+    ///
+    /// # Errors
+    /// [`ReadyError`] if the log cannot be read, or if the calls so far were [not valid](UsageError). Stop
+    /// the node then. An error of storage loses nothing: if `ready` is called again all the same, it returns
+    /// everything.
+    pub fn ready(&mut self) -> Result<Box<Ready>, ReadyError> {
+        if self.awaits_advance() {
+            self.fail(UsageError::NotAdvanced { number: self.advanced + 1 });
+        }
+        if let Some(error) = &self.usage_error {
+            return Err(ReadyError::Usage(**error));
+        }
+        let mut ready = self.spare.take().unwrap_or_default();
+        let dispatched = self.raft.log.applying();
+        self.checked(|raft| take_work(raft, &mut ready))?;
+        let has_conf_change = dispatched < self.raft.log.latest_change()
+            && ready.committed_entries.iter().flatten().any(Entry::is_change);
+        self.add_state_changes(&mut ready, has_conf_change);
+        if cfg!(debug_assertions) {
+            check_ready(&self.raft, &ready);
+        }
+        self.notify_tracers_of_ready(&ready);
+        if self.raft.outbox.has_persisted() {
+            self.add_persisted_messages(&mut ready);
+        }
+        if ready.must_sync {
+            self.last_sync = ready.number;
+        } else if self.raft.outbox.waits_for(ready.number) {
+            self.raft.outbox.drop_repeated(ready.number);
+        }
+        // This Ready contains everything except committed entries beyond `max_committed_bytes_per_ready`,
+        // reads that needed its entries, and what follows from the membership of a restored snapshot. If any
+        // are left, another Ready follows.
+        let has_released_reads = self.raft.reads.release(self.raft.log.applying());
+        self.may_have_ready = has_released_reads || self.raft.log.has_applicable() || ready.restore.is_some();
+        if has_conf_change {
+            self.apply_conf_changes(&mut ready).inspect_err(|error| self.fail(*error))?;
+        }
+        Ok(ready)
+    }
+
+    /// Reports that everything in `ready` is done, and in all earlier ones: the write is durable, the state
+    /// machine is restored, and the entries are applied. A mistake is reported by the next call of
+    /// [`ready`](Self::ready).
+    #[inline]
+    pub fn advance(&mut self, mut ready: Box<Ready>) {
+        self.take_back(&ready);
+        self.on_persist_ready(ready.number);
+        if self.raft.log.applying() > self.raft.log.applied() {
+            self.advance_apply_to(self.raft.log.applying());
+        }
+        ready.clear();
+        self.spare = Some(ready);
+    }
+}
+
+/// For a program that writes and applies on other threads.
+impl RawNode {
+    /// Reports that the work of `ready` was passed on, and will be done later. Take [`Ready::restore`] first.
+    ///
+    /// Report the write with [`on_persist_ready`](Self::on_persist_ready) when it is durable, and the entries
+    /// with [`advance_apply_to`](Self::advance_apply_to) when they are applied.
+    #[inline]
+    pub fn advance_append_async(&mut self, ready: &Ready) {
+        self.take_back(ready);
+        // The earlier reports also cover this `Ready`, as far as it has no work.
+        self.on_persist_ready(self.raft.outbox.persisted);
+        let applied = self.raft.log.applied();
+        if self.raft.log.applied_with(applied) > applied {
+            self.advance_apply_to(applied);
+        }
+    }
+
+    /// Reports that the write of the `Ready` with this number is durable, and so are all earlier ones. A
+    /// `Ready` without [`must_sync`](Ready::must_sync) needs no report, and may be reported as soon as the
+    /// earlier ones are.
+    ///
+    /// Numbers may be left out, or be repeated. A late report does no harm, because entries that were
+    /// overwritten in the meantime do not count as durable.
+    #[inline]
+    pub fn on_persist_ready(&mut self, number: u64) {
+        // The `Ready`s after the last one with `must_sync` have nothing to wait for.
+        let number = if number >= self.last_sync { number.max(self.advanced) } else { number };
+        if number <= self.raft.outbox.persisted || self.usage_error.is_some() {
+            return;
+        }
+        if number >= self.raft.log.next_write() {
+            return self.fail(UsageError::UnexpectedReady { number });
+        }
+        if self.raft.awaits_write() || !self.unverified_votes.is_empty() {
+            self.verify_and_count_write(number);
+        } else {
+            self.raft.outbox.persisted = number;
+        }
+        self.notify_tracers(&Call::Written(number));
+    }
+
+    /// Takes the messages that have waited for a write which is [reported](Self::on_persist_ready) now:
+    /// votes, and acknowledgements of entries.
+    ///
+    /// This is optional. Messages that are not taken here are among the [`messages`](Ready::messages) of the
+    /// next `Ready`.
+    pub fn persisted_messages(&mut self) -> impl Iterator<Item = Envelope> {
+        core::iter::from_fn(|| {
+            let envelope = self.raft.outbox.take_persisted()?;
+            self.notify_tracers(&Call::Released(&envelope));
+            Some(envelope)
+        })
+    }
+
+    /// Reports that the state machine has applied all entries up to `index`, or was restored from a snapshot
+    /// up to there. Indexes may be left out, or be repeated. No-ops and changes of membership need no report,
+    /// but **each restore does**: the entries after it wait for that.
+    #[inline]
+    pub fn advance_apply_to(&mut self, index: LogIndex) {
+        let dispatched = self.raft.log.applying();
+        if index > dispatched {
+            self.fail(UsageError::NotDispatched { index, dispatched });
+        }
+        if self.usage_error.is_none() {
+            let index = self.raft.log.applied_with(index);
+            let has_new_work = self.checked(|raft| raft.on_applied(index));
+            self.may_have_ready |= has_new_work;
+            self.notify_tracers(&Call::Applied(index));
+        }
+    }
+}
+
+/// Other proposals, membership, leadership, reads, reports and snapshots.
+impl RawNode {
     /// Appends a command with a context, which all nodes find in [`Entry::context`]. Only a leader can do
     /// this. It is for clusters with nodes of raft-rs, whose programs often expect a context in each entry.
     ///
@@ -371,9 +497,8 @@ impl RawNode {
         self.call(Raft::read_lease)
     }
 
-    /// Asks a quorum whether this node still leads. This is a [read](Self::read_index) that needs no state,
-    /// so it does not wait for a state machine that is behind. It ends with `ReadOutcome::At(LogIndex::ZERO)`
-    /// if the node led when it asked.
+    /// Asks a quorum whether this node still leads. A later [`Ready::verifications`] has the answer. Unlike a
+    /// [read](Self::read_index), this does not wait for a state machine that is behind.
     ///
     /// # Errors
     /// [`ReadError::NoLeader`] if this node does not lead, or [`ReadError::Busy`].
@@ -421,13 +546,71 @@ impl RawNode {
         self.call(|raft| raft.is_storage_full = is_full);
     }
 
-    /// Whether [`ready`](Self::ready) has work, or a mistake to report. A `Ready` that was dropped shows
-    /// after the next input.
+    /// Returns a snapshot for [`StorageWriter::compact`](crate::StorageWriter::compact) (§7). `data` is the
+    /// state after the entry at `index`, and the node adds the term and the membership as of that entry.
+    ///
+    /// Take the index together with the state. Later entries may be applied while that is being encoded.
+    ///
+    /// Returns `None` if a stored snapshot, or one from the leader, contains the entry already, or if this
+    /// node has joined later, and does not know the members as of that entry.
+    ///
+    /// # Errors
+    /// [`UsageError::NotDispatched`] if no `Ready` has handed out the entry, or the error of the storage.
+    pub fn create_snapshot(
+        &self,
+        index: LogIndex,
+        data: impl Into<SnapshotData>,
+    ) -> Result<Option<Snapshot>, ReadyError> {
+        let log = &self.raft.log;
+        if index > log.applying() {
+            return Err(UsageError::NotDispatched { index, dispatched: log.applying() }.into());
+        }
+        let stored = log.stored_state()?;
+        if index <= stored.snapshot_index || self.usage_error.is_some() {
+            return Ok(None);
+        }
+        let Some(term) = log.term(index)? else { return Ok(None) };
+        let membership = log.membership_at::<ReadyError>(index, stored)?;
+        if !membership.is_known() {
+            return Ok(None);
+        }
+        Ok(Some(Snapshot { last: EntryId { term, index }, membership, data: data.into() }))
+    }
+
+    /// Whether a follower of raft-rs has called `request_snapshot`, and the stored snapshot is too old for
+    /// it. [Create](Self::create_snapshot) one at [`applied`](Self::applied). The follower waits until then.
     #[must_use]
-    #[inline]
-    pub fn has_ready(&self) -> bool {
-        debug_assert!(self.may_have_ready || !self.has_work(), "what gave it something to do did not say so");
-        self.may_have_ready && (self.has_work() || self.awaits_advance()) || self.raft.outbox.has_persisted()
+    pub fn is_snapshot_wanted(&self) -> bool {
+        self.raft.is_snapshot_wanted()
+    }
+
+    /// Drops the applied entries up to `last` from memory. This is optional. Without it, the node keeps up to
+    /// [`Config::max_log_bytes_in_memory`] of them, and sends them to followers even after storage has
+    /// compacted them.
+    pub fn release_entries(&mut self, last: LogIndex) {
+        self.checked(|raft| raft.log.release(last));
+    }
+}
+
+// The attributes for inlining keep rare work out of the path of each entry.
+impl RawNode {
+    /// Makes a call that may produce work for the next `Ready`.
+    pub(crate) fn call<T>(&mut self, call: impl FnOnce(&mut Raft) -> T) -> T {
+        self.may_have_ready = true;
+        let result = self.checked(call);
+        self.notify_tracers(&Call::Other);
+        result
+    }
+
+    /// Makes a call. In debug builds, also checks the invariants around it.
+    #[inline(always)]
+    fn checked<T>(&mut self, call: impl FnOnce(&mut Raft) -> T) -> T {
+        let before = if cfg!(debug_assertions) { Some(StateBeforeCall::capture(&self.raft)) } else { None };
+        let result = call(&mut self.raft);
+        if let Some(before) = before {
+            before.check(&self.raft);
+        }
+        result
     }
 
     fn has_work(&self) -> bool {
@@ -440,11 +623,12 @@ impl RawNode {
             || raft.has_outcomes()
             || raft.forwards.can_send()
             || raft.log.committed() != self.hard_state.commit
-            || raft.state_changed && self.has_state_changed()
+            || (raft.state_changed && self.has_state_changed())
             || raft.has_unsent()
             || self.usage_error.is_some()
     }
 
+    /// Whether the last `Ready` has not been given back yet.
     fn awaits_advance(&self) -> bool {
         self.advanced + 1 != self.raft.log.next_write()
     }
@@ -453,62 +637,21 @@ impl RawNode {
         self.raft.hard_state() != self.hard_state || self.raft.leadership() != self.leadership
     }
 
-    /// Returns the work that has come up since the last `Ready`. It is boxed because it is large and is
-    /// passed between functions and threads.
-    ///
-    /// # Errors
-    /// [`ReadyError`] if the log cannot be read, or if the calls so far were [not valid](UsageError). Stop
-    /// the node then. An error of storage loses nothing: if `ready` is called again all the same, it returns
-    /// everything.
-    pub fn ready(&mut self) -> Result<Box<Ready>, ReadyError> {
-        if self.awaits_advance() {
-            self.fail(UsageError::NotAdvanced { number: self.advanced + 1 });
-        }
-        if let Some(error) = &self.usage_error {
-            return Err(ReadyError::Usage(**error));
-        }
-        let mut ready = self.spare.take().unwrap_or_default();
-        let dispatched = self.raft.log.applying();
-        self.checked(|raft| take_work(raft, &mut ready))?;
-        let has_conf_change = dispatched < self.raft.log.latest_change()
-            && ready.committed_entries.iter().flatten().any(Entry::is_change);
-        self.add_state_changes(&mut ready, has_conf_change);
-        if cfg!(debug_assertions) {
-            check_ready(&self.raft, &ready);
-        }
-        self.notify_tracers_of_ready(&ready);
-        if self.raft.outbox.has_persisted() {
-            self.add_persisted_messages(&mut ready);
-        }
-        if ready.must_sync {
-            self.last_sync = ready.number;
-        } else if self.raft.outbox.waits_for(ready.number) {
-            self.raft.outbox.drop_repeated(ready.number);
-        }
-        // This Ready contains everything except committed entries beyond `max_committed_bytes_per_ready`,
-        // reads that needed its entries, and what follows from the membership of a restored snapshot. If any
-        // are left, another Ready follows.
-        self.may_have_ready = self.raft.reads.release(self.raft.log.applying())
-            || self.raft.log.has_applicable()
-            || ready.restore.is_some();
-        if has_conf_change {
-            self.apply_conf_changes(&mut ready).inspect_err(|error| self.fail(*error))?;
-        }
-        Ok(ready)
-    }
-
     /// Adds the hard state and the leadership if they have changed since the last `Ready`, and decides
     /// whether the write must be synced.
     fn add_state_changes(&mut self, ready: &mut Ready, has_conf_change: bool) {
         let mut votes_changed = false;
-        if take(&mut self.raft.state_changed) {
+        if self.raft.state_changed {
+            self.raft.state_changed = false;
             let leadership = self.raft.leadership();
-            ready.leadership = (leadership != self.leadership).then_some(leadership);
-            self.leadership = leadership;
+            if leadership != self.leadership {
+                self.leadership = leadership;
+                ready.leadership = Some(leadership);
+            }
             // Only the commit index can be learned again from other nodes.
-            let HardState { term, vote, has_lost_entries, .. } = self.hard_state;
-            votes_changed = (self.raft.term, self.raft.vote, self.raft.has_lost_entries())
-                != (term, vote, has_lost_entries);
+            votes_changed = self.raft.term != self.hard_state.term
+                || self.raft.vote != self.hard_state.vote
+                || self.raft.has_lost_entries() != self.hard_state.has_lost_entries;
             if votes_changed {
                 self.unverified_votes.push_back((ready.number, self.raft.hard_state()));
             }
@@ -551,35 +694,7 @@ impl RawNode {
         Ok(())
     }
 
-    /// Reports that everything in `ready` is done, and in all earlier ones: the write is durable, the state
-    /// machine is restored, and the entries are applied. A mistake is reported by the next call of
-    /// [`ready`](Self::ready).
-    #[inline]
-    pub fn advance(&mut self, mut ready: Box<Ready>) {
-        self.take_back(&ready);
-        self.on_persist_ready(ready.number);
-        if self.raft.log.applying() > self.raft.log.applied() {
-            self.advance_apply_to(self.raft.log.applying());
-        }
-        ready.clear();
-        self.spare = Some(ready);
-    }
-
-    /// Reports that the work of `ready` was passed on, and will be done later. Take [`Ready::restore`] first.
-    ///
-    /// Report the write with [`on_persist_ready`](Self::on_persist_ready) when it is durable, and the entries
-    /// with [`advance_apply_to`](Self::advance_apply_to) when they are applied.
-    #[inline]
-    pub fn advance_append_async(&mut self, ready: &Ready) {
-        self.take_back(ready);
-        // The earlier reports also cover this `Ready`, as far as it has no work.
-        self.on_persist_ready(self.raft.outbox.persisted);
-        let applied = self.raft.log.applied();
-        if self.raft.log.applied_with(applied) > applied {
-            self.advance_apply_to(applied);
-        }
-    }
-
+    /// Checks that `ready` is the one that is due, and that its snapshot was taken.
     #[inline]
     fn take_back(&mut self, ready: &Ready) {
         let is_expected =
@@ -592,72 +707,25 @@ impl RawNode {
         }
     }
 
-    /// Reports that the write of the `Ready` with this number is durable, and so are all earlier ones. A
-    /// `Ready` without [`must_sync`](Ready::must_sync) needs no report, and may be reported as soon as the
-    /// earlier ones are.
-    ///
-    /// Numbers may be left out, or be repeated. A late report does no harm, because entries that were
-    /// overwritten in the meantime do not count as durable.
-    #[inline]
-    pub fn on_persist_ready(&mut self, number: u64) {
-        let number = if number >= self.last_sync { number.max(self.advanced) } else { number };
-        if number <= self.raft.outbox.persisted || self.usage_error.is_some() {
-            return;
-        }
-        if number >= self.raft.log.next_write() {
-            return self.fail(UsageError::UnexpectedReady { number });
-        }
-        if self.raft.awaits_write() || !self.unverified_votes.is_empty() {
-            self.verify_and_count_write(number);
-        } else {
-            self.raft.outbox.persisted = number;
-        }
-        self.notify_tracers(&Call::Written(number));
-    }
-
     #[inline(never)]
     fn verify_and_count_write(&mut self, number: u64) {
         // The node is about to make promises about this write. So look whether the driver has really executed
         // it.
         let mut is_missing = self.raft.log.storage_lacks_entries(number);
-        while let Some(&(_, written)) = self.unverified_votes.front().filter(|(write, _)| *write <= number) {
-            is_missing |= self.raft.log.storage_lacks_vote(written);
+        while let Some(&(write, hard_state)) = self.unverified_votes.front()
+            && write <= number
+        {
+            if self.raft.log.storage_lacks_vote(hard_state) {
+                is_missing = true;
+            }
             self.unverified_votes.pop_front();
         }
         if is_missing {
             return self.fail(UsageError::NotWritten { number });
         }
         self.raft.outbox.persisted = number;
-        self.may_have_ready |= self.checked(|raft| raft.on_persisted(number));
-    }
-
-    /// Takes the messages that have waited for a write which is [reported](Self::on_persist_ready) now:
-    /// votes, and acknowledgements of entries.
-    ///
-    /// This is optional. Messages that are not taken here are among the [`messages`](Ready::messages) of the
-    /// next `Ready`.
-    pub fn persisted_messages(&mut self) -> impl Iterator<Item = Envelope> {
-        core::iter::from_fn(|| {
-            let envelope = self.raft.outbox.take_persisted()?;
-            self.notify_tracers(&Call::Released(&envelope));
-            Some(envelope)
-        })
-    }
-
-    /// Reports that the state machine has applied all entries up to `index`, or was restored from a snapshot
-    /// up to there. Indexes may be left out, or be repeated. No-ops and changes of membership need no report,
-    /// but **each restore does**: the entries after it wait for that.
-    #[inline]
-    pub fn advance_apply_to(&mut self, index: LogIndex) {
-        let dispatched = self.raft.log.applying();
-        if index > dispatched {
-            self.fail(UsageError::NotDispatched { index, dispatched });
-        }
-        if self.usage_error.is_none() {
-            let index = self.raft.log.applied_with(index);
-            self.may_have_ready |= self.checked(|raft| raft.on_applied(index));
-            self.notify_tracers(&Call::Applied(index));
-        }
+        let has_new_work = self.checked(|raft| raft.on_persisted(number));
+        self.may_have_ready |= has_new_work;
     }
 
     #[cold]
@@ -670,52 +738,6 @@ impl RawNode {
             self.usage_error = Some(Box::new(error));
             self.may_have_ready = true;
         }
-    }
-
-    /// Returns a snapshot for [`StorageWriter::compact`](crate::StorageWriter::compact) (§7). `data` is the
-    /// state after the entry at `index`, and the node adds the term and the membership as of that entry.
-    ///
-    /// Take the index together with the state. Later entries may be applied while that is being encoded.
-    ///
-    /// Returns `None` if a stored snapshot, or one from the leader, contains the entry already, or if this
-    /// node has joined later, and does not know the members as of that entry.
-    ///
-    /// # Errors
-    /// [`UsageError::NotDispatched`] if no `Ready` has handed out the entry, or the error of the storage.
-    pub fn create_snapshot(
-        &self,
-        index: LogIndex,
-        data: impl Into<SnapshotData>,
-    ) -> Result<Option<Snapshot>, ReadyError> {
-        let log = &self.raft.log;
-        if index > log.applying() {
-            return Err(UsageError::NotDispatched { index, dispatched: log.applying() }.into());
-        }
-        let stored = log.stored_state()?;
-        if index <= stored.snapshot_index || self.usage_error.is_some() {
-            return Ok(None);
-        }
-        let Some(term) = log.term(index)? else { return Ok(None) };
-        let membership = log.membership_at::<ReadyError>(index, stored)?;
-        Ok(membership.is_known().then(|| Snapshot {
-            last: EntryId { term, index },
-            membership,
-            data: data.into(),
-        }))
-    }
-
-    /// Whether a follower of raft-rs has called `request_snapshot`, and the stored snapshot is too old for
-    /// it. [Create](Self::create_snapshot) one at [`applied`](Self::applied). The follower waits until then.
-    #[must_use]
-    pub fn is_snapshot_wanted(&self) -> bool {
-        self.raft.is_snapshot_wanted()
-    }
-
-    /// Drops the applied entries up to `last` from memory. This is optional. Without it, the node keeps up to
-    /// [`Config::max_log_bytes_in_memory`] of them, and sends them to followers even after storage has
-    /// compacted them.
-    pub fn release_entries(&mut self, last: LogIndex) {
-        self.checked(|raft| raft.log.release(last));
     }
 }
 
@@ -754,7 +776,7 @@ fn take_work(raft: &mut Raft, ready: &mut Ready) -> Result<(), StorageError> {
 /// Moves the outcomes of reads, forwards and transfers into the `Ready`. Most `Ready`s have none, so this is
 /// kept out of the usual path.
 fn take_outcomes(raft: &mut Raft, ready: &mut Ready) {
-    raft.reads.take_ended(&mut ready.reads);
+    raft.reads.take_ended(ready);
     raft.forwards.take_ended(&mut ready.forwards);
     ready.transfers.append(&mut raft.transfers);
 }

@@ -80,6 +80,9 @@ pub struct Ready {
     #[doc(alias = "read_states")]
     pub reads: Vec<Read>,
 
+    /// The outcomes of [`RawNode::verify_leader`](crate::RawNode::verify_leader).
+    pub verifications: Vec<Verification>,
+
     /// The outcomes of proposals that this node has forwarded to the leader. The entry of such a proposal is
     /// never among the committed entries of the same `Ready`, or of an earlier one.
     pub forwards: Vec<Forward>,
@@ -109,6 +112,7 @@ impl Ready {
             self.conf_changes = Vec::new();
         }
         self.reads.clear();
+        self.verifications.clear();
         self.forwards.clear();
         self.transfers.clear();
     }
@@ -159,6 +163,16 @@ pub enum ReadOutcome {
     At(LogIndex),
     /// The leader has changed, or did not answer. A read changes nothing, so it is safe to start it again.
     Lost,
+}
+
+/// The answer to [`RawNode::verify_leader`](super::RawNode::verify_leader).
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Verification {
+    /// The id that the call has returned.
+    pub id: ReadId,
+    /// Whether a quorum has confirmed that this node led when it asked. If not, the node has stepped down, or
+    /// no quorum has answered in time.
+    pub is_confirmed: bool,
 }
 
 /// What became of a proposal that was passed on to the leader.

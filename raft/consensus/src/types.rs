@@ -91,6 +91,11 @@ impl LogIndex {
     pub const fn previous(self) -> Self {
         Self(self.0.saturating_sub(1))
     }
+
+    /// Returns `None` for index 0, at which there is no entry.
+    pub(crate) const fn non_zero(self) -> Option<Self> {
+        if self.0 == 0 { None } else { Some(self) }
+    }
 }
 
 impl EntryId {

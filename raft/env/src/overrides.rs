@@ -29,6 +29,8 @@ pub struct Overrides {
     /// Whether a node stores each new commit index at once, and not some time later. A server sets this for
     /// its metadata, which it must know after a crash even if there is no leader.
     pub syncs_commit_index: bool,
+    /// Who watches over the node.
+    pub supervision: Supervision,
 
     // In `TcpOptions`:
     /// The maximum time between two attempts to connect. The first pause is a fortieth of it.
@@ -43,6 +45,18 @@ pub struct Overrides {
     pub log_seed: Option<u64>,
 }
 
+/// Who watches over a node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Supervision {
+    /// Nobody else. The node reports a state machine that hangs, and ends the requests that wait for it.
+    None,
+    /// A server, whose watchdog notices a state machine that hangs, and whose clients have their own timeouts.
+    Server,
+    /// The same, and the server also reports the members that do not answer. It does that for its groups
+    /// together, because thousands of them would miss the same member.
+    ServerWithMembers,
+}
+
 impl Default for Overrides {
     fn default() -> Self {
         Self {
@@ -53,6 +67,7 @@ impl Default for Overrides {
             sync_state_after: Duration::from_secs(1),
             session_limits: None,
             syncs_commit_index: false,
+            supervision: Supervision::None,
             max_backoff: Duration::from_secs(2),
             incarnations_in_memory: false,
             log_seed: None,

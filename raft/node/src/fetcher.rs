@@ -13,7 +13,7 @@ use crate::{
     consensus::{Entries, LogIndex, Storage, StorageError},
     env::sync::Mutex,
     error::{Component, StopReason},
-    main_loop::event::{Control, Event, LoopSender},
+    report::Reporter,
     util::{blocking_pool::BlockingPool, latch::LatchGuard},
 };
 
@@ -23,25 +23,33 @@ pub(crate) struct Fetcher {
     /// The result of each read, by its first index. `None` while it is in progress.
     results: Mutex<BTreeMap<LogIndex, Option<Entries>>>,
     pool: Arc<BlockingPool>,
-    to_loop: LoopSender,
+    report: Reporter<FetchReport>,
     /// This is dropped last, because a caller that waits for it may open the storage again.
     _alive: LatchGuard,
+}
+
+/// The result of a read.
+pub(crate) struct FetchReport {
+    first: LogIndex,
+    /// The entries from `first` on. They are empty if the read has failed.
+    entries: Entries,
 }
 
 impl Fetcher {
     pub(crate) fn new(
         reader: Box<dyn Storage>,
         pool: Arc<BlockingPool>,
-        to_loop: LoopSender,
+        report: Reporter<FetchReport>,
         alive: LatchGuard,
     ) -> Arc<Self> {
-        Arc::new(Self { reader: Mutex::new(reader), results: Mutex::default(), pool, to_loop, _alive: alive })
+        Arc::new(Self { reader: Mutex::new(reader), results: Mutex::default(), pool, report, _alive: alive })
     }
 
     /// Reads up to a MiB at once, for the first `Ready`. So a short log is applied before any query.
     pub(crate) fn prefetch(&self, first: LogIndex, last: LogIndex) -> Result<(), StorageError> {
         if first <= last {
-            self.on_fetched(first, self.reader.lock().entries(first, last, 1 << 20)?);
+            let entries = self.reader.lock().entries(first, last, 1 << 20)?;
+            self.on_fetched(FetchReport { first, entries });
         }
         Ok(())
     }
@@ -54,25 +62,28 @@ impl Fetcher {
         last: LogIndex,
         max_bytes: usize,
     ) -> Option<Entries> {
-        let begin = || {
-            let own = Arc::clone(self);
-            let read = move || own.to_loop.send(own.read(first, last, max_bytes));
-            self.pool.run(Box::new(read)).is_err().then_some(Entries::EMPTY)
-        };
-        self.results.lock().entry(first).or_insert_with(begin).clone()
+        let mut results = self.results.lock();
+        if let Some(result) = results.get(&first) {
+            return result.clone();
+        }
+        let own = Arc::clone(self);
+        let started = self.pool.run(Box::new(move || (own.report)(own.read(first, last, max_bytes))));
+        let result = if started.is_ok() { None } else { Some(Entries::EMPTY) };
+        results.insert(first, result.clone());
+        result
     }
 
-    fn read(&self, first: LogIndex, last: LogIndex, max_bytes: usize) -> Event {
+    fn read(&self, first: LogIndex, last: LogIndex, max_bytes: usize) -> Result<FetchReport, StopReason> {
         match catch_unwind(AssertUnwindSafe(|| self.reader.lock().entries(first, last, max_bytes))) {
-            Err(panic) => Event::Stop(StopReason::panicked(Component::Storage, &*panic)),
-            Ok(Err(error)) if error.is_fatal() => Event::Stop(error.into()),
-            Ok(entries) => Event::Control(Control::Fetched(first, entries.unwrap_or(Entries::EMPTY))),
+            Err(panic) => Err(StopReason::panicked(Component::Storage, &*panic)),
+            Ok(Err(error)) if error.is_fatal() => Err(error.into()),
+            Ok(entries) => Ok(FetchReport { first, entries: entries.unwrap_or(Entries::EMPTY) }),
         }
     }
 
     /// Keeps the result of a read for the next `Ready`.
-    pub(crate) fn on_fetched(&self, first: LogIndex, entries: Entries) {
-        self.results.lock().insert(first, Some(entries));
+    pub(crate) fn on_fetched(&self, report: FetchReport) {
+        self.results.lock().insert(report.first, Some(report.entries));
     }
 
     /// Drops the results after that `Ready`. A failure stays until a tick, so that it is not repeated sooner.

@@ -28,6 +28,15 @@ pub(crate) enum Next {
     End,
 }
 
+impl<J> State<J> {
+    /// Marks the queue as scheduled. Returns whether it was idle.
+    fn schedule(&mut self) -> bool {
+        let was_idle = !self.is_scheduled;
+        self.is_scheduled = true;
+        was_idle
+    }
+}
+
 impl<J> JobQueue<J> {
     pub(crate) fn new() -> Self {
         Self(Mutex::new(State {
@@ -51,7 +60,7 @@ impl<J> JobQueue<J> {
             return false;
         }
         state.jobs.extend(jobs.drain(..));
-        !std::mem::replace(&mut state.is_scheduled, true)
+        state.schedule()
     }
 
     /// Announces that no more jobs will come. Returns whether the caller must schedule the queue.
@@ -59,7 +68,7 @@ impl<J> JobQueue<J> {
     pub(crate) fn close(&self) -> bool {
         let mut state = self.0.lock();
         state.is_closed = true;
-        !std::mem::replace(&mut state.is_scheduled, true)
+        state.schedule()
     }
 
     /// Takes the waiting jobs. All later ones are dropped, because they must not be executed without these.

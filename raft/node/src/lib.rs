@@ -55,6 +55,7 @@ pub mod metrics;
 mod node;
 mod options;
 mod quiesce;
+mod report;
 mod request;
 mod snapshotter;
 mod state_machine;

@@ -23,7 +23,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::consensus::{Entries, EntryKind, Envelope, LogIndex, Message, RawNode, Ready, StateRole, Term};
+use crate::{
+    clock::Clock,
+    consensus::{Entries, EntryKind, Envelope, LogIndex, Message, RawNode, Ready, StateRole, Term},
+};
 
 /// The shortest interval at which a leader writes timestamps while no command comes.
 const REFRESH_MIN: Duration = Duration::from_secs(5);
@@ -71,8 +74,10 @@ pub struct LogClock {
     last_command: Duration,
     /// The index of the last entry that was added to this node's log.
     last_index: LogIndex,
-    /// The term in which this node has last stamped a command, and the time from which that term counts.
-    origin: (Term, Duration),
+    /// The term in which this node has last stamped a command.
+    term: Term,
+    /// The time from which that term counts.
+    term_begin: Duration,
     /// When this node has last stamped a command of a client, or the leader has changed.
     last_request: Duration,
     /// See [`Replicated::next_deadline`](crate::Replicated::next_deadline). It counts from the last command
@@ -98,7 +103,8 @@ impl LogClock {
             now: Duration::ZERO,
             last_command: Duration::ZERO,
             last_index: LogIndex::ZERO,
-            origin: (Term::ZERO, Duration::ZERO),
+            term: Term::ZERO,
+            term_begin: Duration::ZERO,
             last_request: Duration::ZERO,
             next_deadline: None,
         }
@@ -107,10 +113,10 @@ impl LogClock {
     /// Takes a reading of the machine's monotonic clock. Call this after a command or a message has arrived,
     /// and before it is added to the log.
     pub(crate) fn advance(&mut self, read_at: Duration) {
-        let passed = read_at.saturating_sub(std::mem::replace(&mut self.read_at, read_at));
         if self.has_leader {
-            self.now += passed;
+            self.now += read_at.saturating_sub(self.read_at);
         }
+        self.read_at = read_at;
     }
 
     /// Records the leader and the new entries in a `Ready`.
@@ -134,10 +140,11 @@ impl LogClock {
 
     /// Writes the current time into a command that this node adds to the log as the leader of `term`.
     fn stamped(&mut self, term: Term, command: Bytes) -> Bytes {
-        if self.origin.0 != term {
-            self.origin = (term, self.last_command);
+        if self.term != term {
+            self.term = term;
+            self.term_begin = self.last_command;
         }
-        let elapsed_ms = u64::try_from((self.now - self.origin.1).as_millis()).unwrap_or(u64::MAX);
+        let elapsed_ms = u64::try_from((self.now - self.term_begin).as_millis()).unwrap_or(u64::MAX);
         (self.stamp)(command, Timestamp { term, elapsed_ms })
     }
 
@@ -158,16 +165,11 @@ impl LogClock {
         }
     }
 
-    /// Does the same for the commands that a follower has forwarded in this message. `now` reads the
-    /// machine's clock.
-    pub(crate) fn stamp_forwarded(
-        &mut self,
-        envelope: &mut Envelope,
-        raw: &RawNode,
-        now: impl FnOnce() -> Duration,
-    ) {
+    /// Does the same for the commands that a follower has forwarded in this message. `clock` is the
+    /// machine's.
+    pub(crate) fn stamp_forwarded(&mut self, envelope: &mut Envelope, raw: &RawNode, clock: &impl Clock) {
         let Message::Propose { proposals } = &mut envelope.message else { return };
-        self.advance(now());
+        self.advance(clock.now());
         for proposal in proposals.iter_mut().filter(|proposal| proposal.kind == EntryKind::Normal) {
             self.stamp(&mut proposal.data, raw);
         }
@@ -176,7 +178,7 @@ impl LogClock {
     /// Adds a timestamp to the log if this node leads, and no command has come for long enough.
     pub(crate) fn on_tick(&mut self, raw: &mut RawNode, applied: LogIndex) {
         // Until the whole log is applied, `next_deadline` may be out of date.
-        let is_first = self.origin.0 != raw.hard_state().term && self.next_deadline.is_some();
+        let is_first = self.term != raw.hard_state().term && self.next_deadline.is_some();
         if applied >= self.last_index && (is_first || self.until_time_command().is_zero()) {
             self.propose_time(raw);
         }

@@ -38,13 +38,16 @@ pub struct Options {
     /// Commands wait for their commit one more tick for each 8 KiB of the largest one, because a link may be
     /// slow.
     ///
-    /// By default, a command is refused at once if no leader is known, so that its client can ask another
-    /// node. If you set a timeout, the command first waits a fifth of it for a leader. Set it if your clients
-    /// cannot ask another node.
-    ///
     /// A node does not start with less than two election timeouts, because requests would fail at every
     /// change of leaders. If this is too large, clients wait for a cluster that has no quorum.
     pub request_timeout: Option<Duration>,
+
+    /// How long a command or a query waits for a leader if none is known. After that, it is refused with
+    /// [`NoLeader`](crate::RefusalReason::NoLeader). Set this if your clients cannot ask another node.
+    ///
+    /// With the default `None`, a query waits for the whole [`request_timeout`](Self::request_timeout). A
+    /// command waits for a fifth of it if that is set, and is otherwise refused at once.
+    pub leader_timeout: Option<Duration>,
 
     /// The maximum time, in ticks, for which a node that is [stopped](crate::Node::stop) first tries to
     /// transfer its leadership, and to answer the commands and queries that it has accepted. 0 disables this.
@@ -108,6 +111,7 @@ impl Default for Options {
             tick: Duration::from_millis(50),
             max_pending_requests: 16_384,
             request_timeout: None,
+            leader_timeout: None,
             stop_transfer_ticks: 20,
             compact_after_bytes: 64 << 20,
             catch_up_log_bytes: 1 << 30,
@@ -145,18 +149,21 @@ impl Options {
 
     /// Returns how long a command waits for a leader if none is known.
     pub(crate) fn leader_timeout_ticks(&self) -> u64 {
-        u64::from(self.request_ticks().unwrap_or(0) / 5)
+        match self.leader_timeout {
+            Some(timeout) => self.ticks_of(timeout),
+            None => self.request_timeout.map_or(0, |timeout| self.ticks_of(timeout) / 5),
+        }
+    }
+
+    /// Converts a time to ticks, and rounds up.
+    pub(crate) fn ticks_of(&self, time: Duration) -> u64 {
+        u32::try_from(time.as_nanos().div_ceil(self.tick.as_nanos())).unwrap_or(u32::MAX).into()
     }
 
     /// Returns how long a command in the log may stay undecided, and how long the node repeats a query that
     /// no leader has confirmed.
     pub(crate) fn request_timeout_ticks(&self, election_ticks: u64) -> u64 {
-        self.request_ticks().map_or(10 * election_ticks, u64::from)
-    }
-
-    fn request_ticks(&self) -> Option<u32> {
-        let ticks = self.request_timeout?.as_nanos().div_ceil(self.tick.as_nanos());
-        Some(u32::try_from(ticks).unwrap_or(u32::MAX))
+        self.request_timeout.map_or(10 * election_ticks, |timeout| self.ticks_of(timeout))
     }
 }
 

@@ -14,6 +14,7 @@ use super::{
 use crate::{
     NodeId,
     client::RpcError,
+    consensus::LogIndex,
     env::Instant,
     group::{GroupId, describe_group},
     protocol::StateHash,
@@ -72,7 +73,7 @@ impl ReplicaStatus {
             Some(Some(Err(reason))) => Err((reason, Duration::ZERO)),
             Some(None) => Err(("its digest takes too long", COMPUTE_TIMEOUT)),
             None if self.failure.is_some() => Err(("its state machine has failed", Duration::ZERO)),
-            None if self.applied < index => Err(("it has not applied the log in time", BEGIN_TIMEOUT)),
+            None if self.applied.0 < index => Err(("it has not applied the log in time", BEGIN_TIMEOUT)),
             None => {
                 Err(("it has passed the entry without a digest, or has made too many since", Duration::ZERO))
             }
@@ -82,7 +83,11 @@ impl ReplicaStatus {
 
 impl Admin {
     /// Asks these servers for the statuses of their replicas of a group.
-    pub(crate) async fn replicas(&self, servers: BTreeMap<NodeId, String>, group: GroupId) -> Replicas {
+    pub(crate) async fn replicas(
+        &self,
+        servers: BTreeMap<NodeId, Option<String>>,
+        group: GroupId,
+    ) -> Replicas {
         let mut replicas: Replicas = self.ask_all(servers, rpc::GetReplicaStatus(group)).await;
         // Another server may have got the address meanwhile.
         for (server, answer) in &mut replicas {
@@ -104,7 +109,7 @@ impl Admin {
         let mut pauses = Backoff::new(PAUSE.0, PAUSE.1, 0);
         // The end of the log before the first request, and after the latest one that has failed.
         let mut before = None;
-        let mut after = Some(0);
+        let mut after = Some(LogIndex::ZERO);
         loop {
             let mut answers = self.replicas(status.answering(), group).await;
             // A replica that has failed could not tell the index of the entry.
@@ -118,7 +123,7 @@ impl Admin {
             // A request times out if the state is slow, but its entry takes effect.
             let before = *before.get_or_insert(best.last);
             let begun = replicas.values().flatten().flat_map(|it| &it.digests).map(|it| it.index).max();
-            if let Some(index) = begun.filter(|index| *index > before) {
+            if let Some(index) = begun.filter(|index| *index > before.0) {
                 return self.compare(group, name, index, replicas, &status.answering()).await;
             }
             if replicas.values().flatten().filter(|it| it.failure.is_none()).count() < 2
@@ -130,7 +135,8 @@ impl Admin {
             // lost.
             if best.applied >= best.last.min(*after.get_or_insert(best.last)) {
                 let request = rpc::AddDigest(group).into();
-                let response = self.call(best.server, status.asked_at(best.server), &request).await;
+                let response =
+                    self.call(best.server, status.addresses[&best.server].as_deref(), &request).await;
                 if let Ok(index) = response.and_then(rpc::AddDigest::decode) {
                     return self.compare(group, name, index, replicas, &status.answering()).await;
                 }
@@ -148,7 +154,7 @@ impl Admin {
         name: &str,
         index: u64,
         mut replicas: Replicas,
-        addresses: &BTreeMap<NodeId, String>,
+        addresses: &BTreeMap<NodeId, Option<String>>,
     ) -> Comparison {
         let begin = Instant::now();
         let mut pauses = Backoff::new(PAUSE.0, PAUSE.1, index);
@@ -157,7 +163,7 @@ impl Admin {
                 |it: &ReplicaStatus| it.hash_at(index).is_err_and(|(_, limit)| begin.elapsed() < limit);
             let awaited = replicas.iter().filter(|(_, answer)| answer.as_ref().is_ok_and(is_awaited));
             let awaited: BTreeMap<_, _> =
-                awaited.map(|(id, _)| (*id, addresses.get(id).cloned().unwrap_or_default())).collect();
+                awaited.map(|(id, _)| (*id, addresses.get(id).cloned().flatten())).collect();
             if awaited.is_empty() {
                 return Comparison::of(name, index, &replicas);
             }
@@ -177,10 +183,13 @@ impl Comparison {
         for (server, answer) in replicas {
             match answer.as_ref().map(|replica| replica.hash_at(index)) {
                 Ok(Ok(hash)) => hashes.push((*server, hash)),
-                Ok(Err((reason, _))) => drop(
-                    unchecked.insert(*server, if working == [*server] { ALONE } else { reason }.to_owned()),
-                ),
-                Err(error) => drop(unchecked.insert(*server, error.to_string())),
+                Ok(Err((reason, _))) => {
+                    let reason = if working == [*server] { ALONE } else { reason };
+                    unchecked.insert(*server, reason.to_owned());
+                }
+                Err(error) => {
+                    unchecked.insert(*server, error.to_string());
+                }
             }
         }
         let mut by_value = BTreeMap::<u64, Vec<NodeId>>::new();
@@ -268,7 +277,12 @@ mod tests {
 
     fn replica(index: u64, hash: StateHash) -> ReplicaStatus {
         let digests = vec![ReplicaDigest { index, result: Some(Ok(hash)) }];
-        ReplicaStatus { digests, applied: index, equal_at: 1 + hash.value, ..ReplicaStatus::default() }
+        ReplicaStatus {
+            digests,
+            applied: LogIndex(index),
+            equal_at: 1 + hash.value,
+            ..ReplicaStatus::default()
+        }
     }
 
     fn at_9<const N: usize>(replicas: [ReplicaStatus; N]) -> Comparison {

@@ -145,12 +145,12 @@ fn describe_conditions(status: &ClusterStatus, severity: Severity) -> Vec<String
 }
 
 fn behind(ClusterStatus { leader, servers, .. }: &ClusterStatus) -> BTreeMap<NodeId, u64> {
-    let committed = servers.values().map(|server| server.main.committed).max().unwrap_or_default();
+    let committed = servers.values().map(|server| server.main.committed.0).max().unwrap_or_default();
     let members =
         leader.and_then(|leader| servers.get(&leader)).into_iter().flat_map(|leader| &leader.main.members);
     // A new leader starts with 0 for every member, and learns nothing about one that does not answer.
     let matched = members.filter_map(|member| Some((member.id, member.matched.filter(|index| *index > 0)?)));
-    let applied = servers.values().map(|server| (server.id, server.main.applied));
+    let applied = servers.values().map(|server| (server.id, server.main.applied.0));
     // Where there are both, the later one stays.
     let mut behind = BTreeMap::new();
     behind.extend(matched.chain(applied).map(|(server, index)| (server, committed.saturating_sub(index))));

@@ -61,6 +61,7 @@ pub(crate) use self::{
     operation::{BlockedOn, refused, spawn as spawn_operation},
     requests::LocalServer,
 };
+pub use crate::protocol::RefusalCause;
 use crate::{
     backup::Output,
     client::{Client, ClientBuilder, ConnectionPool},
@@ -181,7 +182,7 @@ impl Admin {
         loop {
             match checker.status() {
                 Ok(status) if is_met(&status) => return Ok(status),
-                Err(error @ AdminError::Refused(_)) => return Err(error),
+                Err(error @ AdminError::Refused { .. }) => return Err(error),
                 last if begin.elapsed() >= self.timeout => {
                     return Err(AdminError::TimedOut(last?.health.problems));
                 }

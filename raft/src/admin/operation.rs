@@ -11,6 +11,7 @@ use crate::{
     client::{Pending, Waitable},
     env::{sync::Mutex, thread, thread_role::ThreadRole},
     node::{Completion, Outcome, Ticket},
+    protocol::RefusalCause,
     task::block_on_timeout,
 };
 
@@ -24,9 +25,14 @@ pub type Operation = Pending<(), AdminError>;
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum AdminError {
-    /// It is not possible. The text says why.
-    #[error("{0}")]
-    Refused(String),
+    /// The cluster has refused it, or could not complete it.
+    #[error("{message}")]
+    Refused {
+        /// The kind of the reason, for a program.
+        cause: RefusalCause,
+        /// The reason and what to do, for an operator.
+        message: String,
+    },
     /// The operation has not finished within the timeout. It is still in progress. The text says what it
     /// waits for.
     #[error("the operation is still in progress: {0}")]
@@ -56,8 +62,8 @@ quorate_consensus::debug_with_message! {
     AdminError: Refused, InProgress, Aborted, Unreachable, Unauthenticated, TimedOut
 }
 
-pub(crate) fn refused<T>(reason: impl Into<String>) -> Result<T, AdminError> {
-    Err(AdminError::Refused(reason.into()))
+pub(crate) fn refused<T>(cause: RefusalCause, message: impl Into<String>) -> Result<T, AdminError> {
+    Err(AdminError::Refused { cause, message: message.into() })
 }
 
 /// What an operation waits for at the moment, for [`AdminError::InProgress`].

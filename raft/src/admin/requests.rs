@@ -14,6 +14,7 @@ use super::{
 };
 use crate::{
     NodeId,
+    admin::RefusalCause,
     backup::{self, CopyError, Manifest, Output},
     client::{CallError, ConnectionPool, GroupRef, Preference, Router, RpcError, value_in},
     env::{self, Instant, thread},
@@ -63,11 +64,11 @@ impl Admin {
         Self { pool: Arc::clone(pool), link, reported: Arc::default(), timeout }
     }
 
-    /// Sends a request to the server with this id and this address.
+    /// Sends a request to the server with this id and this address. The one in this process needs none.
     pub(super) async fn call(
         &self,
         server: NodeId,
-        address: &str,
+        address: Option<&str>,
         request: &Request,
     ) -> Result<Response, RpcError> {
         let server = ServerId::of(server);
@@ -77,8 +78,15 @@ impl Admin {
                     .await
                     .ok_or(RpcError::NoResponse)
             }
-            Link::Local(_) => self.pool.to_node(server, address).call(request, self.timeout).await,
-            Link::Remote(_) => self.pool.to(address).call(request, self.timeout).await,
+            Link::Local(_) => {
+                self.pool
+                    .to_node(server, address.ok_or(RpcError::NoAddress)?)
+                    .call(request, self.timeout)
+                    .await
+            }
+            Link::Remote(_) => {
+                self.pool.to(address.ok_or(RpcError::NoAddress)?).call(request, self.timeout).await
+            }
         }
     }
 
@@ -86,12 +94,12 @@ impl Admin {
     /// none.
     pub(super) async fn ask_all<R: Rpc>(
         &self,
-        servers: BTreeMap<NodeId, String>,
+        servers: BTreeMap<NodeId, Option<String>>,
         request: R,
     ) -> BTreeMap<NodeId, Result<R::Reply, RpcError>> {
         let request = &request.into();
-        let ask = |(server, address): (NodeId, String)| async move {
-            (server, self.call(server, &address, request).await.and_then(R::decode))
+        let ask = |(server, address): (NodeId, Option<String>)| async move {
+            (server, self.call(server, address.as_deref(), request).await.and_then(R::decode))
         };
         join_all(servers.into_iter().map(ask)).await.into_iter().collect()
     }
@@ -101,12 +109,12 @@ impl Admin {
         let request = &rpc::GetServerStatus.into();
         let ask = |address: String| async move {
             let response = self.pool.to(&address).call(request, self.timeout).await;
-            (address, response.and_then(rpc::GetServerStatus::decode))
+            (Some(address), response.and_then(rpc::GetServerStatus::decode))
         };
         let mut answers = BTreeMap::new();
         if let Link::Local(local) = &self.link {
             let own = rpc::GetServerStatus::decode(Arc::clone(local).serve(request.clone()).await);
-            answers.insert(own.as_ref().ok().and_then(|own| own.address.clone()).unwrap_or_default(), own);
+            answers.insert(own.as_ref().ok().and_then(|own| own.address.clone()), own);
         }
         loop {
             let listed: Vec<_> = answers.values().flatten().flat_map(|it| it.addresses.clone()).collect();
@@ -117,7 +125,7 @@ impl Admin {
             } else {
                 vec![listed.into_iter().filter(is_missing).filter_map(|(_, address)| address).collect()]
             };
-            let is_new = |address: &String| !address.is_empty() && !answers.contains_key(address);
+            let is_new = |address: &String| !answers.contains_key(&Some(address.clone()));
             let mut rounds =
                 candidates.into_iter().map(|round| BTreeSet::from_iter(round.into_iter().filter(is_new)));
             let Some(next) = rounds.find(|round| !round.is_empty()) else { break };
@@ -145,7 +153,8 @@ impl Admin {
 
     /// Returns the value from any server that can answer.
     pub(super) fn ask_any<R: Rpc>(&self, request: R) -> Result<R::Reply, AdminError> {
-        R::decode(self.request(&request.into(), false)?).or_else(|error| refused(error.to_string()))
+        R::decode(self.request(&request.into(), false)?)
+            .or_else(|error| refused(RefusalCause::NotPossible, error.to_string()))
     }
 
     /// Asks the servers one after the other, until one of them knows a leader and responds. Fails at once if
@@ -168,7 +177,11 @@ impl Admin {
                 }
             };
             match outcome {
-                Ok(Response::Failed(reason)) => return refused(reason),
+                Ok(Response::OperationRefused(cause, message)) => return refused(cause, message),
+                Ok(Response::Failed(reason)) => return refused(RefusalCause::NotPossible, reason),
+                Ok(Response::Forbidden(needs)) => {
+                    return refused(RefusalCause::Forbidden, RpcError::Forbidden(needs).to_string());
+                }
                 // A router goes on to another server after this response.
                 Ok(Response::Refused { reason: RefusalReason::Stopped, .. }) => {
                     return Err(AdminError::Aborted);
@@ -198,7 +211,9 @@ impl Admin {
         match self.ask_any(rpc::FindServer(server.to_owned())) {
             // This program may reach the server under an address that the cluster does not know, for example
             // a proxy.
-            Err(error @ AdminError::Refused(_)) if self.pool.seeds().iter().any(|seed| seed == server) => {
+            Err(error @ AdminError::Refused { .. })
+                if self.pool.seeds().iter().any(|seed| seed == server) =>
+            {
                 let response =
                     block_on(self.pool.to(server).call(&rpc::GetServerStatus.into(), self.timeout));
                 response
@@ -246,18 +261,22 @@ impl Admin {
         open: impl FnOnce() -> Result<Output, RecoveryError>,
         blocked_on: &BlockedOn,
     ) -> Result<(), AdminError> {
-        let addresses = if let Link::Remote(_) = self.link {
+        let sources = if let Link::Local(local) = &self.link {
+            // If a server fails from which this one copies a group, everything is copied once more.
+            vec![BackupSource::Local(&**local), BackupSource::Local(&**local)]
+        } else {
             let ClusterStatus { addresses, servers, .. } = self.status()?;
             let mut servers = Vec::from_iter(servers.into_values());
             // Prefer a follower, and ask a server that is not ready last, because it would make this program
             // wait.
             servers.sort_by_key(|it| (it.readiness_failures().count(), it.main.role == ReplicaRole::Leader));
-            servers.iter().filter_map(|server| addresses[&server.id].clone()).collect()
-        } else {
-            // If a server fails from which this one copies a group, everything is copied once more.
-            vec![String::new(); 2]
+            servers
+                .iter()
+                .filter_map(|server| addresses[&server.id].clone())
+                .map(BackupSource::Remote)
+                .collect()
         };
-        let mut output = open().or_else(|error| refused(error.to_string()))?;
+        let mut output = open().or_else(|error| refused(RefusalCause::BackupFailed, error.to_string()))?;
         // From here on, each text begins with "the backup". So the command `quorate` knows that the file is
         // its own.
         blocked_on.set("the backup waits until each group has a leader");
@@ -268,35 +287,48 @@ impl Admin {
             Ok(())
         };
         let mut written = Err("no server can be reached".to_owned());
-        for address in addresses {
+        for source in sources {
             let mut counted = Tap { output: &mut output, on_written: &mut show_progress };
-            let copied = match &self.link {
-                Link::Local(local) => local.write_backup(&mut counted),
-                Link::Remote(_) => {
-                    let download = self.pool.to(&address).download(&AdminRequest::Backup.into());
+            let copied = match &source {
+                BackupSource::Local(local) => local.write_backup(&mut counted),
+                BackupSource::Remote(address) => {
+                    let download = self.pool.to(address).download(&AdminRequest::Backup.into());
                     download.map_err(Into::into).and_then(|download| backup::copy(download, &mut counted))
                 }
             };
-            let is_final = address.is_empty() && !matches!(copied, Err(CopyError::Source(_)));
+            let is_final =
+                matches!(source, BackupSource::Local(_)) && !matches!(copied, Err(CopyError::Source(_)));
             written = copied.map_err(|error| error.to_string());
             if written.is_ok() || is_final || !output.rewind() {
                 break;
             }
         }
-        output.finish(written).or_else(|error| refused(error.to_string()))
+        output.finish(written).or_else(|error| refused(RefusalCause::BackupFailed, error.to_string()))
     }
 }
 
+/// A server that can write a backup.
+enum BackupSource<'a> {
+    Local(&'a dyn LocalServer),
+    Remote(String),
+}
+
 fn unexpected<T>(response: Response) -> Result<T, AdminError> {
-    refused(value_in::<()>(response).err().unwrap_or(RpcError::NoResponse).to_string())
+    refused(
+        RefusalCause::NotPossible,
+        value_in::<()>(response).err().unwrap_or(RpcError::NoResponse).to_string(),
+    )
 }
 
 /// Returns the error for servers of which none has answered.
-fn error_of(answers: &BTreeMap<String, Result<ServerStatus, RpcError>>) -> AdminError {
-    let errors = || answers.iter().filter_map(|(address, answer)| Some((address, answer.as_ref().err()?)));
+fn error_of(answers: &BTreeMap<Option<String>, Result<ServerStatus, RpcError>>) -> AdminError {
+    let errors =
+        || answers.iter().filter_map(|(address, answer)| Some((address.as_ref()?, answer.as_ref().err()?)));
     let text = errors().map(|(address, error)| format!("{address}: {error}")).collect::<Vec<_>>().join("; ");
     match errors().find(|(_, error)| matches!(error, RpcError::Forbidden(_))) {
-        Some((_, forbidden)) => AdminError::Refused(forbidden.to_string()),
+        Some((_, forbidden)) => {
+            AdminError::Refused { cause: RefusalCause::Forbidden, message: forbidden.to_string() }
+        }
         None if errors().any(|(_, error)| error.is_of_credentials()) => AdminError::Unauthenticated(text),
         None => AdminError::Unreachable(text),
     }

@@ -9,7 +9,7 @@ use crate::{
     client::{RpcError, value_in},
     env,
     group::GroupId,
-    metadata::{MemberInfo, NewMember, ServerId},
+    metadata::{MemberInfo, NewMember, OptionalAddress, ServerId},
     node::RefusalReason,
     protocol::{
         AdminRequest, AnnounceReply, BootstrapState, LogSummaries, PeerRequest, Rejection, ReplicaProgress,
@@ -57,7 +57,7 @@ rpcs! {
         PeerRequest::Bootstrap { from, state, clock_ms: env::unix_millis() };
     Join { new_member: NewMember } -> MemberInfo =
         PeerRequest::Join { new_member, clock_ms: env::unix_millis() };
-    Announce { server: ServerId, address: String } -> AnnounceReply = PeerRequest::Announce { server, address };
+    Announce { server: ServerId, address: OptionalAddress } -> AnnounceReply = PeerRequest::Announce { server, address };
     GetVersions { groups: Vec<GroupId> } -> Vec<VersionSupport> = PeerRequest::Versions(groups);
     GetProgress { groups: Vec<GroupId> } -> Vec<ReplicaProgress> = PeerRequest::Progress(groups);
     GetSummaries { groups: Vec<GroupId> } -> LogSummaries = PeerRequest::Summaries(groups);

@@ -10,7 +10,12 @@ use serde::{Deserialize, Serialize};
 
 use super::{Comparison, Condition, ConditionKind, Failure, Health, MemberStatus, ReplicaRole, Severity};
 use crate::{
-    NodeId, client::RpcError, group::GroupId, metadata::known_address, node::Totals, protocol::ReplicaDigest,
+    NodeId,
+    client::RpcError,
+    consensus::{LogIndex, Term},
+    group::GroupId,
+    node::Totals,
+    protocol::ReplicaDigest,
     util::hexadecimal,
 };
 
@@ -103,7 +108,7 @@ pub struct ReplicaStatus {
     /// Its role in the group.
     pub role: ReplicaRole,
     /// The latest term that it has seen.
-    pub term: u64,
+    pub term: Term,
     /// The server of the current leader, if the replica knows one.
     pub leader: Option<NodeId>,
     /// Whether the replica is quiesced, because the group is idle.
@@ -113,11 +118,11 @@ pub struct ReplicaStatus {
     /// The latest version of the state that the server's program supports.
     pub known_state_version: u32,
     /// The last entry of its log.
-    pub last: u64,
+    pub last: LogIndex,
     /// The last entry that it knows to be committed.
-    pub committed: u64,
+    pub committed: LogIndex,
     /// The last entry that it has applied.
-    pub applied: u64,
+    pub applied: LogIndex,
     /// All replicas of the group, as far as this one knows. Only the leader knows how much of the log the
     /// others have.
     pub members: Vec<MemberStatus>,
@@ -185,7 +190,7 @@ pub struct Event {
 
 impl ClusterStatus {
     /// Combines the answers from these addresses.
-    pub(crate) fn of(mut answers: BTreeMap<String, Result<ServerStatus, RpcError>>) -> Self {
+    pub(crate) fn of(mut answers: BTreeMap<Option<String>, Result<ServerStatus, RpcError>>) -> Self {
         // A server that was removed may still answer.
         let runs =
             |server: &ServerStatus| server.conditions.iter().all(|it| it.kind != ConditionKind::Stopped);
@@ -201,7 +206,7 @@ impl ClusterStatus {
         let listed = answers.values().flatten().flat_map(|server| server.addresses.clone());
         let mut status = Self { addresses: listed.collect(), ..Self::default() };
         for (server, address) in &status.addresses {
-            let answer = address.as_ref().and_then(|address| answers.get(address));
+            let answer = if address.is_some() { answers.get(address) } else { None };
             let error = answer.and_then(|answer| answer.as_ref().err()).map(RpcError::to_string);
             let other = if address.is_none() || answer.is_some() {
                 "another server has its address, and no new one is known"
@@ -214,7 +219,7 @@ impl ClusterStatus {
             answers.into_iter().filter_map(|(address, answer)| Some((address, answer.ok()?)))
         {
             status.unreachable.remove(&server.id);
-            status.addresses.insert(server.id, known_address(address));
+            status.addresses.insert(server.id, address);
             status.servers.insert(server.id, server);
         }
         let leaders = status.servers.values().filter(|server| server.main.role == ReplicaRole::Leader);
@@ -223,14 +228,9 @@ impl ClusterStatus {
         status
     }
 
-    /// Returns the addresses of the servers that have answered.
-    pub(super) fn answering(&self) -> BTreeMap<NodeId, String> {
-        self.servers.keys().map(|server| (*server, self.asked_at(*server).to_owned())).collect()
-    }
-
-    /// Returns where a server was asked. The one in this process is called directly, and may have no address.
-    pub(super) fn asked_at(&self, server: NodeId) -> &str {
-        self.addresses[&server].as_deref().unwrap_or_default()
+    /// Returns the addresses of the servers that have answered. The one in this process may have none.
+    pub(super) fn answering(&self) -> BTreeMap<NodeId, Option<String>> {
+        self.servers.keys().map(|server| (*server, self.addresses[server].clone())).collect()
     }
 }
 

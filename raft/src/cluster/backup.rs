@@ -327,7 +327,7 @@ impl Backups {
         let own = self.metadata.server;
         let others: BTreeSet<_> = sources.found.values().copied().filter(|server| *server != own).collect();
         let begin = |server: &ServerId| {
-            self.peers.connection_to(*server).download(&PeerRequest::Export(sources.on(*server)).into())
+            self.peers.connection_to(*server)?.download(&PeerRequest::Export(sources.on(*server)).into())
         };
         let mut remote = others.iter().map(begin).collect::<io::Result<Vec<_>>>()?;
         let local = block_on(self.export(&sources.on(own)))?;
@@ -363,8 +363,7 @@ impl Backups {
             blockers.push(match until(&mut end, barrier).await {
                 Some(Outcome::Applied(())) => self
                     .replicas
-                    .failures
-                    .of(*group)
+                    .failure_of(*group)
                     .map(|it| RefusalReason::StateMachineFailed { index: it.index }),
                 Some(Outcome::Refused(refusal)) => Some(refusal.reason),
                 Some(Outcome::Unknown(_)) | None => Some(RefusalReason::ReadTimeout),
@@ -402,7 +401,7 @@ impl Backups {
                 Some(Outcome::Applied(Export { last, write, .. })) => {
                     let index = last.index.0;
                     let term = last.term.0;
-                    let state_version = self.replicas.versions.active(group);
+                    let state_version = self.replicas.state_version(group);
                     let manifest = GroupManifest { index, term, state_version, ..self.empty_manifest(group) };
                     exports.push((manifest, write));
                     continue;

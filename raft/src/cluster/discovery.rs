@@ -18,7 +18,7 @@ use crate::{
     admin::rpc::{self, Rpc as _},
     client::ConnectionPool,
     env,
-    metadata::ServerId,
+    metadata::{OptionalAddress, ServerId},
     protocol::{AnnounceReply, Rejection, Response},
     replica::MetadataCache,
     task::any,
@@ -32,15 +32,16 @@ const PAUSE: (Duration, Duration) = (Duration::from_millis(200), Duration::from_
 pub(crate) struct Discovery {
     metadata: Arc<MetadataStore>,
     peers: Arc<Peers>,
+    pool: Arc<ConnectionPool>,
 }
 
 impl Discovery {
-    pub(crate) fn new(metadata: &Arc<MetadataStore>, peers: &Arc<Peers>) -> Self {
-        Self { metadata: Arc::clone(metadata), peers: Arc::clone(peers) }
+    pub(crate) fn new(metadata: &Arc<MetadataStore>, peers: &Arc<Peers>, pool: &Arc<ConnectionPool>) -> Self {
+        Self { metadata: Arc::clone(metadata), peers: Arc::clone(peers), pool: Arc::clone(pool) }
     }
 
     /// Returns if a server says that this one, at `address`, was removed. The program has given the `seeds`.
-    pub(crate) async fn run(&self, address: &str, seeds: &[String]) {
+    pub(crate) async fn run(&self, address: &OptionalAddress, seeds: &[String]) {
         let mut hints = BTreeSet::new();
         let mut pauses = Backoff::new(PAUSE.0, PAUSE.1, env::random_u64());
         loop {
@@ -49,7 +50,7 @@ impl Discovery {
                 tick().await;
             }
             let addresses = seeds.iter().chain(&hints).cloned().collect();
-            let Some(found) = discover(&self.peers.pool, &self.metadata, address, addresses).await else {
+            let Some(found) = discover(&self.pool, &self.metadata, address, addresses).await else {
                 return;
             };
             if !found.is_subset(&hints) {
@@ -77,13 +78,13 @@ impl Discovery {
 pub(crate) async fn discover(
     pool: &ConnectionPool,
     metadata: &MetadataCache,
-    own: &str,
+    own: &OptionalAddress,
     mut addresses: BTreeSet<String>,
 ) -> Option<BTreeSet<String>> {
-    addresses.extend(metadata.latest_addresses().into_values());
-    addresses.extend(metadata.listed_addresses().into_values());
-    addresses.retain(|address| !address.is_empty() && address != own);
-    let request = &rpc::Announce(metadata.server, own.to_owned()).into();
+    let known = metadata.latest_addresses().into_values().chain(metadata.listed_addresses().into_values());
+    addresses.extend(known.filter_map(|address| address.0));
+    addresses.retain(|address| !own.is(address));
+    let request = &rpc::Announce(metadata.server, own.clone()).into();
     let mut hints = BTreeSet::new();
     let ask =
         |address: String| async move { (pool.to(&address).call(request, PROBE_TIMEOUT).await, address) };
@@ -94,8 +95,8 @@ pub(crate) async fn discover(
         {
             // The server may advertise another address than the one that was asked, which may be a load
             // balancer's.
-            metadata.on_announce(server, addresses.get(&server).unwrap_or(&address));
-            hints.extend(addresses.into_values());
+            metadata.on_announce(server, addresses.get(&server).unwrap_or(&address.into()));
+            hints.extend(addresses.into_values().filter_map(|address| address.0));
         }
         was_removed
     });
@@ -107,7 +108,7 @@ pub(crate) async fn discover(
 pub(crate) fn serve_announce(
     metadata: &MetadataCache,
     server: ServerId,
-    address: &str,
+    address: &OptionalAddress,
 ) -> Result<AnnounceReply, Rejection> {
     if metadata.snapshot().members.was_removed(server) {
         return Err(Rejection::Removed);

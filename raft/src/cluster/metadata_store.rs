@@ -4,16 +4,16 @@ use std::{ops::Deref, sync::Arc, time::Duration};
 
 use super::{GRACE_PERIOD, OPERATION_TIMEOUT, RESPONSE_TIMEOUT, retry};
 use crate::{
-    admin::{AdminError, BlockedOn, refused},
+    admin::{AdminError, BlockedOn, RefusalCause, refused},
     env::Instant,
     group::GroupId,
     metadata::{GroupReply, MetadataCommand, MetadataReply, ServerId},
-    node::{Outcome, RefusalReason},
+    node::{NodeStatus, Outcome, RefusalReason, StatusChanges},
     protocol::{Rejection, Reply},
     replica::{MetadataCache, Replica},
     sessions::SessionResponse,
     task::{block_on, timeout},
-    util::codec,
+    util::{codec, list},
 };
 
 /// How long a lookup waits until the leader has confirmed that the metadata are current.
@@ -23,7 +23,7 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) struct MetadataStore {
     cache: Arc<MetadataCache>,
     /// It is never restarted, and the server stops with it.
-    pub(crate) replica: Arc<Replica>,
+    replica: Arc<Replica>,
 }
 
 impl MetadataStore {
@@ -31,8 +31,26 @@ impl MetadataStore {
         Self { cache, replica }
     }
 
+    /// Returns the status of this server's replica of the metadata.
+    pub(super) fn status(&self) -> NodeStatus {
+        self.replica.node.status()
+    }
+
+    pub(crate) fn status_changes(&self) -> StatusChanges {
+        self.replica.node.status_changes()
+    }
+
+    pub(super) fn leads(&self) -> bool {
+        self.replica.leads()
+    }
+
+    /// Proposes a command without waiting for it. The caller repeats it if it does not take effect.
+    pub(super) fn submit(&self, command: &MetadataCommand) {
+        let _ticket = self.replica.submit(command.encode());
+    }
+
     pub(super) fn has_leader(&self) -> bool {
-        self.replica.node.status().core.leader.is_some()
+        self.status().core.leader.is_some()
     }
 
     /// Waits until this server has applied all metadata that were committed before this call. Returns false
@@ -73,7 +91,7 @@ impl MetadataStore {
         let replies = self.retry(limit, |rest| {
             block_on(timeout(rest.min(RESPONSE_TIMEOUT), self.propose(commands)))?.applied().map(Ok)
         })?;
-        let replies = replies.or_else(|error| refused(error.to_string()))?;
+        let replies = replies.or_else(|error| refused(RefusalCause::NotPossible, error.to_string()))?;
         for reply in &replies {
             if let MetadataReply::Groups(reply) = reply {
                 self.check_reply(*reply)?;
@@ -107,7 +125,9 @@ impl MetadataStore {
         self.retry(OPERATION_TIMEOUT, |_| {
             let is_last = begin.elapsed() >= GRACE_PERIOD;
             match attempt() {
-                Err(AdminError::InProgress(reason)) if is_last => return Some(refused(reason)),
+                Err(AdminError::InProgress(reason)) if is_last => {
+                    return Some(refused(RefusalCause::Unhealthy, reason));
+                }
                 Err(AdminError::InProgress(reason)) => blocked_on.set(reason),
                 end => return end.transpose(),
             }
@@ -117,11 +137,13 @@ impl MetadataStore {
 
     /// Turns a refusal of the placement table into an error for an operator.
     pub(super) fn check_reply(&self, reply: GroupReply) -> Result<(), AdminError> {
-        let name = |server| {
-            let address = self.address_of(server);
-            format!("{server}{}", address.map(|address| format!(" at {address}")).unwrap_or_default())
+        let name = |server| self.describe_server(server);
+        let cause = match reply {
+            GroupReply::NoGroup => RefusalCause::UnknownGroup,
+            GroupReply::NoServer(_) => RefusalCause::UnknownServer,
+            _ => RefusalCause::NotPossible,
         };
-        Err(AdminError::Refused(match reply {
+        let message = match reply {
             GroupReply::Done | GroupReply::Is(_) => return Ok(()),
             GroupReply::Full => "the cluster has used all ids for groups: create another cluster".to_owned(),
             GroupReply::NoGroup => "the group was removed".to_owned(),
@@ -138,7 +160,16 @@ impl MetadataStore {
             GroupReply::HasReplica(server) => {
                 format!("the group has a replica on {} already: choose another server", name(server))
             }
-        }))
+        };
+        refused(cause, message)
+    }
+
+    /// Names a server for an operator.
+    fn describe_server(&self, server: ServerId) -> String {
+        match self.address_of(server) {
+            Some(address) => format!("{server} at {address}"),
+            None => server.to_string(),
+        }
     }
 
     /// Returns the id of the group with this name, as far as this server knows.
@@ -151,25 +182,18 @@ impl MetadataStore {
     pub(crate) fn server_named(&self, server: &str) -> Result<ServerId, AdminError> {
         // The table may still list another server at the address, which has moved.
         let addresses = self.addresses();
-        let by_address = addresses
-            .iter()
-            .find(|(_, address)| !server.is_empty() && *address == server)
-            .map(|(node, _)| *node);
+        let by_address = addresses.iter().find(|(_, address)| address.is(server)).map(|(node, _)| *node);
         let members = &self.snapshot().members;
         let by_id =
             parse_id(server).filter(|node| members.get(*node).is_some() || members.was_removed(*node));
         if let Some(node) = by_address.or(by_id) {
             return Ok(node);
         }
-        let known: Vec<_> = addresses
-            .iter()
-            .map(
-                |(node, address)| {
-                    if address.is_empty() { node.to_string() } else { format!("{node} at {address}") }
-                },
-            )
-            .collect();
-        refused(format!("no server {server} belongs to the cluster; its servers are {}", known.join(", ")))
+        let known = list(addresses.keys().map(|server| self.describe_server(*server)));
+        refused(
+            RefusalCause::UnknownServer,
+            format!("no server {server} belongs to the cluster; its servers are {known}"),
+        )
     }
 
     /// Fails if this server cannot begin an operation. The caller must not wait here, because another server
@@ -195,7 +219,10 @@ impl MetadataStore {
         }
         match self.group_named(name) {
             Some(_) if !self.has_synced() => Err(RefusalReason::NoLeader.into()),
-            None if must_exist => Err(Rejection::Failed(format!("there is no group {name}"))),
+            None if must_exist => Err(Rejection::OperationRefused(
+                RefusalCause::UnknownGroup,
+                format!("there is no group {name}"),
+            )),
             found => Ok(found),
         }
     }
@@ -205,7 +232,8 @@ impl MetadataStore {
         if timeout(LOOKUP_TIMEOUT, self.sync()).await != Some(true) {
             return Err(RefusalReason::NoLeader.into());
         }
-        self.server_named(server).map_err(|error| Rejection::Failed(error.to_string()))
+        self.server_named(server)
+            .map_err(|error| Rejection::OperationRefused(RefusalCause::UnknownServer, error.to_string()))
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    io,
     sync::{Arc, OnceLock, Weak},
     time::Duration,
 };
@@ -70,8 +71,23 @@ impl Peers {
     ) -> Result<Response, RpcError> {
         match self.local.get().and_then(Weak::upgrade).filter(|local| local.id() == server) {
             Some(local) => timeout(limit, local.serve(request.into())).await.ok_or(RpcError::NoResponse),
-            None => self.connection_to(server).call(&request.into(), limit).await,
+            None => {
+                self.connection_to(server)
+                    .map_err(|_| RpcError::NoAddress)?
+                    .call(&request.into(), limit)
+                    .await
+            }
         }
+    }
+
+    /// Like [`send`](Self::send), to whichever server is at `address`.
+    pub(super) async fn send_to(
+        &self,
+        address: &str,
+        request: impl Into<Request>,
+        limit: Duration,
+    ) -> Result<Response, RpcError> {
+        self.pool.to(address).call(&request.into(), limit).await
     }
 
     /// Like [`send`](Self::send), for a request that returns a value.
@@ -95,9 +111,11 @@ impl Peers {
         join_all(servers.map(&call)).await.into_iter().flatten().collect()
     }
 
-    /// Returns the connection to `server`. It fails if no address is known.
-    pub(super) fn connection_to(&self, server: ServerId) -> Arc<Connection> {
-        self.pool.to_node(server, &self.metadata.address_of(server).unwrap_or_default())
+    /// Returns the connection to `server`. Fails if no address is known.
+    pub(super) fn connection_to(&self, server: ServerId) -> io::Result<Arc<Connection>> {
+        let address =
+            self.metadata.address_of(server).ok_or_else(|| io::Error::other(RpcError::NoAddress))?;
+        Ok(self.pool.to_node(server, &address))
     }
 
     /// Returns whether `server` responds, and runs a replica of the group.

@@ -120,8 +120,7 @@ impl PlacementController {
                 self.conditions.clear(Kind::ReplicaNotReconciled);
             }
             if mem::take(&mut has_deleted) {
-                let groups = &self.metadata.snapshot().groups;
-                self.replicas.failures.applying.forget(|group| groups.was_removed(group));
+                self.replicas.forget_removed_groups();
             }
             tick().await;
         }

@@ -13,7 +13,10 @@ use crate::{
     env,
     group::GroupId,
     health::{Conditions, event},
-    metadata::{MemberChange, MemberInfo, MemberReply, MetadataCommand, MetadataReply, NewMember, ServerId},
+    metadata::{
+        MemberChange, MemberInfo, MemberReply, MetadataCommand, MetadataReply, NewMember, OptionalAddress,
+        ServerId,
+    },
     node::RefusalReason,
     protocol::Rejection,
     task::timeout,
@@ -38,21 +41,23 @@ impl Registrar {
     }
 
     /// Writes the address of this server into the metadata whenever they have another one.
-    pub(crate) async fn run(&self, address: &str, dir_id: u64) {
+    pub(crate) async fn run(&self, address: &OptionalAddress, dir_id: u64) {
         let mut pauses = Backoff::new(PAUSE.0, PAUSE.1, env::random_u64());
         let has_moved = || {
             self.metadata
                 .snapshot()
                 .members
                 .get(self.metadata.server)
-                .is_some_and(|own| own.address != address)
+                .is_some_and(|own| own.address != *address)
         };
         loop {
             when(|| (self.metadata.has_synced() && has_moved() && self.metadata.has_leader()).then_some(()))
                 .await;
-            match timeout(RESPONSE_TIMEOUT, self.register(NewMember::new(address, dir_id))).await {
-                Some(Ok(_)) if !address.is_empty() => {
-                    info!(self.conditions.logger(), # "membership", "this server has moved to {address}, and the others know it");
+            match timeout(RESPONSE_TIMEOUT, self.register(NewMember::new(address.clone(), dir_id))).await {
+                Some(Ok(_)) => {
+                    if let Some(address) = address.get() {
+                        info!(self.conditions.logger(), # "membership", "this server has moved to {address}, and the others know it");
+                    }
                 }
                 Some(Err(Rejection::Failed(reason))) => {
                     event!(
@@ -102,13 +107,14 @@ impl Registrar {
     /// Fails if the registration would take the address or the place of a server that is running.
     async fn check_registration(&self, new_member: &NewMember) -> Result<(), Rejection> {
         let NewMember { address, dir_id, .. } = new_member;
+        let Some(address) = address.get() else { return Ok(()) };
         let members = &self.metadata.snapshot().members;
         let Some(other) = members.node_at(address) else { return Ok(()) };
         let known = members.node_of(*dir_id);
         if known == Some(other) || !self.peers.is_running(GroupId::METADATA, other).await {
             return Ok(());
         }
-        if self.metadata.address_of(other).as_ref() == Some(address) {
+        if self.metadata.address_of(other).as_deref() == Some(address) {
             return Err(Rejection::Failed(format!(
                 "{other} is running at {address}: give each server its own address, and check `advertise`"
             )));

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     admin::{
-        AdminError, BlockedOn, refused,
+        AdminError, BlockedOn, RefusalCause, refused,
         rpc::{self, Rpc as _},
     },
     consensus::NodeId,
@@ -21,7 +21,7 @@ use crate::{
     metadata::{GroupChange, MetadataCommand, Placement, ServerId, Skip},
     node::{FailureCause, Method},
     protocol::{Rejection, Response},
-    replica::Replicas,
+    replica::{Failures, Replicas},
     task::{block_on, join_all, timeout},
     util::backoff::Backoff,
 };
@@ -35,11 +35,22 @@ pub(crate) struct Skipper {
     metadata: Arc<MetadataStore>,
     replicas: Arc<Replicas>,
     peers: Arc<Peers>,
+    failures: Arc<Failures>,
 }
 
 impl Skipper {
-    pub(crate) fn new(metadata: &Arc<MetadataStore>, replicas: &Arc<Replicas>, peers: &Arc<Peers>) -> Self {
-        Self { metadata: Arc::clone(metadata), replicas: Arc::clone(replicas), peers: Arc::clone(peers) }
+    pub(crate) fn new(
+        metadata: &Arc<MetadataStore>,
+        replicas: &Arc<Replicas>,
+        peers: &Arc<Peers>,
+        failures: Arc<Failures>,
+    ) -> Self {
+        Self {
+            metadata: Arc::clone(metadata),
+            replicas: Arc::clone(replicas),
+            peers: Arc::clone(peers),
+            failures,
+        }
     }
 
     /// Skips the command at `index` of a group's log, and waits until the replica on this server has passed
@@ -48,7 +59,9 @@ impl Skipper {
     pub(super) fn skip(&self, group: GroupId, index: u64, blocked_on: &BlockedOn) -> Result<(), AdminError> {
         self.metadata.retry_with_grace(blocked_on, || {
             let placement = self.metadata.snapshot().groups.group(group).cloned();
-            let Some(placement) = placement else { return refused("the group was removed") };
+            let Some(placement) = placement else {
+                return refused(RefusalCause::UnknownGroup, "the group was removed");
+            };
             if placement.skipped.contains(&index) {
                 return Ok(Some(()));
             }
@@ -62,7 +75,7 @@ impl Skipper {
         })?;
         // The command is skipped even if this server cannot restart its replica.
         if let Some(slot) = self.replicas.slot(group)
-            && self.replicas.failures.of(group).is_some()
+            && self.failures.of(group).is_some()
         {
             slot.wait_for_replica(GRACE_PERIOD, |replica| replica.failed_at() != Some(index));
         }
@@ -87,9 +100,12 @@ impl Skipper {
         for (node, response) in block_on(join_all(placement.replicas().map(ask))) {
             match response {
                 Ok(promise @ Response::Value(_)) => {
-                    members.extend(rpc::PromiseSkip::decode(promise).or_else(|it| refused(it.to_string()))?);
+                    members.extend(
+                        rpc::PromiseSkip::decode(promise)
+                            .or_else(|it| refused(RefusalCause::NotPossible, it.to_string()))?,
+                    );
                 }
-                Ok(Response::Failed(reason)) => return refused(reason),
+                Ok(Response::Failed(reason)) => return refused(RefusalCause::NotPossible, reason),
                 Ok(Response::InProgress(reason)) => waiting.push((node, reason)),
                 _ => waiting.push((node, format!("{} does not answer", ServerId::of(node)))),
             }
@@ -100,9 +116,10 @@ impl Skipper {
                 "{reason}, so it cannot promise that it has not applied index {index}. Try again when it has failed there too. If \
                  it is lost for good, remove it first, but a skip then voids any replies that it has given since that command"
             ))),
-            None if members.is_empty() => {
-                refused(format!("no replica has failed at index {index}: check the index and the group"))
-            }
+            None if members.is_empty() => refused(
+                RefusalCause::NotPossible,
+                format!("no replica has failed at index {index}: check the index and the group"),
+            ),
             None => Ok(waiting.into_iter().map(|(node, _)| node).collect()),
         }
     }
@@ -117,7 +134,7 @@ impl Skipper {
     ) -> Result<Vec<NodeId>, Rejection> {
         let members = self.check_not_applied(group, index)?;
         let Some(round) = round else { return Ok(members) };
-        if let Err(error) = self.replicas.failures.skips.promise(group, index, round) {
+        if let Err(error) = self.failures.skips().promise(group, index, round) {
             let server = self.metadata.server;
             return Err(Rejection::InProgress(format!("{server} cannot write to its directory ({error})")));
         }
@@ -134,7 +151,7 @@ impl Skipper {
                 "{server} has applied index {index}, so it cannot be skipped: {advice}"
             )))
         };
-        if self.replicas.failures.applying.applied_before(group) >= index {
+        if self.failures.applied_before(group) >= index {
             return Err(Rejection::Failed(format!(
                 "{server} has applied index {index} before it was restarted, so it cannot be skipped: go back to the earlier program"
             )));
@@ -144,7 +161,7 @@ impl Skipper {
             return Ok(Vec::new());
         }
         let Some(replica) = replica else { return waits("runs no replica of the group") };
-        let Some(failure) = self.replicas.failures.of(group) else {
+        let Some(failure) = self.failures.of(group) else {
             return match replica.node.last_applied().0 {
                 applied if applied < index => {
                     waits(&format!("has applied the log only up to index {applied}"))
@@ -171,12 +188,11 @@ impl Skipper {
     /// Restarts the replicas that are halted at a command that was skipped, or that they have promised to
     /// await.
     pub(crate) async fn restart_unblocked(&self) {
-        let failures = &self.replicas.failures;
         let mut running = BTreeMap::new();
         loop {
-            for (group, failure) in failures.halted() {
+            for (group, failure) in self.failures.halted() {
                 self.replicas.learn_skips(group);
-                let may_restart = match failures.skips.is_skipped(group, failure.index) {
+                let may_restart = match self.failures.skips().is_skipped(group, failure.index) {
                     Some(true) => failure.method == Method::Apply,
                     Some(false) => failure.cause == FailureCause::Promise,
                     None => false,
@@ -193,7 +209,7 @@ impl Skipper {
     pub(crate) async fn unblock_halted(&self) {
         loop {
             let mut pauses = Backoff::new(PAUSE.0, PAUSE.1, env::random_u64());
-            while !self.replicas.failures.halted().is_empty() {
+            while !self.failures.halted().is_empty() {
                 self.try_to_unblock().await;
                 pause(pauses.next()).await;
             }
@@ -204,13 +220,13 @@ impl Skipper {
     /// Ends the rounds that halted replicas wait for, and transfers their leadership. What fails is repeated
     /// by the next call.
     async fn try_to_unblock(&self) {
-        for (group, failure) in self.replicas.failures.halted() {
-            let promised = self.replicas.failures.skips.of(group).promises.remove(&failure.index);
+        for (group, failure) in self.failures.halted() {
+            let promised = self.failures.skips().of(group).promises.remove(&failure.index);
             if let Some(round) = promised
                 && failure.cause == FailureCause::Promise
             {
                 let command = MetadataCommand::Groups(GroupChange::EndSkipRound { group, round });
-                drop(self.metadata.replica.submit(command.encode()));
+                self.metadata.submit(&command);
             }
             let Some(replica) = self.replicas.running(group).filter(|replica| replica.leads()) else {
                 continue;
@@ -223,7 +239,7 @@ impl Skipper {
                 .await;
             let further =
                 others().filter_map(|node| Some((statuses.get(&ServerId::of(node))?.applied, node))).max();
-            if let Some((_, node)) = further.filter(|(applied, _)| *applied >= failure.index) {
+            if let Some((_, node)) = further.filter(|(applied, _)| applied.0 >= failure.index) {
                 timeout(RESPONSE_TIMEOUT, replica.node.transfer_leader(node)).await;
             }
         }

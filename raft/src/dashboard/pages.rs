@@ -19,6 +19,7 @@ use crate::{
     cluster::{MetadataStore, Reporter},
     env::{Instant, random_u64, unix_millis},
     health::Condition,
+    metadata::OptionalAddress,
     metrics::{self, Metrics},
 };
 
@@ -112,12 +113,10 @@ impl Pages {
     fn is_own_name(&self, host: &str) -> bool {
         let name = name_of(host);
         let is_address = name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
-        // A server that is the only one in its cluster may have no address.
-        let is_server = || {
-            let addresses = self.metadata.addresses();
-            !name.is_empty() && addresses.values().any(|address| name_of(address).eq_ignore_ascii_case(name))
-        };
-        is_address || name.eq_ignore_ascii_case("localhost") || is_server()
+        let addresses = self.metadata.addresses();
+        let mut known = addresses.values().filter_map(OptionalAddress::get);
+        let is_server = known.any(|address| name_of(address).eq_ignore_ascii_case(name));
+        is_address || name.eq_ignore_ascii_case("localhost") || is_server
     }
 }
 

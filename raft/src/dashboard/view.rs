@@ -48,7 +48,7 @@ pub(super) struct View<'a> {
 pub(super) fn status(reporter: &Reporter) -> ClusterStatus {
     let alone = || {
         let own = reporter.server_status();
-        ClusterStatus::of(BTreeMap::from([(own.address.clone().unwrap_or_default(), Ok(own))]))
+        ClusterStatus::of(BTreeMap::from([(own.address.clone(), Ok(own))]))
     };
     reporter.observed().map_or_else(alone, |(_, status)| Arc::unwrap_or_clone(status))
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use blake2::{Blake2s256, Digest as _};
 use serde::{Deserialize, Serialize};
 
-use super::ServerId;
+use super::{OptionalAddress, ServerId};
 use crate::{consensus::Membership, util::codec};
 
 /// One of the servers with which a cluster begins.
@@ -90,7 +90,7 @@ pub(crate) struct MemberInfo {
     pub(crate) node: ServerId,
     pub(crate) initial_members: InitialMembers,
     /// The current addresses of the servers, by their node ids.
-    pub(crate) addresses: BTreeMap<ServerId, String>,
+    pub(crate) addresses: BTreeMap<ServerId, OptionalAddress>,
     /// The commands of the main group that were skipped before this server joined. Its replica starts before
     /// it has the metadata.
     pub(crate) skipped: BTreeSet<u64>,
@@ -99,7 +99,7 @@ pub(crate) struct MemberInfo {
 impl MemberInfo {
     /// Returns the information for the initial member with this directory id.
     pub(crate) fn of_initial_member(initial_members: InitialMembers, dir_id: u64) -> Self {
-        let addresses = initial_members.nodes().map(|(node, member)| (node, member.address.clone()));
+        let addresses = initial_members.nodes().map(|(node, member)| (node, member.address.as_str().into()));
         let node = initial_members.node_of(dir_id).unwrap_or_default();
         Self { node, addresses: addresses.collect(), initial_members, skipped: BTreeSet::new() }
     }

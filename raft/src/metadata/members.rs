@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ServerId,
+    OptionalAddress, ServerId,
     initial_members::{InitialMember, InitialMembers},
     placement::PlacementTargets,
 };
@@ -26,9 +26,9 @@ pub(crate) struct MemberTable {
 /// A server in the table.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Member {
-    /// The address that it has registered last. Empty if it has none, or if another server has registered it
-    /// since.
-    pub(crate) address: String,
+    /// The address that it has registered last. It has none if it does not listen, or if another server has
+    /// registered it since.
+    pub(crate) address: OptionalAddress,
     /// The directory id: the random number that identifies its data directory.
     pub(crate) dir_id: u64,
     pub(crate) state: MemberState,
@@ -45,11 +45,6 @@ pub(crate) struct Member {
     pub(crate) versions: BTreeMap<String, u32>,
     /// Its [priority](crate::ServerBuilder::priority) as a leader.
     pub(crate) priority: u32,
-}
-
-/// Converts an address of the table, where it is empty if there is none, for the public API.
-pub(crate) fn known_address(address: String) -> Option<String> {
-    if address.is_empty() { None } else { Some(address) }
 }
 
 /// The relation of a server to the cluster.
@@ -69,7 +64,7 @@ pub(crate) enum MemberState {
 /// A server that asks to be added to the table.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct NewMember {
-    pub(crate) address: String,
+    pub(crate) address: OptionalAddress,
     pub(crate) dir_id: u64,
     /// If another server is listed at the address, its data are lost, and it is to be removed.
     pub(crate) takes_over: bool,
@@ -129,13 +124,13 @@ pub(crate) enum MemberReply {
 
 impl NewMember {
     /// Returns a server that joins as a voter, and takes no other one's place.
-    pub(crate) fn new(address: &str, dir_id: u64) -> Self {
-        Self { address: address.to_owned(), dir_id, takes_over: false, is_learner: false }
+    pub(crate) fn new(address: impl Into<OptionalAddress>, dir_id: u64) -> Self {
+        Self { address: address.into(), dir_id, takes_over: false, is_learner: false }
     }
 }
 
 impl Member {
-    fn new(address: String, dir_id: u64, state: MemberState) -> Self {
+    fn new(address: OptionalAddress, dir_id: u64, state: MemberState) -> Self {
         Self { address, dir_id, state, ..Self::default() }
     }
 
@@ -164,7 +159,7 @@ impl MemberTable {
     /// Returns the table with which a cluster begins.
     pub(crate) fn new(initial: &InitialMembers) -> Self {
         let voter = |(node, member): (ServerId, &InitialMember)| {
-            (node, Member::new(member.address.clone(), member.dir_id, MemberState::Active))
+            (node, Member::new(member.address.as_str().into(), member.dir_id, MemberState::Active))
         };
         let members: BTreeMap<_, _> = initial.nodes().map(voter).collect();
         let next = members.keys().next_back().map_or(1, |last| last.0.saturating_add(1));
@@ -183,7 +178,7 @@ impl MemberTable {
 
     /// Returns the node at `address`.
     pub(crate) fn node_at(&self, address: &str) -> Option<ServerId> {
-        let found = self.iter().find(|(_, member)| !address.is_empty() && member.address == address);
+        let found = self.iter().find(|(_, member)| member.address.is(address));
         found.map(|(node, _)| node)
     }
 
@@ -284,7 +279,7 @@ impl MemberTable {
         let gone = std::mem::take(&mut self.members);
         self.removed.extend(gone.into_iter().map(|(node, member)| (member.dir_id, node)));
         // The server gets its address when it is started.
-        let member = Member::new(String::new(), dir_id, MemberState::Active);
+        let member = Member::new(OptionalAddress::NONE, dir_id, MemberState::Active);
         self.members.insert(node, member);
         self.next = self.next.max(node.0.saturating_add(1));
     }
@@ -301,7 +296,7 @@ impl MemberTable {
         }
         // A server that is already listed has its own data, so it replaces no other one.
         let known = self.node_of(dir_id);
-        if let Some(by) = self.node_at(&address)
+        if let Some(by) = address.get().and_then(|address| self.node_at(address))
             && known.is_none()
         {
             let may_take = takes_over && self.can_leave(by);
@@ -312,16 +307,16 @@ impl MemberTable {
             old.state = MemberState::Leaving;
             old.is_lost = true;
             is_learner = old.is_learner;
-            old.address.clear();
+            old.address = OptionalAddress::NONE;
         }
         // A server that is listed at the address has moved too, and will register its new one. If this were
         // refused, servers that swap their addresses would wait for each other.
         for other in self.members.values_mut().filter(|other| other.address == address) {
-            other.address.clear();
+            other.address = OptionalAddress::NONE;
         }
         let node = known.unwrap_or(ServerId(self.next));
         self.next = self.next.max(node.0.saturating_add(1));
-        let new = Member { is_learner, ..Member::new(String::new(), dir_id, MemberState::Joining) };
+        let new = Member { is_learner, ..Member::new(OptionalAddress::NONE, dir_id, MemberState::Joining) };
         let member = self.members.entry(node).or_insert(new);
         member.address = address;
         member.is_lost = false;

@@ -6,6 +6,7 @@
 //! of each group then changes the group's Raft membership step by step, and records in the table when it has
 //! finished. If the leader fails in between, the next one continues.
 
+mod address;
 mod cluster;
 
 mod initial_members;
@@ -14,9 +15,10 @@ mod placement;
 mod server_id;
 
 pub(crate) use self::{
+    address::OptionalAddress,
     cluster::{ClusterMetadata, ForceNewCluster, MetadataCommand, MetadataReply},
     initial_members::{InitialMember, InitialMembers, MemberInfo},
-    members::{Member, MemberChange, MemberReply, MemberState, MemberTable, NewMember, known_address},
+    members::{Member, MemberChange, MemberReply, MemberState, MemberTable, NewMember},
     placement::{GroupChange, GroupReply, Placement, Skip},
     server_id::ServerId,
 };

@@ -102,6 +102,31 @@ pub(crate) enum Response {
     Removed,
     /// This member is listed at the address of the server that wants to join.
     AddressTaken(ServerId),
+    /// The request of an operator is refused. The text says what to do.
+    OperationRefused(RefusalCause, String),
+}
+
+/// Why an `Admin`'s request was [refused](crate::admin::AdminError::Refused).
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum RefusalCause {
+    /// It is not possible in this cluster, such as the removal of the last voter. This is also the cause of
+    /// all failures that have no other one.
+    NotPossible,
+    /// No such server belongs to the cluster, or it is being removed, or cannot have replicas.
+    UnknownServer,
+    /// There is no such group, or it was removed.
+    UnknownGroup,
+    /// The role of this program's secret or certificate does not allow it.
+    Forbidden,
+    /// It relies on a server that is down, behind or damaged. Try again when that is healthy.
+    Unhealthy,
+    /// Another operation has changed the same server or replica meanwhile.
+    Conflict,
+    /// The server has stopped waiting for it, but the cluster continues it. Repeat it to wait again.
+    TooSlow,
+    /// The backup could not be copied or written.
+    BackupFailed,
 }
 
 /// Why a server does not return what was requested. Each variant becomes the [`Response`] of the same name.
@@ -114,6 +139,7 @@ pub(crate) enum Rejection {
     GroupRemoved,
     Removed,
     AddressTaken(ServerId),
+    OperationRefused(RefusalCause, String),
 }
 
 impl From<RefusalReason> for Rejection {
@@ -133,6 +159,7 @@ impl From<Rejection> for Response {
             Rejection::GroupRemoved => Self::GroupRemoved,
             Rejection::Removed => Self::Removed,
             Rejection::AddressTaken(by) => Self::AddressTaken(by),
+            Rejection::OperationRefused(cause, message) => Self::OperationRefused(cause, message),
         }
     }
 }

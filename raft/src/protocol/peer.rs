@@ -9,7 +9,7 @@ use crate::{
     NodeId,
     group::GroupId,
     log::internals::LogSummary,
-    metadata::{InitialMember, InitialMembers, NewMember, ServerId},
+    metadata::{InitialMember, InitialMembers, NewMember, OptionalAddress, ServerId},
 };
 
 /// A request that needs the role of a server. `admin/rpc.rs` has the types of the replies.
@@ -22,7 +22,7 @@ pub(crate) enum PeerRequest {
     Join { new_member: NewMember, clock_ms: u64 },
     /// Tells the address of `server`, the sender. Returns [`AnnounceReply`], unless the sender was
     /// [removed](super::Response::Removed).
-    Announce { server: ServerId, address: String },
+    Announce { server: ServerId, address: OptionalAddress },
     /// Returns the [`VersionSupport`] for each of these groups.
     Versions(Vec<GroupId>),
     /// A request from a server that has no replica of the group. It is not forwarded again.
@@ -70,7 +70,7 @@ pub(crate) struct ReplicaProgress {
 }
 
 /// The id of a server, and the addresses that it knows of all servers, including its own.
-pub(crate) type AnnounceReply = (ServerId, BTreeMap<ServerId, String>);
+pub(crate) type AnnounceReply = (ServerId, BTreeMap<ServerId, OptionalAddress>);
 
 /// The id of a server, what it has of each group (`None` if its replica was removed), and the servers whose
 /// data are lost and whose places new ones have taken.

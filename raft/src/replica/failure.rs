@@ -75,8 +75,8 @@ pub(super) const TEXT_BYTES: usize = 1_000;
 
 /// What the replicas on a server share to handle failures.
 pub(crate) struct Failures {
-    pub(crate) skips: Skips,
-    pub(crate) applying: Arc<ApplyingFile>,
+    pub(super) skips: Skips,
+    pub(super) applying: Arc<ApplyingFile>,
     /// The replicas that are halted.
     halted: Mutex<BTreeMap<GroupId, Arc<Failure>>>,
     /// Whether `halted` has any entry, so that the usual request needs no lock.
@@ -123,6 +123,16 @@ impl Failures {
     /// Returns the replicas that are halted.
     pub(crate) fn halted(&self) -> BTreeMap<GroupId, Arc<Failure>> {
         self.halted.lock().clone()
+    }
+
+    /// Returns the commands that are skipped on this server, and its promises.
+    pub(crate) const fn skips(&self) -> &Skips {
+        &self.skips
+    }
+
+    /// Returns up to which index the group's replica may have applied commands before this start.
+    pub(crate) fn applied_before(&self, group: GroupId) -> u64 {
+        self.applying.applied_before(group)
     }
 }
 

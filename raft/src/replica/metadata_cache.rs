@@ -23,8 +23,8 @@ use crate::{
     env::sync::Mutex,
     group::{GroupId, describe_group},
     metadata::{
-        ClusterMetadata, InitialMembers, MemberInfo, MemberTable, MetadataCommand, MetadataReply, ServerId,
-        known_address,
+        ClusterMetadata, InitialMembers, MemberInfo, MemberTable, MetadataCommand, MetadataReply,
+        OptionalAddress, ServerId,
     },
     node::{BoxError, Outcome, Refusal, UnknownCommand},
     protocol::Rejection,
@@ -81,8 +81,8 @@ pub(crate) struct MetadataCache {
     /// Whether the metadata have been up to date at least once since the server was started. Before that,
     /// they may be those of the new cluster, whose servers may all have been replaced.
     has_synced: AtomicBool,
-    /// An address is empty if another server has taken it. No other lock is taken while this one is held.
-    book: Mutex<BTreeMap<ServerId, String>>,
+    /// A server has no address here if another one has taken it. No other lock is taken while this one is held.
+    book: Mutex<BTreeMap<ServerId, OptionalAddress>>,
     /// The servers that have told this one their addresses since its start. Locked while the book and the
     /// transport are changed.
     announced: Mutex<BTreeSet<ServerId>>,
@@ -122,7 +122,7 @@ impl MetadataCache {
     /// Returns the cache of the server at `address`, before it has applied anything.
     pub(crate) fn new(
         info: &MemberInfo,
-        address: &str,
+        address: &OptionalAddress,
         priority: u32,
         peers: Option<Arc<dyn PeerAddresses>>,
     ) -> Self {
@@ -133,7 +133,7 @@ impl MetadataCache {
             metadata: Mutex::new(Arc::new(ClusterMetadata::new(&info.initial_members))),
             changed: Mutex::default(),
             has_synced: AtomicBool::new(false),
-            book: Mutex::new([(info.node, address.to_owned())].into()),
+            book: Mutex::new([(info.node, address.clone())].into()),
             announced: Mutex::default(),
             peers,
         };
@@ -195,7 +195,7 @@ impl MetadataCache {
             Outcome::Applied(result) => Ok(result),
             Outcome::Refused(Refusal { reason, leader }) => Err(Rejection::Refused {
                 reason,
-                redirect: leader.and_then(|leader| known_address(self.address_of(ServerId::of(leader))?)),
+                redirect: leader.and_then(|leader| self.address_of(ServerId::of(leader))),
             }),
             Outcome::Unknown(_) => Err(Rejection::Unknown),
         }
@@ -229,9 +229,9 @@ impl MetadataCache {
         let _changing = self.announced.lock();
         for (node, member) in members.iter() {
             let has_moved = before.get(node).is_none_or(|before| before.address != member.address);
-            // An empty address only says that the server has left its old one. If it is older than the book
+            // A missing address only says that the server has left its old one. If it is older than the book
             // after all, the reconciler discovers the servers again.
-            if has_moved && self.has_synced() && (member.is_lost || !member.address.is_empty()) {
+            if has_moved && self.has_synced() && (member.is_lost || member.address.get().is_some()) {
                 self.set_address(node, &member.address);
             } else if has_moved && !self.book.lock().contains_key(&node) {
                 self.set_peer(node, &member.address);
@@ -254,38 +254,37 @@ impl MetadataCache {
     ///
     /// A wrong address only delays messages, because the handshake checks the identity of the server that
     /// answers there.
-    pub(crate) fn on_announce(&self, node: ServerId, address: &str) {
+    pub(crate) fn on_announce(&self, node: ServerId, address: &OptionalAddress) {
         // With this lock, the transport cannot get the address after it was told to refuse the node.
         let mut announced = self.announced.lock();
-        if !address.is_empty()
-            && self.address_of(node).is_some()
-            && !self.snapshot().members.was_removed(node)
-        {
+        let members = &self.snapshot().members;
+        let is_known = self.book.lock().contains_key(&node) || members.get(node).is_some();
+        if address.get().is_some() && is_known && !members.was_removed(node) {
             announced.insert(node);
             self.set_address(node, address);
         }
     }
 
     /// Two servers cannot have the same address, and this one is certain of its own.
-    fn set_address(&self, node: ServerId, address: &str) {
+    fn set_address(&self, node: ServerId, address: &OptionalAddress) {
         let mut book = self.book.lock();
         if node == self.server || book.get(&self.server).is_some_and(|own| own == address) {
             book.entry(node).or_default();
             return;
         }
         for other in book.values_mut().filter(|other| *other == address) {
-            other.clear();
+            *other = OptionalAddress::NONE;
         }
-        book.insert(node, address.to_owned());
+        book.insert(node, address.clone());
         drop(book);
         self.set_peer(node, address);
     }
 
-    /// Passes an address to the transport, unless it is empty. The first server of a restored cluster may
+    /// Passes an address to the transport, if there is one. The first server of a restored cluster may
     /// have no address in the table yet, but may have announced one to the transport, which must stay.
-    fn set_peer(&self, node: ServerId, address: &str) {
+    fn set_peer(&self, node: ServerId, address: &OptionalAddress) {
         if let Some(peers) = &self.peers
-            && !address.is_empty()
+            && let Some(address) = address.get()
         {
             peers.set_peer(node, address);
         }
@@ -306,7 +305,7 @@ impl MetadataCache {
             // transport its new address already, which must stay.
             let is_taken = announced.iter().any(|other| book.get(other) == Some(&address));
             if book.get(&node) != Some(&address) {
-                self.set_address(node, if is_taken { "" } else { &address });
+                self.set_address(node, if is_taken { &OptionalAddress::NONE } else { &address });
             }
         }
     }
@@ -316,40 +315,37 @@ impl MetadataCache {
         self.has_synced.load(Ordering::Relaxed)
     }
 
-    /// Returns the address of each server in the table. It is empty if the server has none.
-    pub(crate) fn listed_addresses(&self) -> BTreeMap<ServerId, String> {
+    /// Returns the address of each server in the table.
+    pub(crate) fn listed_addresses(&self) -> BTreeMap<ServerId, OptionalAddress> {
         self.snapshot().members.iter().map(|(node, member)| (node, member.address.clone())).collect()
     }
 
     /// Returns the [best address](Self::address_of) of each server in the table.
-    pub(crate) fn addresses(&self) -> BTreeMap<ServerId, String> {
+    pub(crate) fn addresses(&self) -> BTreeMap<ServerId, OptionalAddress> {
         let nodes = self.listed_addresses().into_keys();
-        nodes.map(|node| (node, self.address_of(node).unwrap_or_default())).collect()
+        nodes.map(|node| (node, OptionalAddress(self.address_of(node)))).collect()
     }
 
     /// Returns the address book. Unlike the table, it is never older than the start of this server.
-    pub(crate) fn latest_addresses(&self) -> BTreeMap<ServerId, String> {
+    pub(crate) fn latest_addresses(&self) -> BTreeMap<ServerId, OptionalAddress> {
         self.book.lock().clone()
     }
 
     /// Returns the [latest addresses](Self::latest_addresses) of the servers that have one.
     pub(crate) fn known_addresses(&self) -> BTreeMap<ServerId, String> {
         let addresses = self.latest_addresses().into_iter();
-        addresses.filter_map(|(server, address)| Some((server, known_address(address)?))).collect()
+        addresses.filter_map(|(server, address)| Some((server, address.0?))).collect()
     }
 
     /// Returns the [latest addresses](Self::latest_addresses) for a status or a manifest.
     pub(crate) fn public_addresses(&self) -> BTreeMap<NodeId, Option<String>> {
-        self.latest_addresses()
-            .into_iter()
-            .map(|(server, address)| (server.node_id(), known_address(address)))
-            .collect()
+        self.latest_addresses().into_iter().map(|(server, address)| (server.node_id(), address.0)).collect()
     }
 
-    /// Returns the best address of a server. The address is empty if none is known.
+    /// Returns the best address of a server, if one is known.
     pub(crate) fn address_of(&self, node: ServerId) -> Option<String> {
         let in_book = self.book.lock().get(&node).cloned();
-        in_book.or_else(|| self.snapshot().members.get(node).map(|member| member.address.clone()))
+        in_book.or_else(|| self.snapshot().members.get(node).map(|member| member.address.clone()))?.0
     }
 }
 
@@ -383,9 +379,9 @@ mod tests {
             |(address, dir_id): (&str, u64)| InitialMember { address: address.into(), dir_id, created_ms: 0 };
         let initial = InitialMembers::new([("a:1", 1), ("b:1", 2)].map(member)).unwrap();
         let mut info = MemberInfo::of_initial_member(initial, 1);
-        info.addresses.insert(ServerId(2), stored.to_owned());
+        info.addresses.insert(ServerId(2), stored.into());
         let peers = Arc::new(Addresses::default());
-        (MetadataCache::new(&info, "a:1", 0, Some(Arc::clone(&peers) as _)), peers)
+        (MetadataCache::new(&info, &"a:1".into(), 0, Some(Arc::clone(&peers) as _)), peers)
     }
 
     fn move_second(cache: &MetadataCache, address: &str) {
@@ -432,20 +428,20 @@ mod tests {
     #[test]
     fn announced_address_beats_an_older_table_and_is_ignored_after_removal() {
         let (cache, peers) = start("b:1");
-        cache.on_announce(ServerId(2), "b:2");
+        cache.on_announce(ServerId(2), &"b:2".into());
         // This is the address of this server.
-        cache.on_announce(ServerId(2), "a:1");
+        cache.on_announce(ServerId(2), &"a:1".into());
         move_second(&cache, "b:0");
         cache.mark_synced();
         assert_eq!(peers.of_second(), "b:2");
         assert_eq!(
             cache.latest_addresses(),
-            [(ServerId(1), "a:1".to_owned()), (ServerId(2), "b:2".to_owned())].into()
+            [(ServerId(1), "a:1".into()), (ServerId(2), "b:2".into())].into()
         );
         move_second(&cache, "b:3");
         assert_eq!((peers.of_second(), cache.address_of(ServerId(2)).unwrap()), ("b:3".into(), "b:3".into()));
         cache.apply(MetadataCommand::Members(MemberChange::Remove(ServerId(2))));
-        cache.on_announce(ServerId(2), "b:4");
+        cache.on_announce(ServerId(2), &"b:4".into());
         assert_eq!(peers.of_second(), "b:3");
     }
 
@@ -454,9 +450,9 @@ mod tests {
     #[test]
     fn clients_get_the_stored_addresses_until_the_table_is_current() {
         let (cache, _) = start("b:2");
-        assert_eq!(cache.latest_addresses()[&ServerId(2)], "b:2");
+        assert_eq!(cache.latest_addresses()[&ServerId(2)], "b:2".into());
         move_second(&cache, "b:3");
         cache.mark_synced();
-        assert_eq!(cache.latest_addresses()[&ServerId(2)], "b:3");
+        assert_eq!(cache.latest_addresses()[&ServerId(2)], "b:3".into());
     }
 }

@@ -28,12 +28,12 @@ pub(crate) use self::{
     reads::{ReadFailure, ReadOptions},
     replicas::{Replicas, Runtime, Suspended},
     slot::{CloseReason, ReplicaSlot},
+    versions::Versions,
     watchers::NextChange,
 };
 use self::{
     machine::{ReplicaMachine, ReplicaQuery},
     state_type::{StateType, user_command},
-    versions::Versions,
 };
 use crate::{
     consensus::{LogIndex, NodeId, StateRole},

@@ -19,7 +19,6 @@ use super::{
     machine::{ReplicaMachine, ReplicaQuery},
 };
 use crate::{
-    consensus::LogIndex,
     node::{Completion, Consistency, Handle, Outcome, RefusalReason},
     protocol::ReadResult,
     state::UserState,
@@ -168,6 +167,6 @@ fn fetch_view(node: &Handle<ReplicaMachine>) -> Option<View> {
     }));
     // The state was current enough when the read began to wait, and it never goes back. So this overtakes the
     // commands that wait. Behind them, it might time out again and again.
-    let _answered = node.query_uncounted(query, Consistency::AtLeast(LogIndex::ZERO));
+    let _answered = node.query_urgently(query);
     view.wait(VIEW_TIMEOUT).ok()?.applied()
 }

@@ -13,7 +13,7 @@ pub(crate) struct Versions {
     groups: Mutex<BTreeMap<GroupId, Version>>,
     /// The latest versions that the program supports, by the names of the states' types. Version 1 is left
     /// out.
-    pub(crate) types: Mutex<BTreeMap<String, u32>>,
+    types: Mutex<BTreeMap<String, u32>>,
 }
 
 #[derive(Clone, Copy)]
@@ -26,6 +26,11 @@ struct Version {
 const FIRST: Version = Version { support: VersionSupport { known: 1, needed: 1 }, active: 1 };
 
 impl Versions {
+    /// Returns the versions that this program supports, by the names of the states' types.
+    pub(crate) fn of_types(&self) -> BTreeMap<String, u32> {
+        self.types.lock().clone()
+    }
+
     fn of(&self, group: GroupId) -> Version {
         self.groups.lock().get(&group).copied().unwrap_or(FIRST)
     }

@@ -23,7 +23,7 @@ use crate::{
     health::Conditions,
     log::{DiskLog, internals::OnDamage},
     logging,
-    metadata::{MemberInfo, known_address},
+    metadata::{MemberInfo, OptionalAddress},
     node::{Completion, Component, Host, StopReason},
     repair::{Repairer, Scrubber},
     replica::{GroupConfig, MetadataCache, Replica, ReplicaSlot, Replicas, Runtime},
@@ -50,7 +50,7 @@ pub(super) struct StartingServer {
     pub(super) directory: DataDir,
     pub(super) info: MemberInfo,
     /// The address of the server.
-    pub(super) address: String,
+    pub(super) address: OptionalAddress,
     /// The events that the logger keeps.
     pub(super) events: EventLog,
 }
@@ -185,8 +185,8 @@ impl StartingServer {
         let Settings { config, mode, dropped_lines, .. } = settings;
         let Threads { replicas, peers, .. } = threads;
         let named = &with_server_id(conditions, metadata);
-        let verifier = Arc::new(Verifier::new(metadata, replicas, peers));
-        let skipper = Arc::new(Skipper::new(metadata, replicas, peers));
+        let verifier = Arc::new(Verifier::new(metadata, replicas, peers, replicas.digests()));
+        let skipper = Arc::new(Skipper::new(metadata, replicas, peers, replicas.failures()));
         let registrar = Arc::new(Registrar::new(metadata, peers, named));
         let rebuilder = Rebuilder::new(metadata, replicas, peers, &verifier, conditions);
         let watchdog =
@@ -207,13 +207,13 @@ impl StartingServer {
 
         let observer = Arc::clone(&reporter);
         watchdog.start(&mut threads.watchdog, &directory, move || observer.refresh_status())?;
-        Repairs::new(metadata, replicas, peers, conditions, repairer, mode.addresses().to_vec())
+        Repairs::new(metadata, replicas, peers, &peers.pool, conditions, repairer, mode.addresses().to_vec())
             .start(&mut threads.repairs, scrubber(&config))?;
 
         let placement = PlacementController::new(metadata, replicas, &verifier, conditions);
         let membership = MembershipController::new(metadata, replicas, peers, named);
-        let upgrader = Upgrader::new(metadata, replicas, peers, named);
-        let discovery = Discovery::new(metadata, peers);
+        let upgrader = Upgrader::new(metadata, replicas, peers, replicas.versions(), named);
+        let discovery = Discovery::new(metadata, peers, &peers.pool);
         let priorities =
             threads.priorities.insert(PriorityController::new(metadata, replicas, peers)).clone();
         let dir_id = directory.identity().dir_id;
@@ -254,13 +254,13 @@ impl StartingServer {
         let options = self.settings.config.disk.clone();
         let log = DiskLog::open_with(&path, options, OnDamage::Repair, conditions.clone())?;
         self.directory.check_log(log.incarnation())?;
-        self.settings.config.tcp.address = known_address(self.address.clone());
+        self.settings.config.tcp.address = self.address.0.clone();
         let transport =
             self.settings.listen.as_ref().map(|listen| self.listen(listen, conditions)).transpose()?;
         if let Some(transport) = &transport
-            && self.address.ends_with(":0")
+            && self.address.get().is_some_and(|address| address.ends_with(":0"))
         {
-            self.address = transport.local_address().to_string();
+            self.address = transport.local_address().to_string().into();
         }
         let peers = transport.clone().map(|transport| Arc::new(transport) as _);
         let metadata = Arc::new(MetadataCache::new(&self.info, &self.address, self.settings.priority, peers));
@@ -279,7 +279,7 @@ impl StartingServer {
             config.verify_interval,
             conditions,
         )?;
-        replicas.failures.skips.learn(GroupId::MAIN, 0, &self.info.skipped);
+        replicas.failures().skips().learn(GroupId::MAIN, 0, &self.info.skipped);
         Ok(Threads {
             #[cfg(feature = "dashboard")]
             dashboard: None,
@@ -305,7 +305,7 @@ impl StartingServer {
         let node = self.info.node.node_id();
         let identity = Identity { cluster, node, incarnation: self.directory.identity().dir_id };
         let bind =
-            || TcpTransport::bind_with(address, identity, self.settings.config.tcp.clone(), conditions);
+            || TcpTransport::bind_with(address, Some(identity), self.settings.config.tcp.clone(), conditions);
         let bound = match bind() {
             Err(TcpError::Incarnations { path, cause })
                 if !is_exhausted(&cause) && cause.kind() != io::ErrorKind::PermissionDenied =>

@@ -52,14 +52,14 @@ fn initial_members() -> InitialMembers {
 }
 
 fn new_member() -> NewMember {
-    NewMember { address: address(4), dir_id: 1004, takes_over: true, is_learner: true }
+    NewMember { address: address(4).into(), dir_id: 1004, takes_over: true, is_learner: true }
 }
 
 fn member_info() -> MemberInfo {
     MemberInfo {
         node: ServerId(4),
         initial_members: initial_members(),
-        addresses: [(ServerId(1), address(1)), (ServerId(4), address(4))].into(),
+        addresses: [(ServerId(1), address(1).into()), (ServerId(4), address(4).into())].into(),
         skipped: [300].into(),
     }
 }
@@ -125,7 +125,7 @@ fn peer_requests() -> Vec<PeerRequest> {
         PeerRequest::Join { new_member: new_member(), clock_ms: CLOCK_MS },
         PeerRequest::Versions(vec![GROUP]),
         PeerRequest::PromiseSkip { group: GROUP, index: 300, round: Some(2) },
-        PeerRequest::Announce { server: ServerId(1), address: address(1) },
+        PeerRequest::Announce { server: ServerId(1), address: address(1).into() },
         PeerRequest::Summaries(vec![GROUP]),
         PeerRequest::Entries { group: GROUP, first: 300, last: 301 },
         PeerRequest::State { group: GROUP, at_least: 300, is_chosen: true },
@@ -252,6 +252,10 @@ fn responses() -> Vec<Response> {
         Response::Entries(vec!["entry".into()]),
         Response::Removed,
         Response::AddressTaken(ServerId(4)),
+        Response::OperationRefused(
+            crate::admin::RefusalCause::UnknownGroup,
+            "there is no group orders".to_owned(),
+        ),
         Response::of(&(BootstrapState::Created(initial_members()), CLOCK_MS)),
         Response::of(&member_info()),
         Response::of(&(ServerId(1), [None, Some(replica_summary())], [ServerId(3)])),
@@ -392,7 +396,7 @@ fn replicas_understand_system_commands_of_every_version() {
 fn the_metadata_of_a_cluster_come_back_from_snapshots_of_every_version() {
     let mut cluster = ClusterMetadata::new(&initial_members());
     cluster.predecessors.insert(7);
-    let joins = MemberChange::Register(NewMember::new(&address(3), 1003));
+    let joins = MemberChange::Register(NewMember::new(address(3), 1003));
     for change in [
         joins,
         MemberChange::MarkConverged { node: ServerId(3), generation: 0 },

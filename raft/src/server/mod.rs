@@ -60,7 +60,6 @@ use crate::{
     env::{sync::Mutex, thread, thread_role::ThreadRole},
     group::GroupId,
     logging,
-    metadata::known_address,
     metrics::Metrics,
     node::StopReason,
     replica::Replicas,
@@ -148,7 +147,7 @@ impl<R: State> Server<R> {
         self.metadata
             .listed_addresses()
             .into_iter()
-            .map(|(server, address)| (server.node_id(), known_address(address)))
+            .map(|(server, address)| (server.node_id(), address.0))
             .collect()
     }
 
@@ -200,7 +199,7 @@ impl<R: State> Server<R> {
     /// In a closure or a method of a state, because the server cannot stop before that has returned.
     pub fn wait(&self) -> StopReason {
         assert!(!ThreadRole::is_any(), "{CANNOT_WAIT}");
-        self.metadata.replica.node.status_changes().for_each(drop);
+        self.metadata.status_changes().for_each(drop);
         self.stop_reason().unwrap_or(StopReason::Requested)
     }
 
@@ -221,7 +220,7 @@ impl<R: State> Server<R> {
         assert!(!ThreadRole::is_any(), "{CANNOT_WAIT}");
         let mut signals = Signals::catch().map_err(ServerError::Signals)?;
         let cancel = signals.canceller();
-        let mut changes = self.metadata.replica.node.status_changes();
+        let mut changes = self.metadata.status_changes();
         let watch = move || {
             changes.find(|status| status.stopped.is_some());
             cancel();

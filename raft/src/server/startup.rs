@@ -19,9 +19,9 @@ use crate::{
     env::sync::Mutex,
     error::ServerError,
     health::Conditions,
-    metadata::{MemberInfo, NewMember},
+    metadata::{MemberInfo, NewMember, OptionalAddress},
     rpc::{AdmissionControl, RpcServer, Service},
-    tcp::{Identity, TcpTransport},
+    tcp::TcpTransport,
     util::is_address,
 };
 
@@ -48,9 +48,13 @@ impl Settings {
     }
 
     /// Returns this server's place in its cluster. A new server creates or joins a cluster first.
-    fn own_info(&mut self, directory: &mut DataDir, address: &mut String) -> Result<MemberInfo, ServerError> {
+    fn own_info(
+        &mut self,
+        directory: &mut DataDir,
+        address: &mut OptionalAddress,
+    ) -> Result<MemberInfo, ServerError> {
         match directory.identity().stage.clone() {
-            Stage::Member { info, .. } if address.is_empty() && info.addresses.len() > 1 => {
+            Stage::Member { info, .. } if address.get().is_none() && info.addresses.len() > 1 => {
                 wrong("listen", NO_ADDRESS)
             }
             Stage::Member { info, .. } => Ok(info),
@@ -75,7 +79,7 @@ impl Settings {
         let Some(listen) = &self.listen else { return Ok(None) };
         let port = TcpTransport::bind_with(
             listen,
-            Identity::default(),
+            None,
             self.config.tcp.clone(),
             &Conditions::new(self.logger.clone()),
         );
@@ -92,8 +96,8 @@ impl Settings {
     }
 
     /// Writes the first message of the server's log.
-    fn log_start(&self, directory: &DataDir, address: &str) {
-        let at = if address.is_empty() { String::new() } else { format!(" at {address}") };
+    fn log_start(&self, directory: &DataDir, address: &OptionalAddress) {
+        let at = address.get().map_or_else(String::new, |address| format!(" at {address}"));
         let data = self.directory.display();
         let plan = match (&directory.identity().stage, &self.mode) {
             (Stage::Member { info, .. }, _) => {
@@ -110,10 +114,10 @@ impl Settings {
         info!(self.logger, # "start", "starting a new server{at} with its data in {data}: it {plan}");
     }
 
-    /// Returns the address at which other servers reach this one. It is empty if they cannot reach it.
-    fn own_address(&self) -> Result<String, ServerError> {
+    /// Returns the address at which other servers reach this one, if they can.
+    fn own_address(&self) -> Result<OptionalAddress, ServerError> {
         match self.advertise.as_ref().or(self.listen.as_ref()) {
-            None if matches!(self.mode, BootstrapMode::Alone) => Ok(String::new()),
+            None if matches!(self.mode, BootstrapMode::Alone) => Ok(OptionalAddress::NONE),
             None => wrong("listen", NO_ADDRESS),
             Some(_) if self.listen.is_none() => {
                 wrong("listen", "`advertise` opens no port: call `listen` too")
@@ -128,7 +132,7 @@ impl Settings {
                 let setting = if self.advertise.is_some() { "advertise" } else { "listen" };
                 wrong(setting, format!("`{address}` is not an address with a port: write it as host:port"))
             }
-            Some(address) => Ok(address.clone()),
+            Some(address) => Ok(address.as_str().into()),
         }
     }
 
@@ -136,7 +140,7 @@ impl Settings {
     fn create_or_join(
         &mut self,
         directory: &mut DataDir,
-        address: &mut String,
+        address: &mut OptionalAddress,
     ) -> Result<MemberInfo, ServerError> {
         if self.takes_over && matches!(self.mode, BootstrapMode::Alone) {
             return wrong(
@@ -163,15 +167,18 @@ impl Settings {
         {
             // The operating system has chosen the port. The server keeps it from now on.
             let chosen = port.local_address().to_string();
-            if address == listen {
-                address.clone_from(&chosen);
+            if address.is(listen) {
+                *address = chosen.as_str().into();
             }
             *listen = chosen;
         }
         let takes_over = self.takes_over;
         let is_learner = self.is_learner;
-        let own =
-            NewMember { takes_over, is_learner, ..NewMember::new(address, directory.identity().dir_id) };
+        let own = NewMember {
+            takes_over,
+            is_learner,
+            ..NewMember::new(address.clone(), directory.identity().dir_id)
+        };
         let pool =
             ConnectionPool::new(self.config.tcp.clone(), Weak::new(), ClusterPin::of_server(None), Vec::new);
         let timeout = self.timeout;
@@ -180,11 +187,11 @@ impl Settings {
         let port = port.as_ref();
         let mut join = Join { pool, timeout, logger, directory, own, known, service, port, last_error: None };
         match &self.mode {
-            BootstrapMode::Alone => join.bootstrap(&BTreeSet::from([address.clone()]), Duration::ZERO),
+            BootstrapMode::Alone => join.bootstrap(&BTreeSet::from([address.clone().into()]), Duration::ZERO),
             BootstrapMode::Create(addresses) if !is_learner => {
                 // This must be longer than the pause between two attempts of a node to connect to its peers.
                 let listen_time = self.config.tcp.overrides.max_backoff.mul_f64(1.25);
-                join.bootstrap(&initial_addresses(addresses, address)?, listen_time)
+                join.bootstrap(&initial_addresses(addresses, &String::from(address.clone()))?, listen_time)
             }
             BootstrapMode::Create(members) | BootstrapMode::Join(members) => join.join(members),
         }

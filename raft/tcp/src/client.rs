@@ -58,13 +58,13 @@ pub fn connect_to_server(
     transport: Option<&TcpTransport>,
 ) -> Result<ServerConnection, ConnectError> {
     let socket = connect_tcp(address, options.setup_timeout(), || false)?;
-    let mut connection = Connection::initiate(options, socket.clone(), 0, NodeId(0))?;
+    let mut connection = Connection::initiate(options, socket.clone(), None)?;
     let shared = transport.map(|transport| &transport.running.0);
-    let own_node = shared.map_or(NodeId(0), |shared| shared.identity.node);
+    let identity = shared.map(|shared| shared.identity).unwrap_or_default();
     let hello = Hello {
         code: CLIENT,
-        own: Identity { cluster: expected.unwrap_or(0), node: own_node, incarnation: 0 },
-        other: NodeId(0),
+        own: Identity { cluster: expected.unwrap_or(0), incarnation: 0, ..identity },
+        other: None,
         max_message_bytes: options.max_message_bytes,
         idle: options.timeout,
         boot_id: 0,
@@ -77,7 +77,7 @@ pub fn connect_to_server(
     connection.writing.pacer = shared.map(|shared| Box::new(Pacer::new(shared, server.node)));
     let Connection { reading, writing } = connection.blocking(timeout)?;
     let cluster = Some(server.cluster).filter(|cluster| *cluster != 0);
-    let node = Some(server.node).filter(|node| *node != NodeId(0));
+    let node = server.assigned_node();
     Ok(ServerConnection { reading, writing, socket, max_request_bytes: max_message_bytes, cluster, node })
 }
 

@@ -45,17 +45,18 @@ pub struct Connection {
 
 impl Connection {
     /// Begins the handshake of an outgoing connection to `peer`, with the protection that `options` name.
+    ///
+    /// A node names the cluster and the node that it `expected`, and a client does not.
     #[cfg_attr(not(feature = "tls"), expect(unused_variables, reason = "only TLS asks who is called"))]
     pub(super) fn initiate(
         options: &TcpOptions,
         socket: Socket,
-        cluster: u64,
-        peer: NodeId,
+        expected: Option<(u64, NodeId)>,
     ) -> Result<Self, ConnectError> {
         Self::new(options, socket, |socket| {
             #[cfg(feature = "tls")]
             if let Some(tls) = &options.tls {
-                return Ok(Arc::new(TlsCodec::initiate(tls, socket, cluster, peer)?));
+                return Ok(Arc::new(TlsCodec::initiate(tls, socket, expected)?));
             }
             let Some(secret) = &options.secret else { return Ok(Arc::new(PlainCodec)) };
             Ok(Arc::new(NoiseCodec::initiate(secret, socket)?))

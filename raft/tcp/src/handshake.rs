@@ -27,11 +27,11 @@ pub(super) fn initiate(
     expected: NodeId,
     purpose: Purpose,
 ) -> Result<Hello, ConnectError> {
-    send_hello(shared, connection, purpose.code(), expected)?;
+    send_hello(shared, connection, purpose.code(), Some(expected))?;
     let answer = Hello::read(&mut connection.reading)?;
     // A server without a node has no identity to check, and a successor belongs to another cluster in any
     // case.
-    if answer.own.node == NodeId(0) || answer.code == ConnectionRefusal::Predecessor.code() {
+    if answer.own.assigned_node().is_none() || answer.code == ConnectionRefusal::Predecessor.code() {
         return Err(ConnectError::refused_by_peer(answer.code));
     }
     // Check the identity before the code, because a wrong identity explains more than the reason for a
@@ -54,19 +54,21 @@ pub(super) fn respond(
     let call = Hello::read(&mut connection.reading).inspect_err(|error| {
         // A node with another protection or version can read enough of this answer to report the reason.
         if let reason @ (ConnectionRefusal::SecurityMode | ConnectionRefusal::Version) = error.refusal() {
-            let _told = send_hello(shared, connection, reason.code(), NodeId(0));
+            let _told = send_hello(shared, connection, reason.code(), None);
         }
     })?;
     let checked = if call.code == CLIENT {
-        if call.own.node != NodeId(0) && connection.reading.codec.role() == Role::Server {
-            connection.writing.pacer = Some(Box::new(Pacer::new(shared, call.own.node)));
+        if let Some(node) = call.own.assigned_node()
+            && connection.reading.codec.role() == Role::Server
+        {
+            connection.writing.pacer = Some(Box::new(Pacer::new(shared, node)));
         }
         check_client(shared, call.own.cluster).map(|()| None)
     } else {
         check_node(shared, connection, &call).map(Some)
     };
     let code = checked.as_ref().map_or_else(|error| error.refusal().code(), |_| ACCEPTED);
-    let sent = send_hello(shared, connection, code, call.own.node);
+    let sent = send_hello(shared, connection, code, call.own.assigned_node());
     // Report the reason for the refusal before an error of sending it. The caller may already have closed the
     // connection.
     let caller = checked?;
@@ -80,7 +82,7 @@ fn check_node(shared: &Shared, connection: &Connection, call: &Hello) -> Result<
     // This comes first, because even a refused node has an effect: its call keeps a new server from creating
     // a cluster.
     connection.reading.codec.check_identity(&call.own)?;
-    if own.node == NodeId(0) {
+    if own.assigned_node().is_none() {
         if cluster != 0 {
             shared.claimed_by.store(cluster, Ordering::Relaxed);
         }
@@ -93,11 +95,11 @@ fn check_node(shared: &Shared, connection: &Connection, call: &Hello) -> Result<
         )));
     }
     check_cluster(cluster, own.cluster)?;
-    if call.other != own.node {
-        return Err(ConnectError::Misdirected(call.other));
+    if call.other != Some(own.node) {
+        return Err(ConnectError::Misdirected(call.other.unwrap_or_default()));
     }
-    if node == own.node || node == NodeId(0) {
-        return Err(ConnectError::other_node(Some(node), call.other));
+    if node == own.node || call.own.assigned_node().is_none() {
+        return Err(ConnectError::other_node(Some(node), own.node));
     }
     if shared.removed.read().contains(&node) {
         let message = format!("{node} was removed from the cluster, so this node refuses it: stop {node}");
@@ -140,7 +142,12 @@ fn not_ready() -> ConnectError {
     ConnectionRefusal::NotReady.error("this server is still starting, or does not belong to a cluster yet")
 }
 
-fn send_hello(shared: &Shared, connection: &mut Connection, code: u8, other: NodeId) -> io::Result<()> {
+fn send_hello(
+    shared: &Shared,
+    connection: &mut Connection,
+    code: u8,
+    other: Option<NodeId>,
+) -> io::Result<()> {
     let max_message_bytes = shared.options.max_message_bytes;
     let idle = shared.options.timeout;
     let hello = Hello { code, own: shared.identity, other, max_message_bytes, idle, boot_id: shared.boot_id };

@@ -51,6 +51,18 @@ pub struct Identity {
     pub incarnation: u64,
 }
 
+impl Identity {
+    /// Returns the node, unless this is a client or a server that does not belong to a cluster yet.
+    pub(super) fn assigned_node(&self) -> Option<NodeId> {
+        optional_node(self.node.0)
+    }
+}
+
+/// No node has the id 0, so a hello uses it for none.
+fn optional_node(id: u64) -> Option<NodeId> {
+    if id == 0 { None } else { Some(NodeId(id)) }
+}
+
 impl fmt::Display for Identity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} of cluster {:016x} (incarnation {:016x})", self.node, self.cluster, self.incarnation)
@@ -64,7 +76,8 @@ pub(super) struct Hello {
     /// refusing the connection.
     pub(super) code: u8,
     pub(super) own: Identity,
-    pub(super) other: NodeId,
+    /// `None` if the other side is a client, or may be any server.
+    pub(super) other: Option<NodeId>,
     /// The maximum size of a message that the sender of the hello accepts.
     pub(super) max_message_bytes: usize,
     /// How long the sender waits for data before it considers the connection broken.
@@ -144,7 +157,7 @@ impl Hello {
         fields.put_u64(self.own.cluster);
         fields.put_u64(self.own.node.0);
         fields.put_u64(self.own.incarnation);
-        fields.put_u64(self.other.0);
+        fields.put_u64(self.other.map_or(0, |node| node.0));
         fields.put_u32(self.max_message_bytes.try_into().unwrap_or(u32::MAX));
         fields.put_u32(self.idle.as_millis().try_into().unwrap_or(u32::MAX));
         fields.put_u64(self.boot_id);
@@ -166,7 +179,7 @@ impl Hello {
         Ok(Self {
             code: bytes[CODE_OFFSET],
             own: Identity { cluster, node, incarnation },
-            other: NodeId(fields.get_u64()),
+            other: optional_node(fields.get_u64()),
             max_message_bytes: fields.get_u32().try_into().unwrap_or(usize::MAX),
             idle: Duration::from_millis(fields.get_u32().into()),
             boot_id: fields.get_u64(),
@@ -228,7 +241,7 @@ mod tests {
         Hello {
             code,
             own,
-            other: NodeId(10),
+            other: Some(NodeId(10)),
             max_message_bytes: 0x0a0b_0c0d,
             idle: Duration::from_secs(3),
             boot_id: 0x1112_1314_1516_1718,

@@ -21,14 +21,14 @@ pub mod frame {
 #[doc(hidden)]
 impl TcpTransport {
     /// Like [`bind`](Self::bind), for a server, which shares its registry of conditions. If it does not know
-    /// yet which node it will be, its identity has only zeros, and the transport accepts only clients.
+    /// yet which node it will be, it has no identity, and the transport accepts only clients.
     pub fn bind_with(
         listen: impl ToSocketAddrs,
-        identity: Identity,
+        identity: Option<Identity>,
         options: TcpOptions,
         conditions: &Conditions,
     ) -> Result<Self, TcpError> {
-        Self::start(listen, identity, options, conditions)
+        Self::start(listen, identity.unwrap_or_default(), options, conditions)
     }
 
     /// Accepts callers that are not nodes, and passes them to `client_acceptor`.

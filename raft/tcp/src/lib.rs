@@ -225,7 +225,7 @@ impl TcpTransport {
         options: TcpOptions,
         logger: Logger,
     ) -> Result<Self, TcpError> {
-        if identity.node == NodeId(0) {
+        if identity.assigned_node().is_none() {
             return Err(TcpError::Identity);
         }
         if options.incarnations.is_none() && !options.overrides.incarnations_in_memory {
@@ -300,7 +300,7 @@ impl TcpTransport {
         shared.threads.supervise(name, backoff, listen).map_err(TcpError::Thread)?;
 
         inbound::credentials::watch(&running.0).map_err(TcpError::Thread)?;
-        if identity.node != NodeId(0) {
+        if identity.assigned_node().is_some() {
             info!(running.0.logger, "listening at {local_address}");
         }
         Ok(Self { running })

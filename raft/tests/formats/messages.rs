@@ -76,7 +76,7 @@ fn messages() -> Vec<(&'static str, Message)> {
         ("append rejected", Message::AppendRejected { rejected: matched, hint: last }),
         ("snapshot request", Message::SnapshotRequest { snapshot: snapshot() }),
         ("heartbeat", Message::Heartbeat { commit, leader_commit: LogIndex(900), echo: bytes("round") }),
-        ("heartbeat response", Message::HeartbeatResponse { applied: commit, echo: bytes("round") }),
+        ("heartbeat response", Message::HeartbeatResponse { applied: Some(commit), echo: bytes("round") }),
         ("commit notice", Message::CommitNotice { commit }),
         ("propose", Message::Propose { proposals: vec![forwarded()] }),
         ("propose accepted", Message::ProposeAccepted { sequences: vec![77, 78], first: commit }),

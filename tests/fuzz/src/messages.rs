@@ -90,7 +90,7 @@ impl Known {
                 leader_commit: LogIndex::ZERO,
                 echo: choices.bytes(9),
             },
-            15 => Message::HeartbeatResponse { echo: choices.bytes(9), applied: LogIndex::ZERO },
+            15 => Message::HeartbeatResponse { echo: choices.bytes(9), applied: None },
             16 => Message::CommitNotice { commit: self.index(choices) },
             17 | 18 => {
                 let count = choices.count(4);
@@ -169,7 +169,7 @@ impl Known {
                 (term, Message::AppendAccepted { matched: snapshot.last.index })
             }
             (Message::Heartbeat { echo, .. }, _) => {
-                (term, Message::HeartbeatResponse { echo: echo.clone(), applied: LogIndex::ZERO })
+                (term, Message::HeartbeatResponse { echo: echo.clone(), applied: None })
             }
             (Message::HeartbeatResponse { .. }, true) => (term, self.next_append(&[])),
             (Message::Propose { proposals }, true) => (term, self.next_append(proposals)),

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use quorate_consensus::{
     Config, Entries, EntryKind, Envelope, Forward, HardState, LogIndex, MemStorage, Membership, NodeId,
     RawNode, Read, ReadOutcome, Ready, ReadyError, Snapshot, StateRole, Status, Storage, StorageWriter,
-    Transfer, discard_logger,
+    Transfer, Verification, discard_logger,
 };
 use slog::Logger;
 
@@ -72,6 +72,8 @@ pub struct Node {
     memberships: BTreeMap<LogIndex, Membership>,
     /// The reads that have ended, in order.
     pub reads: Vec<Read>,
+    /// The answers to `verify_leader`.
+    pub verifications: Vec<Verification>,
     /// The results of forwarded proposals, in order.
     pub forwards: Vec<Forward>,
     /// The results of transfers of leadership, in order.
@@ -106,6 +108,7 @@ impl Node {
             dispatched: LogIndex::ZERO,
             machine: Machine::default(),
             reads: Vec::new(),
+            verifications: Vec::new(),
             forwards: Vec::new(),
             transfers: Vec::new(),
         };
@@ -279,6 +282,7 @@ impl Node {
             assert!(!is_early, "{} answers {read:?} from the state at {state}", self.id());
             self.reads.push(*read);
         }
+        self.verifications.extend(&ready.verifications);
     }
 
     fn queue_applies(&mut self, ready: &mut Ready) {

@@ -46,7 +46,7 @@ const DURABILITY: &[&str] =
     &["--profile=simulation", "-p", "quorate-simulator", "--features=command", "--test=durability"];
 
 /// The checks in the order in which they run. Those with the clearest messages come first.
-const CHECKS: [Check; 19] = [
+const CHECKS: [Check; 20] = [
     Check { name: "known_bugs", target: &["-p", "quorate-consensus", "--test", "known_bugs"], module: None },
     Check { name: "paper", target: &["-p", "quorate-consensus", "--test", "paper"], module: None },
     Check { name: "scripts", target: &["-p", "quorate-consensus", "--test", "scripts"], module: None },

@@ -1,4 +1,6 @@
-//! Checks that the modules of the crate `quorate` form layers without cycles. Cargo does that for the crates below it.
+//! Checks that the modules of the crates `quorate` and `quorate-node` form layers without cycles.
+
+use std::collections::BTreeMap;
 
 use super::{
     expect_none,
@@ -6,8 +8,16 @@ use super::{
 };
 
 /// The modules in `raft/src`, from the lowest layer to the highest. A module may import only earlier ones.
-const LAYERS: &str = "task sessions state metadata protocol error data_dir backup recovery repair replica client admin cluster rpc \
+const SERVER_LAYERS: &str = "task sessions state metadata protocol error data_dir backup recovery repair replica client admin cluster rpc \
     dashboard server internals";
+
+/// The same for `raft/node/src`. Each line is a floor of `docs/ARCHITECTURE.md`.
+const NODE_LAYERS: &str = "\
+    clock log_time options error request metrics leadership status state_machine export transport typed \
+    report job_queue snapshotter writer fetcher applier \
+    driver quiesce \
+    main_loop \
+    handle node";
 
 /// Returns the code of a file without comments, and without the tests at its end.
 fn code(file: &Source) -> String {
@@ -33,30 +43,55 @@ fn roots(text: &str) -> Vec<&str> {
     roots
 }
 
+/// Returns the module of each name that the root of a crate exports from one of its `layers`.
+fn homes(root: &Source, layers: &[&str]) -> BTreeMap<String, String> {
+    let code = code(root);
+    let (_, exports) = code.split_once("pub use self::{").unwrap();
+    let (exports, _) = exports.split_once("\n};").unwrap();
+    let mut homes = BTreeMap::new();
+    let mut module = "";
+    for line in exports.lines() {
+        // Each module begins a line that is indented once.
+        if let Some(path) = line.strip_prefix("    ").filter(|path| path.starts_with(char::is_alphabetic)) {
+            module = roots(path)[0];
+        }
+        let names = line.split(|c: char| !c.is_alphanumeric() && c != '_');
+        for name in names.filter(|name| !layers.contains(name)) {
+            homes.insert(name.to_owned(), module.to_owned());
+        }
+    }
+    homes
+}
+
+/// Returns the paths in the crate at `folder` that lead to a higher one of its `layers`.
+fn upward_paths(folder: &str, layers: &str) -> Vec<String> {
+    let layers: Vec<_> = layers.split_whitespace().collect();
+    let files = sources();
+    let root = format!("{folder}lib.rs");
+    let homes = homes(files.iter().find(|file| file.path == root).unwrap(), &layers);
+    let layer = |name: &str| {
+        let module = homes.get(name).map_or(name, String::as_str);
+        layers.iter().position(|layer| *layer == module)
+    };
+    let mut offences = Vec::new();
+    for file in files.iter().filter(|file| !file.path.contains("tests") && file.path != root) {
+        let Some(path) = file.path.strip_prefix(folder) else { continue };
+        let module = path.split(['/', '.']).next().unwrap();
+        let own = layer(module).unwrap_or_else(|| panic!("the module {module} has no layer"));
+        for name in code(file).split("crate::").skip(1).flat_map(roots) {
+            if layer(name) > Some(own) {
+                offences.push(format!("{}: {name}", file.path));
+            }
+        }
+    }
+    offences
+}
+
 #[test]
 fn a_module_imports_only_lower_layers() {
     assert_eq!(roots("{a::b,\n c::{d, e}}; f, g"), ["a", "c"]);
-    let layer = |module: &str| LAYERS.split_whitespace().position(|layer| layer == module);
-    let mut offences = Vec::new();
-    for file in sources().iter().filter(|file| !file.path.contains("tests") && file.path != "raft/src/lib.rs")
-    {
-        let Some(module) = file.path.strip_prefix("raft/src/").and_then(|path| path.split(['/', '.']).next())
-        else {
-            continue;
-        };
-        let (own, code) = (layer(module).expect("each module is in `LAYERS`"), code(file));
-        // The root exports `Server`, `Client` and `Admin` from the modules with these names, and `Group` and `Pending` from `client`.
-        let home = |name: &str| {
-            if ["Group", "Pending"].contains(&name) {
-                "client".to_owned()
-            } else {
-                name.to_lowercase().replace("builder", "")
-            }
-        };
-        let higher =
-            code.split("crate::").skip(1).flat_map(roots).filter(|name| layer(&home(name)) > Some(own));
-        offences.extend(higher.map(|name| format!("{}: {name}", file.path)));
-    }
+    let mut offences = upward_paths("raft/src/", SERVER_LAYERS);
+    offences.extend(upward_paths("raft/node/src/", NODE_LAYERS));
     expect_none(
         &offences,
         "move what both need to a lower layer: the order is in tests/tools/tidy/layers.rs",

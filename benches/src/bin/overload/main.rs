@@ -117,7 +117,7 @@ impl Arguments {
                 measure(case, cluster, 1_024, time, None)?
             }
         };
-        let (elections, peak) = (cluster.leader()?.main.term - term, cluster.memory("VmHWM:")?);
+        let (elections, peak) = (cluster.leader()?.main.term.0 - term.0, cluster.memory("VmHWM:")?);
         let percentile = |share: usize| modest.times.get(modest.times.len().saturating_sub(1) * share / 100);
         let [median, slowest] = [50, 100].map(|share| percentile(share).copied().unwrap_or(time));
         let (requests, failures) = (modest.times.len(), modest.failures);
@@ -238,7 +238,7 @@ fn measure(
                 (found.statuses.0 + 1, found.statuses.1 + usize::from(cluster.leader().is_err()));
         }
         cluster.leader().map(|after| {
-            after.main.applied.saturating_sub(before.main.applied) as f64 / begin.elapsed().as_secs_f64()
+            after.main.applied.0.saturating_sub(before.main.applied.0) as f64 / begin.elapsed().as_secs_f64()
         })
     })?;
     found.throughput =

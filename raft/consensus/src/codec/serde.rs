@@ -25,6 +25,20 @@ pub(crate) fn vote<'de, D: Deserializer<'de>>(input: D) -> Result<Option<NodeId>
     Ok(Option::deserialize(input)?.and_then(|node| validate::node(node).ok()))
 }
 
+/// An index that is 0 if there is none.
+pub(crate) mod optional_index {
+    use super::{Deserialize as _, Deserializer, Serialize as _, Serializer};
+    use crate::LogIndex;
+
+    pub(crate) fn serialize<S: Serializer>(index: &Option<LogIndex>, output: S) -> Result<S::Ok, S::Error> {
+        index.unwrap_or_default().serialize(output)
+    }
+
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(input: D) -> Result<Option<LogIndex>, D::Error> {
+        Ok(LogIndex::deserialize(input)?.non_zero())
+    }
+}
+
 pub(crate) fn committed<'de, D: Deserializer<'de>>(input: D) -> Result<Option<EntryId>, D::Error> {
     Ok(Option::deserialize(input)?.and_then(validate::committed))
 }

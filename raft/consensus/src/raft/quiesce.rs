@@ -166,11 +166,7 @@ mod tests {
             Some(echo.clone())
         };
         let echo = bench.sent.iter().rev().find_map(echo);
-        bench.hear(
-            2,
-            1,
-            Message::HeartbeatResponse { echo: echo.unwrap_or_default(), applied: LogIndex::ZERO },
-        );
+        bench.hear(2, 1, Message::HeartbeatResponse { echo: echo.unwrap_or_default(), applied: None });
         assert!(bench.node.can_quiesce(NOBODY), "the read has ended");
         bench.node.transfer_leader(NodeId(2)).unwrap();
         bench.run();

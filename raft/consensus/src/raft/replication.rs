@@ -285,7 +285,7 @@ impl Raft {
             self.require_same_committed(leader, theirs)?;
         }
         let learned = self.on_commit_notice(leader, commit);
-        self.send(leader, Message::HeartbeatResponse { echo, applied: self.log.applied() });
+        self.send(leader, Message::HeartbeatResponse { echo, applied: self.log.applied().non_zero() });
         learned
     }
 

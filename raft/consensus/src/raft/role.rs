@@ -277,7 +277,9 @@ impl Raft {
                 self.awaited_transfer.is_none(),
                 "a leader still waits for the outcome of an earlier transfer"
             );
-            self.reads.lose(leader.reads.local_ids());
+            for reader in leader.reads.readers() {
+                self.reads.lose(reader);
+            }
             self.awaited_transfer = leader.transfer.take();
         }
         self.reads.lose_all();

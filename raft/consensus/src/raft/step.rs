@@ -8,7 +8,7 @@ use super::{Raft, election::Candidacy, role::StateRole};
 use crate::{
     error::StepError,
     message::{Envelope, Message},
-    types::{LogIndex, NodeId, Term},
+    types::{NodeId, Term},
 };
 
 impl Raft {
@@ -134,7 +134,7 @@ impl Raft {
             // term of its own (thesis §6.2).
             Message::AppendRequest { .. } | Message::SnapshotRequest { .. } | Message::Heartbeat { .. } => {
                 debug!(self.logger, "{from} leads term {term}, before {} -> tell it", self.term);
-                self.send(from, Message::HeartbeatResponse { echo: Bytes::new(), applied: LogIndex::ZERO });
+                self.send(from, Message::HeartbeatResponse { echo: Bytes::new(), applied: None });
             }
             Message::PreVoteRequest { .. } => {
                 self.send(from, Message::PreVoteResponse { granted: false, committed: None });

@@ -53,7 +53,9 @@ fn message(wire: proto::Message) -> Result<Message, WireError> {
         Type::Heartbeat if &wire.context[..] == VERIFY_MATCH => Message::VerifyMatch { matched: id, losses },
         Type::HeartbeatResponse if wire.reject => Message::EntriesLost { hint: id, losses },
         Type::Heartbeat => Message::Heartbeat { commit, leader_commit: index, echo: wire.context },
-        Type::HeartbeatResponse => Message::HeartbeatResponse { echo: wire.context, applied: index },
+        Type::HeartbeatResponse => {
+            Message::HeartbeatResponse { echo: wire.context, applied: index.non_zero() }
+        }
         Type::Propose if wire.reject => Message::ProposeRefused {
             sequences: unpacked(&wire.context)?,
             is_storage_full: wire.reject_hint == 1,

@@ -124,7 +124,8 @@ pub(crate) fn message() -> impl Strategy<Value = Message> {
             leader_commit,
             echo
         }),
-        (bytes(), index()).prop_map(|(echo, applied)| Message::HeartbeatResponse { echo, applied }),
+        (bytes(), index())
+            .prop_map(|(echo, index)| Message::HeartbeatResponse { echo, applied: index.non_zero() }),
         index().prop_map(|commit| Message::CommitNotice { commit }),
         prop::collection::vec(proposal(), 0..4).prop_map(|proposals| Message::Propose { proposals }),
         (prop::collection::vec(any::<u64>(), 0..4), 1..u64::MAX)

@@ -55,7 +55,8 @@ fn body(message: &Message) -> proto::Message {
             proto::Message { index: leader_commit.0, ..heartbeat(*commit, echo.clone()) }
         }
         Message::HeartbeatResponse { echo, applied } => {
-            proto::Message { index: applied.0, context: echo.clone(), ..of_type(Type::HeartbeatResponse) }
+            let index = applied.unwrap_or_default().0;
+            proto::Message { index, context: echo.clone(), ..of_type(Type::HeartbeatResponse) }
         }
         Message::CommitNotice { commit } => heartbeat(*commit, Bytes::from_static(COMMIT_NOTICE)),
         Message::Propose { proposals } => {

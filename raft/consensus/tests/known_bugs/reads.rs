@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use harness::{Cluster, envelope, kind};
-use quorate_consensus::{Envelope, LogIndex, Message, NodeId, RawNode, ReadError, ReadOutcome};
+use quorate_consensus::{Envelope, LogIndex, Message, NodeId, RawNode, ReadError, ReadOutcome, Verification};
 
 fn outcomes(cluster: &mut Cluster, id: u64) -> Vec<ReadOutcome> {
     cluster.node(id).reads.drain(..).map(|read| read.outcome).collect()
@@ -117,7 +117,7 @@ fn f2_answer_to_a_future_round_confirms_nothing() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     let echo = 1_000_u64.to_be_bytes().to_vec().into();
-    cluster.step(envelope(2, 1, 1, Message::HeartbeatResponse { echo, applied: LogIndex::ZERO }));
+    cluster.step(envelope(2, 1, 1, Message::HeartbeatResponse { echo, applied: None }));
     cluster.read(1);
     assert_eq!(outcomes(&mut cluster, 1), [], "nobody was asked yet");
     cluster.settle();
@@ -227,6 +227,21 @@ fn f8_reads_end_when_the_leader_steps_down() {
     }
     cluster.tick(1, 20);
     assert_eq!(outcomes(&mut cluster, 1), [ReadOutcome::Lost; 5]);
+}
+
+#[test]
+fn leader_is_verified_only_by_a_quorum() {
+    for is_confirmed in [true, false] {
+        let mut cluster = Cluster::of(3);
+        cluster.elect(1);
+        if !is_confirmed {
+            cluster.isolate(1);
+        }
+        let id = cluster.node(1).raw().verify_leader().unwrap();
+        cluster.tick(1, 25);
+        assert_eq!(cluster.node(1).verifications, [Verification { id, is_confirmed }]);
+        assert_eq!(outcomes(&mut cluster, 1), []);
+    }
 }
 
 /// F10: The majority required to confirm a read was computed incorrectly in clusters with one or two nodes.

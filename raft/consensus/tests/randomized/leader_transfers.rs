@@ -110,6 +110,7 @@ impl World {
                     TransferError::AlreadyLeader => leads && to == before.id,
                     TransferError::NotVoter { to } => leads && !before.membership.voters.contains(to),
                     TransferError::InProgress { to } => self.leader_transfers.may_be_under_way(before.id, to),
+                    _ => panic!("this test does not know the error {error:?}"),
                 };
                 assert!(is_true, "{} refuses a transfer for no reason: {error}", before.id);
                 self.counts.count("transfers refused");

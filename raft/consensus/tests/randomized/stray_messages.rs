@@ -28,7 +28,7 @@ impl World {
             1 => Message::PreVoteRequest { last, priority: 0, committed: None },
             2 => Message::Heartbeat { commit, leader_commit: LogIndex::ZERO, echo: Bytes::new() },
             3 => Message::AppendRequest { previous: EntryId::ZERO, entries: Entries::EMPTY, commit },
-            4 => Message::HeartbeatResponse { echo: Bytes::new(), applied: LogIndex::ZERO },
+            4 => Message::HeartbeatResponse { echo: Bytes::new(), applied: None },
             5 => Message::VoteResponse { granted: true, committed: None },
             _ => Message::AppendAccepted { matched: LogIndex(1) },
         };

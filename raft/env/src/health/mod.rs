@@ -253,15 +253,6 @@ impl Conditions {
         &self.0.logger
     }
 
-    pub fn is_of_named_group(&self) -> bool {
-        self.0.group.as_deref().is_some_and(|name| name != MAIN_NAME)
-    }
-
-    /// Returns whether this is the handle of a replica on a server.
-    pub fn is_of_replica(&self) -> bool {
-        self.0.group.is_some()
-    }
-
     /// Does the work of [`raise`]. Returns whether the caller must log the message.
     pub fn record(&self, kind: Kind, message: &str) -> bool {
         let Scope { registry, group, server, delay, logger } = &*self.0;

@@ -44,7 +44,8 @@ impl Activity {
     }
 
     pub(super) fn end(&self) {
-        self.calls.store(self.calls.load(Ordering::Relaxed) >> KIND_BITS << KIND_BITS, Ordering::Relaxed);
+        let count = self.calls.load(Ordering::Relaxed) >> KIND_BITS;
+        self.calls.store(count << KIND_BITS, Ordering::Relaxed);
     }
 
     /// Records that the state machine contains the log up to `index`.
@@ -56,8 +57,10 @@ impl Activity {
     pub(crate) fn current(&self) -> Option<(Call, u64)> {
         let bits = self.calls.load(Ordering::Relaxed);
         let all = [Call::Apply, Call::Query, Call::Snapshot, Call::Restore, Call::Sync];
-        let call = all.into_iter().find(|call| *call as u64 + 1 == bits % (1 << KIND_BITS))?;
-        Some((call, (bits >> KIND_BITS).wrapping_add(self.last_applied().0)))
+        let count = bits >> KIND_BITS;
+        let kind = bits % (1 << KIND_BITS);
+        let call = all.into_iter().find(|call| *call as u64 + 1 == kind)?;
+        Some((call, count.wrapping_add(self.last_applied().0)))
     }
 
     /// Returns the index of the last entry that was applied. It is updated before the clients get their

@@ -16,12 +16,11 @@
 
 use std::io::{self, Read};
 
-use crate::StateMachine;
 use bytes::Buf as _;
 
 use super::Applier;
 use crate::{
-    StateError,
+    StateError, StateMachine,
     consensus::{EntryId, LogIndex, Snapshot, Storage, StorageError, WriteSnapshotFn},
     error::StartError,
 };
@@ -40,12 +39,15 @@ pub(super) fn checkpoint_marker(last: LogIndex, seen: LogIndex) -> WriteSnapshot
 
 /// If `snapshot` is a checkpoint marker, returns the last entry that the state machine has synced for it.
 pub fn checkpoint_index(snapshot: &Snapshot) -> io::Result<Option<LogIndex>> {
-    let mut contents = Vec::new();
-    if matches!(snapshot.data.size().checked_sub(CHECKPOINT_MARKER.len() as u64), Some(0 | 8)) {
-        snapshot.data.open()?.read_to_end(&mut contents)?;
+    // Do not read a real snapshot, which may be large.
+    let index_bytes = snapshot.data.size().checked_sub(CHECKPOINT_MARKER.len() as u64);
+    if !matches!(index_bytes, Some(0 | 8)) {
+        return Ok(None);
     }
-    let index = |mut rest: &[u8]| rest.try_get_u64().map_or(snapshot.last.index, LogIndex);
-    Ok(contents.strip_prefix(CHECKPOINT_MARKER).map(index))
+    let mut contents = Vec::new();
+    snapshot.data.open()?.read_to_end(&mut contents)?;
+    let Some(mut rest) = contents.strip_prefix(CHECKPOINT_MARKER) else { return Ok(None) };
+    Ok(Some(rest.try_get_u64().map_or(snapshot.last.index, LogIndex)))
 }
 
 impl<S: StateMachine> Applier<S> {

@@ -206,10 +206,7 @@ impl<S: StateMachine> Applier<S> {
 
     fn run_slice(&mut self, queue: &JobQueue<ApplyJob>, slice: Duration) -> Result<ApplyReport, StopReason> {
         let mut report = ApplyReport::default();
-        let is_first = |job: &ApplyJob| matches!(job, ApplyJob::AnswerFirst(..));
-        while let Some(ApplyJob::AnswerFirst(query, waiter)) =
-            queue.with_jobs(|jobs| jobs.remove(jobs.iter().position(is_first)?))
-        {
+        while let Some((query, waiter)) = queue.with_jobs(take_urgent_query) {
             self.waiters.lock().queries.push_back((query, waiter));
         }
         let is_last = queue.with_jobs(|jobs| matches!(jobs.back(), Some(ApplyJob::Stop)));
@@ -306,6 +303,8 @@ impl<S: StateMachine> Applier<S> {
         Ok(())
     }
 
+    /// Tells the client of the current query or export its outcome, if there is one. Dropping the result wakes
+    /// that client.
     fn complete_current<T: Send + 'static>(
         &self,
         outcomes: impl IntoIterator<Item = Outcome<T>>,
@@ -367,7 +366,9 @@ impl<S: StateMachine> Applier<S> {
                 report.entries += 1;
                 slice.end_call(&self.activity);
                 if slice.is_over() {
-                    if let Some(last) = entries.last_id().filter(|last| *last != entry.id) {
+                    if let Some(last) = entries.last_id()
+                        && last != entry.id
+                    {
                         self.backlog.push_front(entries.slice(entry.id.index.next(), last.index));
                     }
                     break;
@@ -386,6 +387,7 @@ impl<S: StateMachine> Applier<S> {
         let index = entry.id.index;
         self.applying = Some(index);
         let result = if self.failure().is_none() { self.call_apply(entry) } else { Ok(None) };
+        // The state machine may have halted before this entry, or because of it.
         if let Some(failure) = self.failure() {
             return Ok(Outcome::Unknown(UnknownReason::StateMachineFailed { index: failure.index }));
         }
@@ -401,7 +403,10 @@ impl<S: StateMachine> Applier<S> {
     }
 
     fn call_apply(&mut self, entry: &Entry) -> Result<Option<S::Response>, BoxError> {
-        let is_intercepted = self.state_machine.extension().map_or(Ok(false), |it| it.intercept(entry))?;
+        let is_intercepted = match self.state_machine.extension() {
+            Some(extension) => extension.intercept(entry)?,
+            None => false,
+        };
         if !is_intercepted && entry.kind() != EntryKind::Normal {
             return Ok(None);
         }
@@ -411,9 +416,10 @@ impl<S: StateMachine> Applier<S> {
 
     /// Ends the batch, and then passes the responses to the clients.
     fn end_batch(&mut self, report: &mut ApplyReport) -> Result<(), StopReason> {
-        if !std::mem::take(&mut self.is_in_batch) {
+        if !self.is_in_batch {
             return Ok(());
         }
+        self.is_in_batch = false;
         self.state_machine.end_batch().map_err(StateError::new)?;
         report.batches += 1;
         let Some(&(last, _)) = self.outcomes.last() else { return Ok(()) };
@@ -457,6 +463,13 @@ impl<S: StateMachine> Applier<S> {
     }
 }
 
+/// Removes the oldest query that need not wait for earlier jobs.
+fn take_urgent_query(jobs: &mut VecDeque<ApplyJob>) -> Option<(AnyQuery, Waiter)> {
+    let position = jobs.iter().position(|job| matches!(job, ApplyJob::AnswerFirst(..)))?;
+    let ApplyJob::AnswerFirst(query, waiter) = jobs.remove(position)? else { return None };
+    Some((query, waiter))
+}
+
 impl Waiters {
     /// Takes the waiters of the commands up to `last`. If a batch goes on after that, its other commands
     /// stay.
@@ -467,7 +480,8 @@ impl Waiters {
             let applied = usize::try_from(last.next().0 - first.0).unwrap_or(usize::MAX);
             if applied < waiter.count() {
                 let front = waiter.split_front(applied);
-                self.commands.push_front((last.next(), std::mem::replace(waiter, front)));
+                let rest = std::mem::replace(waiter, front);
+                self.commands.push_front((last.next(), rest));
             }
         }
         taken

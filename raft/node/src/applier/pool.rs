@@ -17,7 +17,7 @@ use std::{
 
 use crate::{
     StateMachine,
-    applier::{AnyApplier, Applier, ApplyJob, Waiters},
+    applier::{AnyApplier, Applier, ApplyJob, ApplyReport, Waiters, activity::Activity},
     env::{
         Instant,
         sync::{Condvar, Mutex, unlocked},
@@ -26,7 +26,8 @@ use crate::{
     },
     group::GroupId,
     job_queue::{JobQueue, Next},
-    main_loop::{event::Event, shared::Shared},
+    metrics::node::NodeMetrics,
+    report::Reporter,
     util::{latch::LatchGuard, panics::call},
 };
 
@@ -48,7 +49,9 @@ pub(crate) struct ApplyTask {
     /// `None` after the end. The guard is dropped last, because a caller that waits for it may open the state
     /// again.
     applier: Mutex<Option<(Box<dyn AnyApplier>, LatchGuard)>>,
-    node: Arc<Shared>,
+    activity: Arc<Activity>,
+    report: Reporter<ApplyReport>,
+    metrics: Arc<NodeMetrics>,
     group: GroupId,
     /// Whether the last run was [slow](SLOW).
     was_slow: AtomicBool,
@@ -80,17 +83,21 @@ struct State {
 impl ApplyTask {
     pub(crate) fn new<S: StateMachine>(
         applier: Applier<S>,
-        node: Arc<Shared>,
+        report: Reporter<ApplyReport>,
+        metrics: Arc<NodeMetrics>,
         group: GroupId,
         alive: LatchGuard,
     ) -> Arc<Self> {
         let waiters = Arc::clone(&applier.waiters);
-        let applier = Mutex::new(Some((Box::new(applier) as _, alive)));
+        let activity = Arc::clone(&applier.activity);
+        let applier: Box<dyn AnyApplier> = Box::new(applier);
         Arc::new(Self {
             queue: JobQueue::new(),
             waiters,
-            applier,
-            node,
+            applier: Mutex::new(Some((applier, alive))),
+            activity,
+            report,
+            metrics,
             group,
             was_slow: AtomicBool::new(false),
         })
@@ -110,41 +117,45 @@ impl ApplyTask {
         let mut commands = std::mem::take(&mut self.waiters.lock().commands);
         let mut queries = std::mem::take(&mut self.waiters.lock().queries);
         self.queue.with_jobs(|jobs| {
-            for mut job in std::mem::take(jobs) {
-                if let ApplyJob::Apply { waiters, .. } = &mut job {
-                    commands.extend(waiters.drain(..));
-                }
-                // A query is dropped after the lock is released, because that may call code of its client.
-                if let ApplyJob::Answer(query, waiter) | ApplyJob::AnswerFirst(query, waiter) = job {
-                    queries.push_back((query, waiter));
-                } else if let ApplyJob::Export { waiter, .. } = job {
-                    queries.push_back((Box::new(()), waiter));
-                } else {
-                    jobs.push_back(job);
+            // A query is dropped only after the lock is released, because that may call code of its client.
+            for job in std::mem::take(jobs) {
+                match job {
+                    ApplyJob::Apply { entries, waiters } => {
+                        commands.extend(waiters);
+                        jobs.push_back(ApplyJob::Apply { entries, waiters: Vec::new() });
+                    }
+                    ApplyJob::Answer(query, waiter) | ApplyJob::AnswerFirst(query, waiter) => {
+                        queries.push_back((query, waiter));
+                    }
+                    ApplyJob::Export { waiter, .. } => queries.push_back((Box::new(()), waiter)),
+                    ApplyJob::Restore { .. }
+                    | ApplyJob::BeginSnapshot(_)
+                    | ApplyJob::Sync
+                    | ApplyJob::Stop => {
+                        jobs.push_back(job);
+                    }
                 }
             }
         });
         Waiters { commands, queries, current: None }
     }
 
-    /// Runs the applier for one time slice, and reports to the loop. Returns whether there is more to do.
+    /// Runs the applier for one time slice, and reports that. Returns whether there is more to do.
     pub(crate) fn run(&self) -> bool {
         let mut applier = self.applier.lock();
         let begin = Instant::now();
         match applier.as_mut().map(|(applier, _)| applier.run(&self.queue, SLICE)) {
             Some(Ok(report)) => {
                 if report.batches > 0 {
-                    self.node.metrics.applies.record(begin.elapsed(), report.entries);
+                    self.metrics.applies.record(begin.elapsed(), report.entries);
                 }
                 if self.group.is_named() {
-                    self.node.metrics.group_entries.fetch_add(report.entries, Ordering::Relaxed);
+                    self.metrics.group_entries.fetch_add(report.entries, Ordering::Relaxed);
                 }
-                self.node.to_loop.send(Event::Applied(Box::new(report)));
+                (self.report)(Ok(report));
             }
             Some(Err(reason)) => {
-                // The clients that are told next may ask for the reason.
-                self.node.record_stopped(reason.clone());
-                self.node.to_loop.send(Event::Stop(reason));
+                (self.report)(Err(reason));
                 self.give_up();
                 call(drop, applier.take());
             }
@@ -188,9 +199,11 @@ impl Drop for ApplierPool {
 
 impl Pool {
     fn has_room(&self, state: &State) -> bool {
-        state.running.len() < self.running_max
-            || state.running.iter().flatten().filter(|begin| begin.elapsed() < SLOW).count()
-                < self.running_max
+        if state.running.len() < self.running_max {
+            return true;
+        }
+        let quick_tasks = state.running.iter().flatten().filter(|begin| begin.elapsed() < SLOW);
+        quick_tasks.count() < self.running_max
     }
 
     /// Makes sure that an idle thread will look at the waiting tasks, because each running task may turn out
@@ -223,14 +236,17 @@ impl Pool {
             while self.has_room(&state)
                 && let Some(task) = state.waiting.pop_front()
             {
-                let begin = (!task.was_slow.load(Ordering::Relaxed)).then(Instant::now);
+                let begin = if task.was_slow.load(Ordering::Relaxed) { None } else { Some(Instant::now()) };
                 state.running.push(begin);
                 self.wake_thread(&mut state);
                 let unfinished = unlocked(&mut state, || {
-                    THREAD_ROLE.set(task.node.activity.role());
-                    task.run().then_some(task)
+                    THREAD_ROLE.set(task.activity.role());
+                    // A finished task is dropped here, without the lock.
+                    if task.run() { Some(task) } else { None }
                 });
-                state.waiting.extend(unfinished);
+                if let Some(task) = unfinished {
+                    state.waiting.push_back(task);
+                }
                 let own = state.running.iter().position(|other| *other == begin);
                 if let Some(own) = own {
                     state.running.swap_remove(own);
@@ -246,8 +262,8 @@ impl Pool {
                 state.threads -= 1;
                 return;
             } else {
-                has_timed_out =
-                    self.has_work.wait_for(&mut state, if is_spare { KEEP_ALIVE } else { Duration::MAX });
+                let timeout = if is_spare { KEEP_ALIVE } else { Duration::MAX };
+                has_timed_out = self.has_work.wait_for(&mut state, timeout);
             }
         }
     }

@@ -18,27 +18,29 @@ pub(super) struct TimeSlice {
     length: Duration,
     /// The last reading of the clock.
     used: Duration,
-    /// The number of calls since that reading, and the number after which the next one is due.
-    calls: (u32, u32),
+    /// The number of calls since that reading.
+    calls: u32,
+    /// The number of calls after which the next reading is due.
+    calls_per_reading: u32,
 }
 
 impl TimeSlice {
     /// Begins a slice now.
     pub(super) fn new(length: Duration) -> Self {
-        Self { begin: Instant::now(), length, used: Duration::ZERO, calls: (0, 1) }
+        Self { begin: Instant::now(), length, used: Duration::ZERO, calls: 0, calls_per_reading: 1 }
     }
 
     /// Records the end of a call. A node that stops cannot wait for many slow calls that follow cheap ones.
     pub(super) fn end_call(&mut self, activity: &Activity) {
-        let calls = self.calls.0 + 1;
-        let due = self.calls.1;
-        if calls < due && !activity.is_stopping.load(Ordering::Relaxed) {
-            self.calls.0 = calls;
+        self.calls += 1;
+        if self.calls < self.calls_per_reading && !activity.is_stopping.load(Ordering::Relaxed) {
             return;
         }
-        let before = std::mem::replace(&mut self.used, self.begin.elapsed());
-        let are_cheap = self.used.saturating_sub(before) < CHEAP_CALL * calls;
-        self.calls = (0, if are_cheap { (2 * calls).min(CHEAP_CALLS_PER_READING) } else { 1 });
+        let used = self.begin.elapsed();
+        let are_cheap = used.saturating_sub(self.used) < CHEAP_CALL * self.calls;
+        self.calls_per_reading = if are_cheap { (2 * self.calls).min(CHEAP_CALLS_PER_READING) } else { 1 };
+        self.used = used;
+        self.calls = 0;
     }
 
     /// Returns whether the slice is used up. It never is before the first call, so there is always progress.

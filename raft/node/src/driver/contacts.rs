@@ -22,8 +22,8 @@ struct Contact {
     tick: u64,
     /// Whether the member was reported as down after that message.
     is_down: bool,
-    /// What it has applied, according to its last answer to a heartbeat.
-    applied: LogIndex,
+    /// What it has applied, if its last answer to a heartbeat has said that.
+    applied: Option<LogIndex>,
 }
 
 impl Contacts {
@@ -50,7 +50,7 @@ impl Contacts {
             }
         } else if raw.membership().contains(node) {
             // Record only members. Otherwise a non-member could fill the memory with any number of ids.
-            self.heard.push(Contact { node, tick: now, is_down: false, applied: LogIndex::ZERO });
+            self.heard.push(Contact { node, tick: now, is_down: false, applied: None });
         }
     }
 
@@ -67,9 +67,12 @@ impl Contacts {
 
     /// Returns the time since the last message from each member, in whole ticks.
     pub(super) fn last_heard(&self, context: &Context) -> Vec<(NodeId, Duration)> {
-        let ago = |heard: u64| u32::try_from(context.now() - heard).unwrap_or(u32::MAX);
-        let heard = self.heard.iter();
-        heard.map(|contact| (contact.node, context.options.tick.saturating_mul(ago(contact.tick)))).collect()
+        let mut times = Vec::new();
+        for contact in &self.heard {
+            let ticks = u32::try_from(context.now() - contact.tick).unwrap_or(u32::MAX);
+            times.push((contact.node, context.options.tick.saturating_mul(ticks)));
+        }
+        times
     }
 
     /// Returns whether nothing has arrived from `node` for an election timeout. A leader does not wait for
@@ -116,17 +119,32 @@ impl Contacts {
             return None;
         }
         let status = raw.status();
-        let candidates = status.progress.iter().filter_map(|(node, progress)| {
-            let contact = self.heard.iter().find(|contact| contact.node == *node)?;
+        let mut candidates = Vec::new();
+        for (node, progress) in &status.progress {
+            let Some(contact) = self.heard.iter().find(|contact| contact.node == *node) else { continue };
             let is_alive = !contact.is_down && !self.is_silent(*node, context);
-            let rank = (
-                avoided != Some(*node),
-                contact.applied.min(progress.matched),
-                progress.matched,
-                contact.tick,
-            );
-            (is_alive && status.membership.voters.incoming.contains(*node)).then_some((rank, *node))
-        });
-        candidates.max().map(|((_, applied, ..), node)| (node, applied))
+            if is_alive && status.membership.voters.incoming.contains(*node) {
+                candidates.push(Candidate {
+                    is_preferred: avoided != Some(*node),
+                    applied: contact.applied.unwrap_or_default().min(progress.matched),
+                    matched: progress.matched,
+                    heard_at: contact.tick,
+                    node: *node,
+                });
+            }
+        }
+        let best = candidates.into_iter().max()?;
+        Some((best.node, best.applied))
     }
+}
+
+/// A voter that could succeed this leader. The fields are compared in their order, and the greatest is the best.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Candidate {
+    is_preferred: bool,
+    /// The last entry that it is known to have applied.
+    applied: LogIndex,
+    matched: LogIndex,
+    heard_at: u64,
+    node: NodeId,
 }

@@ -1,5 +1,7 @@
 //! What all parts of a driver use: its options, its time, its counters, and its conditions.
 
+use std::time::Duration;
+
 use slog::Logger;
 
 use super::contacts::Contacts;
@@ -7,6 +9,7 @@ use crate::{
     consensus::{Config, RawNode, StepError},
     health::{Conditions, Kind, event, raise},
     options::Options,
+    overrides::Supervision,
     status::Counters,
 };
 
@@ -66,6 +69,10 @@ impl Context {
         5 * self.election_ticks
     }
 
+    pub(super) fn is_on_server(&self) -> bool {
+        self.options.overrides.supervision != Supervision::None
+    }
+
     pub(crate) fn logger(&self) -> &Logger {
         self.conditions.logger()
     }
@@ -73,11 +80,11 @@ impl Context {
     /// Raises and clears the conditions that are checked in each tick.
     pub(super) fn check_conditions(&mut self, raw: &RawNode, contacts: &Contacts) {
         self.check_leader(raw);
-        if self.diverged_at.take_if(|applied| *applied < self.counters.entries_applied).is_some() {
+        if self.diverged_at.is_some_and(|applied| applied < self.counters.entries_applied) {
+            self.diverged_at = None;
             self.conditions.clear(Kind::LogDiverged);
         }
-        // A server checks its named groups together, because thousands of them would miss the same member.
-        if !self.conditions.is_of_named_group() {
+        if self.options.overrides.supervision != Supervision::ServerWithMembers {
             self.check_silent_members(raw, contacts);
             self.check_snapshots(raw);
         }
@@ -87,7 +94,8 @@ impl Context {
     /// messages that were dropped since the node was started because the queues were full.
     pub(crate) fn check_overload(&mut self, rejected_count: u64) {
         let rejected_count = rejected_count + self.counters.requests_refused;
-        if rejected_count > std::mem::replace(&mut self.rejected_count, rejected_count) {
+        if rejected_count > self.rejected_count {
+            self.rejected_count = rejected_count;
             event!(
                 self.conditions,
                 "overloaded",
@@ -97,14 +105,29 @@ impl Context {
         }
     }
 
+    /// Warns if an iteration of the loop `took` more than half an election timeout. A heartbeat that is less
+    /// late does no harm.
+    pub(crate) fn warn_if_slow(&self, took: Duration) {
+        let took = took.as_millis();
+        let timeout = self.options.tick.as_millis() * u128::from(self.election_ticks);
+        if took > timeout / 2 {
+            event!(
+                self.conditions,
+                "slow_loop",
+                "one iteration of the main loop took {took} ms, and the election timeout is {timeout} ms, so other nodes may \
+                 elect another leader: check whether this machine is overloaded, and whether the transport or the storage blocks"
+            );
+        }
+    }
+
     fn check_silent_members(&self, raw: &RawNode, contacts: &Contacts) {
-        let condition = |member| {
+        let mut silent = Vec::new();
+        for member in contacts.silent_members(raw, self) {
             let message = format!(
                 "{member} does not answer: check that it is running, and that it and this node can reach each other"
             );
-            (self.conditions.about(member), Kind::MemberSilent, message)
-        };
-        let silent: Vec<_> = contacts.silent_members(raw, self).into_iter().map(condition).collect();
+            silent.push((self.conditions.about(member), Kind::MemberSilent, message));
+        }
         self.conditions.replace(&[Kind::MemberSilent], &silent);
     }
 

@@ -50,7 +50,7 @@ impl Dispatch {
             failure: None,
             is_durable,
             // The previous process may have ended between a commit and its sync.
-            unsynced_ticks: is_durable.then_some(0),
+            unsynced_ticks: if is_durable { Some(0) } else { None },
             activity: Arc::clone(&applier.activity),
             call: None,
             stalled_ticks: 0,
@@ -68,13 +68,16 @@ impl Dispatch {
             self.last = run.last_id().unwrap_or(self.last);
             self.backlog_bytes = self.backlog_bytes.saturating_sub(run.bytes() as u64);
         }
-        self.unsynced_ticks = self.unsynced_ticks.or(self.is_durable.then_some(0));
+        if self.is_durable && self.unsynced_ticks.is_none() {
+            self.unsynced_ticks = Some(0);
+        }
         self.jobs.push(ApplyJob::Apply { entries, waiters });
     }
 
     /// Has the applier restore a durable snapshot: one from the leader, or the stored one if it has replaced
     /// damaged entries.
-    pub(crate) fn restore(&mut self, Snapshot { last, data, .. }: Snapshot, context: &Context) {
+    pub(crate) fn restore(&mut self, snapshot: Snapshot, context: &Context) {
+        let Snapshot { last, data, .. } = snapshot;
         info!(context.logger(), "restoring a snapshot with the state up to entry {last}");
         debug_assert!(last.index > self.last.index, "a snapshot moves the state machine forward");
         self.last = last;
@@ -83,7 +86,10 @@ impl Dispatch {
 
     /// Has a state machine that stores its state itself make its commits durable, if it has new ones.
     pub(crate) fn sync(&mut self) {
-        self.jobs.extend(self.unsynced_ticks.take().map(|_| ApplyJob::Sync));
+        if self.unsynced_ticks.is_some() {
+            self.unsynced_ticks = None;
+            self.jobs.push(ApplyJob::Sync);
+        }
     }
 
     pub(super) fn on_applied(&mut self, report: ApplyReport) {
@@ -118,20 +124,23 @@ impl Dispatch {
     /// Returns whether the requests that wait for the state machine time out in this tick. On a server that
     /// leads, they do not: its clients have their own timeouts, and would only send them here again.
     pub(crate) fn has_timed_out(&self, role: StateRole, context: &Context) -> bool {
-        let is_leading_server = role == StateRole::Leader && context.conditions.is_of_replica();
+        let is_leading_server = role == StateRole::Leader && context.is_on_server();
         !is_leading_server && self.has_stalled_for_another(context.request_timeout())
     }
 
     pub(super) fn on_tick(&mut self, context: &Context) {
-        self.unsynced_ticks = self.unsynced_ticks.map(|ticks| ticks.saturating_add(1));
-        let sync_after = context.options.overrides.sync_state_after;
-        if self.unsynced_ticks.is_some_and(|ticks| context.options.tick.saturating_mul(ticks) >= sync_after) {
-            self.sync();
+        if let Some(ticks) = &mut self.unsynced_ticks {
+            *ticks = ticks.saturating_add(1);
+            if context.options.tick.saturating_mul(*ticks) >= context.options.overrides.sync_state_after {
+                self.sync();
+            }
         }
-        let before = std::mem::replace(&mut self.call, self.activity.current());
-        self.stalled_ticks = if before.is_some() && before == self.call { self.stalled_ticks + 1 } else { 0 };
+        let call = self.activity.current();
+        let is_stalled = call.is_some() && call == self.call;
+        self.stalled_ticks = if is_stalled { self.stalled_ticks + 1 } else { 0 };
+        self.call = call;
         // A server has a watchdog for this, which also sees quiesced replicas.
-        if context.conditions.is_of_replica() {
+        if context.is_on_server() {
             return;
         }
         if let Some((call, _)) = self.call

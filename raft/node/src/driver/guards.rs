@@ -7,7 +7,7 @@ use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use super::context::Context;
 use crate::{
-    consensus::{LogIndex, RawNode, Read, ReadId, ReadOutcome, StateRole, Term},
+    consensus::{LogIndex, RawNode, ReadId, StateRole, Term, Verification},
     leadership::{FencingToken, guard::SharedGuard},
 };
 
@@ -59,26 +59,23 @@ impl GuardIssuer {
         self.epoch = self.epoch.max(epoch);
     }
 
-    /// Returns whether this node has been the leader for long enough to ask for a guard. `term` is the term
-    /// that it leads, if it is the leader.
-    fn may_ask(&mut self, term: Option<Term>, tick: u64) -> bool {
-        if self.leading.as_ref().map(|leading| leading.term) != term {
-            let leading = |term| Leading { term, since: tick, asked: VecDeque::new(), must_apply: None };
-            self.leading = term.map(leading).map(Box::new);
-        }
-        // The first tick may have come directly after the election. So one more tick than `timeout` must
-        // pass.
-        self.leading.as_ref().is_some_and(|leading| tick > leading.since + self.timeout)
-    }
-
     /// Handles the followers' answer to the question whether this node is still the leader, or a timeout. The
     /// state machine contains all entries up to `applied`, and the log is committed up to `committed`.
     /// Returns whether a guard has begun.
-    pub(crate) fn on_read(&mut self, read: Read, applied: LogIndex, committed: LogIndex) -> bool {
+    pub(crate) fn on_verification(
+        &mut self,
+        answer: Verification,
+        applied: LogIndex,
+        committed: LogIndex,
+    ) -> bool {
         let Some(leading) = &mut self.leading else { return false };
-        let Some(position) = leading.asked.iter().position(|(id, _)| *id == read.id) else { return false };
+        let Some(position) = leading.asked.iter().position(|(id, _)| *id == answer.id) else { return false };
         let Some((_, asked_at)) = leading.asked.remove(position) else { return false };
-        if read.outcome == ReadOutcome::Lost || applied < *leading.must_apply.get_or_insert(committed) {
+        if !answer.is_confirmed {
+            return false;
+        }
+        let must_apply = *leading.must_apply.get_or_insert(committed);
+        if applied < must_apply {
             return false;
         }
         let token = FencingToken { epoch: self.epoch, term: leading.term };
@@ -105,12 +102,25 @@ impl GuardIssuer {
     /// program uses leadership guards, call this before each tick, with the number of ticks so far and the
     /// time before the tick.
     pub(crate) fn renew(&mut self, raw: &mut RawNode, ticks: u64, now: Duration) {
-        let term = (raw.role() == StateRole::Leader).then(|| raw.hard_state().term);
+        if raw.role() != StateRole::Leader {
+            self.leading = None;
+            return;
+        }
+        let term = raw.hard_state().term;
+        let leading = match &mut self.leading {
+            Some(leading) if leading.term == term => leading,
+            earlier => earlier.insert(Box::new(Leading {
+                term,
+                since: ticks,
+                asked: VecDeque::new(),
+                must_apply: None,
+            })),
+        };
+        // The first tick may have come directly after the election. So one more tick than `timeout` must
+        // pass.
+        let has_waited = ticks > leading.since + self.timeout;
         // If this fails, too many reads are waiting. The next tick tries again.
-        if self.may_ask(term, ticks)
-            && let Ok(id) = raw.verify_leader()
-            && let Some(leading) = &mut self.leading
-        {
+        if has_waited && let Ok(id) = raw.verify_leader() {
             leading.asked.push_back((id, now));
         }
     }

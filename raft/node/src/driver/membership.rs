@@ -9,8 +9,8 @@ use slog::info;
 use super::context::Context;
 use crate::{
     consensus::{
-        AppliedConfChange, ConfChange, ConfChangeError, EntryId, LogIndex, Membership, RawNode, Read, ReadId,
-        ReadOutcome, Ready, StateRole,
+        AppliedConfChange, ConfChange, ConfChangeError, EntryId, LogIndex, Membership, RawNode, ReadId,
+        Ready, StateRole, Verification,
     },
     request::{
         outcome::{MembershipError, Outcome, Refusal, RefusalReason, UnknownReason},
@@ -43,10 +43,10 @@ enum Stage {
     InLog(EntryId),
     /// The joint configuration of the change is active. The leader leaves it by itself.
     Leaving,
-    /// The membership is active since the entry at `index`. The `Ready` with this number must be durable too,
-    /// because a node that was removed may be shut down as soon as the client has its response. If this node
+    /// The membership is active since the entry at `index`. If there was a change, its `Ready` must be durable
+    /// too, because a node that was removed may be shut down as soon as the client has its response. If this node
     /// then forgot the change in a crash, it would still count on the removed node.
-    Active { membership: Membership, index: LogIndex, ready: u64 },
+    Active { membership: Membership, index: LogIndex, ready: Option<u64> },
 }
 
 impl MembershipChanges {
@@ -65,18 +65,22 @@ impl MembershipChanges {
         let MembershipChange { planned_from, change, mut completion } = request;
         let leader = raw.leader();
         let membership = raw.membership().clone();
-        let stage = match change {
-            _ if raw.role() != StateRole::Leader => Err(ConfChangeError::NotLeader { leader }),
-            _ if planned_from.is_some_and(|planned_from| planned_from != membership) => {
-                let reason = RefusalReason::Membership(MembershipError::Outdated);
-                return completion.complete(Outcome::refused(reason, leader));
-            }
-            Some(change) => raw.propose_conf_change(&change).map(Stage::InLog),
-            None => match raw.check_conf_change().map(|()| raw.verify_leader()) {
-                Ok(Ok(read)) => Ok(Stage::Verifying { read, membership, index: dispatched }),
-                Ok(Err(_)) => return completion.complete(Outcome::refused(RefusalReason::Busy, leader)),
-                Err(error) => Err(error),
-            },
+        if raw.role() != StateRole::Leader {
+            let refusal = Refusal::of_conf_change(ConfChangeError::NotLeader { leader }, leader);
+            return completion.complete(Outcome::Refused(refusal));
+        }
+        if planned_from.is_some_and(|planned_from| planned_from != membership) {
+            let reason = RefusalReason::Membership(MembershipError::Outdated);
+            return completion.complete(Outcome::refused(reason, leader));
+        }
+        let stage = if let Some(change) = change {
+            raw.propose_conf_change(&change).map(Stage::InLog)
+        } else if let Err(error) = raw.check_conf_change() {
+            Err(error)
+        } else if let Ok(read) = raw.verify_leader() {
+            Ok(Stage::Verifying { read, membership, index: dispatched })
+        } else {
+            return completion.complete(Outcome::refused(RefusalReason::Busy, leader));
         };
         match stage {
             Ok(stage) => {
@@ -107,7 +111,7 @@ impl MembershipChanges {
                                 Stage::Active {
                                     membership: membership.clone(),
                                     index: id.index,
-                                    ready: ready.number,
+                                    ready: Some(ready.number),
                                 }
                             };
                         }
@@ -118,25 +122,25 @@ impl MembershipChanges {
                         info!(context.logger(), "refused a change of the membership: {error}"; "change" => %id);
                     }
                     let refusal = Outcome::refused(RefusalReason::ConfChange((*error).into()), raw.leader());
-                    self.end(|stage, _| is_own(stage).then(|| refusal.clone()));
+                    self.end_if(|stage, _| is_own(stage), &refusal);
                 }
             }
         }
         // Only a leader has clients here, and a new leader does not know about them.
         if ready.leadership.is_some_and(|leadership| leadership.role != StateRole::Leader) {
-            let lost = || Outcome::Unknown(UnknownReason::LeadershipLost);
-            self.end(|stage, _| (!matches!(stage, Stage::Active { .. })).then(lost));
+            let lost = Outcome::Unknown(UnknownReason::LeadershipLost);
+            self.end_if(|stage, _| !matches!(stage, Stage::Active { .. }), &lost);
         }
     }
 
     /// Handles the answer of a quorum. If it was lost, the client waits for its deadline.
-    pub(crate) fn on_read(&mut self, Read { id, outcome }: Read) {
+    pub(crate) fn on_verification(&mut self, answer: Verification) {
         for (stage, ..) in &mut self.pending {
             if let Stage::Verifying { read, membership, index } = stage
-                && *read == id
-                && outcome != ReadOutcome::Lost
+                && *read == answer.id
+                && answer.is_confirmed
             {
-                *stage = Stage::Active { membership: membership.clone(), index: *index, ready: 0 };
+                *stage = Stage::Active { membership: membership.clone(), index: *index, ready: None };
             }
         }
     }
@@ -144,29 +148,35 @@ impl MembershipChanges {
     /// Tells the clients whose changes are done. `persisted` is the number of the last `Ready` that is
     /// durable.
     pub(crate) fn settle(&mut self, raw: &RawNode, applied: LogIndex, persisted: u64) {
-        self.end(|stage, _| match stage {
-            Stage::Active { membership, index, ready } if *index <= applied && *ready <= persisted => {
+        for (stage, completion, deadline) in std::mem::take(&mut self.pending) {
+            if let Stage::Active { membership, index, ready } = &stage
+                && *index <= applied
+                && ready.is_none_or(|ready| ready <= persisted)
+            {
                 if *index <= raw.settled() {
-                    return Some(Outcome::Applied(membership.clone()));
+                    completion.complete(Outcome::Applied(membership.clone()));
+                    continue;
                 }
                 // Only the leader learns whether a change is settled.
-                (raw.role() != StateRole::Leader).then_some(Outcome::Unknown(UnknownReason::LeadershipLost))
+                if raw.role() != StateRole::Leader {
+                    completion.complete(Outcome::Unknown(UnknownReason::LeadershipLost));
+                    continue;
+                }
             }
-            Stage::Active { .. } | Stage::Verifying { .. } | Stage::InLog(_) | Stage::Leaving => None,
-        });
+            self.pending.push((stage, completion, deadline));
+        }
     }
 
     pub(super) fn on_tick(&mut self, now: u64) {
-        self.end(|_, deadline| (now > deadline).then_some(Outcome::Unknown(UnknownReason::Undecided)));
+        self.end_if(|_, deadline| now > deadline, &Outcome::Unknown(UnknownReason::Undecided));
     }
 
-    /// Tells each client for which `outcome` returns one, given its stage and its deadline.
-    fn end(&mut self, outcome: impl Fn(&Stage, u64) -> Option<Outcome<Membership>>) {
-        for (stage, completion, deadline) in std::mem::take(&mut self.pending) {
-            match outcome(&stage, deadline) {
-                Some(outcome) => completion.complete(outcome),
-                None => self.pending.push((stage, completion, deadline)),
-            }
+    /// Tells `outcome` to each client whose stage and deadline meet the `condition`.
+    fn end_if(&mut self, condition: impl Fn(&Stage, u64) -> bool, outcome: &Outcome<Membership>) {
+        for (_, completion, _) in
+            self.pending.extract_if(.., |(stage, _, deadline)| condition(stage, *deadline))
+        {
+            completion.complete(outcome.clone());
         }
     }
 

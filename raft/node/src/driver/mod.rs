@@ -1,7 +1,7 @@
 //! The state of a node and of the clients that wait for it, without threads, channels or clocks.
 //!
-//! Each module has one type that owns its part of that state. [`main_loop`](crate::main_loop) calls them in
-//! the right order.
+//! Each module has one type that owns its part of that state. [`main_loop`](crate::main_loop) shows in which
+//! order they are called, and has the methods of the driver that step, propose, tick and advance.
 
 pub(crate) mod contacts;
 pub(crate) mod context;
@@ -16,7 +16,7 @@ pub(crate) mod snapshots;
 pub(crate) mod transfers;
 pub(crate) mod writes;
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use self::{
     contacts::Contacts,
@@ -38,16 +38,17 @@ use crate::{
     StateMachine,
     applier::{Applier, ApplyReport},
     consensus::{
-        Config, EntryId, Envelope, Leadership, LogIndex, Message, NodeId, RawNode, StateRole, Storage,
+        Config, EntryId, Envelope, Leadership, LogIndex, Message, NodeId, RawNode, Ready, StateRole, Storage,
         StorageError, StorageWriter,
     },
-    env::sync::Mutex,
-    error::StartError,
+    error::{StartError, StopReason},
     extension::Setup,
+    fetcher::FetchReport,
     group::GroupId,
     health::Conditions,
     log_time::LogClock,
     options::Options,
+    snapshotter::SnapshotMade,
     status::NodeStatus,
 };
 
@@ -77,6 +78,8 @@ pub(crate) struct Driver {
     /// `None` unless the state machine [measures time](crate::extension::Setup::clock).
     pub(super) log_clock: Option<LogClock>,
     pub(super) storage_reads: Arc<StorageReads>,
+    /// Whether the status has changed in a way that must be published before the next tick.
+    pub(super) has_new_status: bool,
 }
 
 impl Driver {
@@ -102,11 +105,13 @@ impl Driver {
         let snapshot = log.snapshot()?;
         let snapshot_index = snapshot.as_ref().map_or(LogIndex::ZERO, |snapshot| snapshot.last.index);
         let snapshot_bytes = snapshot.as_ref().map_or(0, |snapshot| snapshot.data.size());
-        let setup = state_machine.extension().map(|extension| extension.setup(&context.options));
-        let Setup { check, clock: log_clock } = setup.transpose()?.unwrap_or_default();
+        let setup = match state_machine.extension() {
+            Some(extension) => extension.setup(&context.options)?,
+            None => Setup::default(),
+        };
         let mut applier = Applier::new(state_machine, context.options.epoch);
         applier.recover(&log, snapshot, &mut config.applied)?;
-        let superseded = (applier.applied_id.index > snapshot_index).then_some(snapshot_index);
+        let superseded = if applier.applied_id.index > snapshot_index { Some(snapshot_index) } else { None };
         let seed = config.seed;
         let copies = StreamedSnapshots::default();
         let storage_reads = Arc::default();
@@ -128,27 +133,20 @@ impl Driver {
         compaction.on_dispatched(index, stored_bytes(&log, snapshot_index, index)?);
         compaction.snapshot_bytes = snapshot_bytes;
         compaction.replay_end = if dispatch.is_durable { index } else { commit };
-        let saver = Arc::new(Mutex::new(storage.snapshot_saver()));
         let driver = Self {
             outbox: Vec::new(),
             writes: Writes::new(storage.waits_for_device(), context.options.overrides.syncs_commit_index),
             dispatch,
-            proposals: Proposals::new(applied, check.unwrap_or(S::check)),
+            proposals: Proposals::new(applied, setup.check.unwrap_or(S::check)),
             reads: Reads::default(),
             membership: MembershipChanges::new(commit),
             transfers: Transfers::default(),
-            snapshots: Snapshots {
-                compaction,
-                saver,
-                copies,
-                task: None,
-                has_warned: false,
-                requests: Vec::new(),
-            },
+            snapshots: Snapshots::new(compaction, storage.snapshot_saver(), copies),
             contacts: Contacts::default(),
             guards,
-            log_clock,
+            log_clock: setup.clock,
             storage_reads,
+            has_new_status: false,
             raw,
             context,
         };
@@ -183,9 +181,29 @@ impl Driver {
         }
     }
 
-    /// If this node could not serve clients, hides what it has applied, so that its leader prefers another
-    /// successor.
-    pub(super) fn hide_applied_if_unfit(&mut self) {
+    /// Takes a reading of the loop's clock, for the timestamps of the commands that are proposed next.
+    pub(super) fn advance_log_clock(&mut self, now: Duration) {
+        if let Some(log_clock) = &mut self.log_clock {
+            log_clock.advance(now);
+        }
+    }
+
+    pub(super) fn ask_for_read_index(&mut self) {
+        self.reads.ask(&mut self.raw);
+    }
+
+    /// Fails if a read of the storage has failed, even if the core could do without it.
+    pub(super) fn check_storage(&self) -> Result<(), StopReason> {
+        match self.storage_reads.failure.get() {
+            Some(reason) => Err(reason.clone()),
+            None => Ok(()),
+        }
+    }
+
+    /// Moves `messages` to the outbox. If this node could not serve clients, they do not say what it has
+    /// applied, so that its leader prefers another successor.
+    pub(super) fn queue_messages(&mut self, messages: &mut Vec<Envelope>) {
+        self.outbox.append(messages);
         let is_stuck = self.dispatch.stalled_ticks >= self.context.stall_ticks();
         if is_stuck
             || self.dispatch.failure.is_some()
@@ -194,15 +212,85 @@ impl Driver {
         {
             for envelope in &mut self.outbox {
                 if let Message::HeartbeatResponse { applied, .. } = &mut envelope.message {
-                    *applied = LogIndex::ZERO;
+                    *applied = None;
                 }
             }
         }
     }
 
+    /// Records what a `Ready` says about the leadership, and about the requests that are in progress.
+    pub(super) fn record_outcomes(&mut self, ready: &mut Ready) {
+        let leader = self.raw.leader();
+        if ready.leadership.is_some() || !ready.conf_changes.is_empty() {
+            self.has_new_status = true;
+        }
+        if let Some(leadership) = ready.leadership {
+            self.on_leadership(leadership);
+        }
+        if let Some(log_clock) = &mut self.log_clock {
+            log_clock.on_ready(ready);
+        }
+        self.membership.on_ready(ready, &self.raw, &self.context);
+        for forward in ready.forwards.drain(..) {
+            self.proposals.pending.on_forward(forward, leader, self.context.now());
+        }
+        for transfer in ready.transfers.drain(..) {
+            self.transfers.on_end(transfer, leader);
+        }
+        for answer in ready.verifications.drain(..) {
+            let commit = self.raw.hard_state().commit;
+            let has_new_guard = self.guards.on_verification(answer, self.dispatch.applied, commit);
+            if has_new_guard {
+                self.has_new_status = true;
+            }
+            self.membership.on_verification(answer);
+        }
+        for read in ready.reads.drain(..) {
+            self.transfers.on_read(read);
+            self.reads.on_read(read);
+        }
+    }
+
+    /// Creates the jobs that had to wait for those of the last `Ready`: queries, and a snapshot that is due.
+    /// Releases what was held back or kept for that `Ready`.
+    pub(super) fn release_waiting_work(&mut self, is_tick: bool) {
+        let awaits_restore = self.snapshots.compaction.awaits_restore(self.dispatch.last.index);
+        self.reads.dispatch(&mut self.dispatch, &self.raw, awaits_restore);
+        self.snapshots.begin_if_due(&self.raw, &mut self.dispatch, &self.context);
+        self.proposals.check_pause(&self.raw, self.context.now());
+        if let Some(fetcher) = self.storage_reads.fetcher.get() {
+            fetcher.release(is_tick);
+        }
+    }
+
+    pub(super) fn complete_membership_changes(&mut self) {
+        self.membership.settle(&self.raw, self.dispatch.applied, self.writes.persisted);
+    }
+
+    pub(super) fn on_snapshot_made(&mut self, made: SnapshotMade) {
+        self.snapshots.on_made(made, &self.raw, &mut self.writes, &self.dispatch, &mut self.context);
+    }
+
+    pub(super) fn on_fetched(&mut self, report: FetchReport) {
+        if let Some(fetcher) = self.storage_reads.fetcher.get() {
+            fetcher.on_fetched(report);
+        }
+        self.raw.on_entries_fetched();
+    }
+
+    /// Begins to hand over. Continue to drive the node until it [may stop](Self::may_stop).
+    pub(super) fn begin_stop(&mut self) {
+        if let Some(log_clock) = &mut self.log_clock {
+            log_clock.before_hand_over(&mut self.raw);
+        }
+        self.transfers.begin_stop(&mut self.raw, &self.contacts, &self.context);
+    }
+
     /// Handles that the leader or the role of this node has changed.
-    pub(super) fn on_leadership(&mut self, leadership: Leadership) {
-        self.context.counters.leader_changes += u64::from(leadership.leader.is_some());
+    fn on_leadership(&mut self, leadership: Leadership) {
+        if leadership.leader.is_some() {
+            self.context.counters.leader_changes += 1;
+        }
         self.context.check_leader(&self.raw);
         self.guards.end();
         self.contacts.on_leadership(self.context.now());
@@ -299,7 +387,6 @@ impl Driver {
             is_quiesced: false,
             last_heard: self.contacts.last_heard(&self.context),
             silent_members: self.contacts.silent_members(&self.raw, &self.context),
-
             guard: self.guards.guard().map(Arc::clone),
             failure: self.dispatch.failure.clone(),
             stopped: None,

@@ -212,9 +212,11 @@ impl PendingProposals {
     /// Handles a change of leadership. The entries of other terms may never be committed, so the timeout of
     /// their clients begins now.
     pub(crate) fn on_leadership(&mut self, leadership: Leadership, now: u64) {
-        let led_term = leadership.leader.map(|_| leadership.term);
-        for waiter in self.in_log.iter_mut().filter(|waiter| led_term != Some(waiter.first.term)) {
-            waiter.lost_at.get_or_insert(now);
+        for waiter in &mut self.in_log {
+            let has_its_leader = leadership.leader.is_some() && leadership.term == waiter.first.term;
+            if !has_its_leader && waiter.lost_at.is_none() {
+                waiter.lost_at = Some(now);
+            }
         }
     }
 

@@ -48,13 +48,20 @@ pub(crate) struct Proposals {
     pub(crate) pending: PendingProposals,
     /// The number of commands whose clients the applier has.
     pub(crate) dispatched: usize,
-    /// The size of the largest command that may still be waiting, and the tick in which it was proposed.
-    largest: (usize, u64),
+    /// The largest command that may still be waiting.
+    largest: LargestCommand,
     pause: Option<Pause>,
     pub(crate) budget: MemoryBudget,
     pub(crate) check: Check,
     /// The number of forwarded commands that the state machine did not know.
     unknown: u64,
+}
+
+#[derive(Clone, Copy, Default)]
+struct LargestCommand {
+    bytes: usize,
+    /// The tick in which it was proposed.
+    since: u64,
 }
 
 struct Pause {
@@ -75,7 +82,7 @@ impl Proposals {
             queued: 0,
             pending,
             dispatched: 0,
-            largest: (0, 0),
+            largest: LargestCommand::default(),
             pause: None,
             budget,
             check,
@@ -124,12 +131,15 @@ impl Proposals {
         while self.has_next(raw, context) {
             let (proposal, _) = self.queue.pop_front()?;
             self.queued -= proposal.commands.len();
-            let leads = |term: &Term| raw.role() == StateRole::Leader && raw.hard_state().term == *term;
-            if let Some(term) = proposal.term.filter(|term| !leads(term)) {
+            if let Some(term) = proposal.term
+                && (raw.role() != StateRole::Leader || raw.hard_state().term != term)
+            {
                 proposal.waiter.fail(Outcome::refused(RefusalReason::TermNotLed { term }, raw.leader()));
             } else if self.budget.has_room(raw.uncommitted_bytes()) {
                 let bytes = proposal.commands.iter().map(Bytes::len).max().unwrap_or(0);
-                self.largest = self.largest.max((bytes, context.now()));
+                if bytes >= self.largest.bytes {
+                    self.largest = LargestCommand { bytes, since: context.now() };
+                }
                 return Some(proposal);
             } else {
                 refuse_as_busy(proposal, raw, context);
@@ -168,9 +178,11 @@ impl Proposals {
             self.pending.on_committed(run, raw.leader(), now, |own, waiter| {
                 // Only commands have responses. If a client waits for another kind of entry, a peer has sent
                 // wrong information. The client then gets an unknown outcome.
-                if own.iter().all(|entry| entry.kind() == EntryKind::Normal) {
+                if let Some(first) = own.first()
+                    && own.iter().all(|entry| entry.kind() == EntryKind::Normal)
+                {
                     self.dispatched += own.len();
-                    waiters.extend(own.first().map(|first| (first.id.index, waiter)));
+                    waiters.push((first.id.index, waiter));
                 }
             });
         }
@@ -178,11 +190,11 @@ impl Proposals {
     }
 
     pub(super) fn on_tick(&mut self, context: &Context) {
-        let (bytes, since) = self.largest;
+        let LargestCommand { bytes, since } = self.largest;
         let timeout = context.request_timeout() + (bytes / BYTES_PER_TICK) as u64;
         self.pending.on_tick(context.now(), timeout);
         if self.pending.len() == 0 || context.now() > since + timeout {
-            self.largest = (0, 0);
+            self.largest = LargestCommand::default();
         }
     }
 
@@ -195,12 +207,14 @@ impl Proposals {
         raw: &RawNode,
         context: &Context,
     ) {
-        let ticks = u64::try_from(time.as_nanos().div_ceil(context.options.tick.as_nanos())).unwrap_or(0);
+        let ticks = context.options.ticks_of(time);
         let until = context.now() + ticks;
         let report_by = context.now() + ticks / 2;
         self.pause = Some(Pause { until, client: Some(client), report_by });
         self.check_pause(raw, context.now());
-        self.pause.take_if(|_| ticks == 0);
+        if ticks == 0 {
+            self.pause = None;
+        }
     }
 
     /// Answers the client of the pause if that is due, and ends the pause when its time is over.
@@ -208,13 +222,16 @@ impl Proposals {
         let Some(pause) = &mut self.pause else { return };
         let commit = raw.hard_state().commit;
         // A leader also has entries for which no client waits here.
-        let is_drained = || {
-            self.pending.len() == 0 && (raw.role() != StateRole::Leader || raw.status().last_index == commit)
-        };
-        if let Some(client) = pause.client.take_if(|_| now > pause.report_by || is_drained()) {
+        let has_uncommitted = raw.role() == StateRole::Leader && raw.status().last_index != commit;
+        let is_drained = self.pending.len() == 0 && !has_uncommitted;
+        if (is_drained || now > pause.report_by)
+            && let Some(client) = pause.client.take()
+        {
             client.complete(Outcome::Applied(commit));
         }
-        self.pause.take_if(|pause| now > pause.until);
+        if now > pause.until {
+            self.pause = None;
+        }
     }
 
     pub(super) const fn is_paused(&self) -> bool {
@@ -254,10 +271,11 @@ impl Proposals {
         // would be wrong.
         let term = raw.hard_state().term;
         let is_leader = raw.role() == StateRole::Leader && envelope.term == term;
-        (is_leader && !sequences.is_empty()).then(|| {
-            let message = Message::ProposeRefused { sequences, is_storage_full: false };
-            Envelope { from: raw.id(), to: from, term, message }
-        })
+        if !is_leader || sequences.is_empty() {
+            return None;
+        }
+        let message = Message::ProposeRefused { sequences, is_storage_full: false };
+        Some(Envelope { from: raw.id(), to: from, term, message })
     }
 }
 

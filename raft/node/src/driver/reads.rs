@@ -18,16 +18,29 @@ use crate::{
 
 /// The query of a client, or its request for an [export](crate::Handle::export).
 pub(crate) struct Read {
-    /// `None` for an export.
-    pub(crate) query: Option<AnyQuery>,
+    pub(crate) kind: ReadKind,
     pub(crate) consistency: Consistency,
     pub(crate) waiter: Waiter,
 }
 
+pub(crate) enum ReadKind {
+    Query(AnyQuery),
+    /// A query that overtakes the jobs that wait for the applier.
+    UrgentQuery(AnyQuery),
+    Export,
+}
+
+struct WaitingRead {
+    read: Read,
+    /// The tick in which it has arrived.
+    since: u64,
+    /// The last tick in which its client still waits.
+    deadline: u64,
+}
+
 #[derive(Default)]
 pub(crate) struct Reads {
-    /// Each read with the last tick in which its client still waits.
-    stages: BTreeMap<Stage, Vec<(Read, u64)>>,
+    stages: BTreeMap<Stage, Vec<WaitingRead>>,
     /// Whether to ask for a read index now.
     is_time_to_ask: bool,
     /// The number of queries and exports in all stages.
@@ -76,8 +89,12 @@ impl Reads {
         }
         let stage = Stage::first(read.consistency);
         self.waiting += 1;
-        self.is_time_to_ask |= matches!(stage, Stage::NeedsIndex { .. });
-        self.stages.entry(stage).or_default().push((read, context.now() + context.request_timeout()));
+        if let Stage::NeedsIndex { .. } = stage {
+            self.is_time_to_ask = true;
+        }
+        let since = context.now();
+        let deadline = since + context.request_timeout();
+        self.stages.entry(stage).or_default().push(WaitingRead { read, since, deadline });
     }
 
     /// Asks for a read index again, because something has changed since the last attempt.
@@ -92,18 +109,21 @@ impl Reads {
     /// Asks for read indexes. All reads of the same kind share one, because they have arrived before it was
     /// asked for.
     pub(crate) fn ask(&mut self, raw: &mut RawNode) {
-        if !std::mem::take(&mut self.is_time_to_ask) {
+        if !self.is_time_to_ask {
             return;
         }
+        self.is_time_to_ask = false;
         for may_use_lease in [true, false] {
             let stage = Stage::NeedsIndex { may_use_lease };
             if !self.stages.contains_key(&stage) {
                 continue;
             }
-            let lease =
-                may_use_lease.then(|| raw.read_lease()).filter(|read| *read != Err(ReadError::LeaseReadsOff));
+            let mut asked = if may_use_lease { raw.read_lease() } else { raw.read_index() };
+            if asked == Err(ReadError::LeaseReadsOff) {
+                asked = raw.read_index();
+            }
             // Without a leader, the reads wait until there is one or until they time out.
-            if let Ok(id) = lease.unwrap_or_else(|| raw.read_index()) {
+            if let Ok(id) = asked {
                 self.move_all(stage, |_| Stage::AwaitsIndex(id));
             }
         }
@@ -120,8 +140,8 @@ impl Reads {
     fn move_all(&mut self, from: Stage, to: impl FnOnce(Consistency) -> Stage) {
         let mut reads = self.stages.remove(&from).unwrap_or_default();
         // Reads that share a read index have the same consistency.
-        if let Some((first, _)) = reads.first() {
-            self.stages.entry(to(first.consistency)).or_default().append(&mut reads);
+        if let Some(first) = reads.first() {
+            self.stages.entry(to(first.read.consistency)).or_default().append(&mut reads);
         }
     }
 
@@ -132,23 +152,23 @@ impl Reads {
     /// waits for that too.
     pub(crate) fn dispatch(&mut self, dispatch: &mut Dispatch, raw: &RawNode, awaits_restore: bool) {
         let last = dispatch.last;
-        while let Some(stage) =
-            self.stages.first_entry().filter(|stage| *stage.key() <= Stage::At(last.index))
+        while let Some(stage) = self.stages.first_entry()
+            && *stage.key() <= Stage::At(last.index)
         {
-            for (read, deadline) in stage.remove() {
-                if read.query.is_none() && awaits_restore {
-                    self.stages.entry(Stage::At(last.index.next())).or_default().push((read, deadline));
+            for waiting in stage.remove() {
+                if awaits_restore && matches!(waiting.read.kind, ReadKind::Export) {
+                    self.stages.entry(Stage::At(last.index.next())).or_default().push(waiting);
                     continue;
                 }
-                let Read { query, consistency, waiter } = read;
+                let Read { kind, waiter, .. } = waiting.read;
                 self.waiting -= 1;
                 self.dispatched += 1;
-                dispatch.jobs.push(match query {
-                    Some(query) if consistency == Consistency::AtLeast(LogIndex::ZERO) => {
-                        ApplyJob::AnswerFirst(query, waiter)
+                dispatch.jobs.push(match kind {
+                    ReadKind::Query(query) => ApplyJob::Answer(query, waiter),
+                    ReadKind::UrgentQuery(query) => ApplyJob::AnswerFirst(query, waiter),
+                    ReadKind::Export => {
+                        ApplyJob::Export { last, membership: Box::new(raw.membership().clone()), waiter }
                     }
-                    Some(query) => ApplyJob::Answer(query, waiter),
-                    None => ApplyJob::Export { last, membership: Box::new(raw.membership().clone()), waiter },
                 });
             }
         }
@@ -166,13 +186,21 @@ impl Reads {
             // The core returns a read index only together with the entries up to there.
             let awaits_entries = matches!(stage, Stage::AwaitsIndex(_)) || *stage <= committed;
             if awaits_entries && dispatch.applied < dispatch.last.index {
-                for (_, deadline) in reads.iter_mut() {
-                    *deadline = deadline.saturating_add(1);
+                for waiting in reads.iter_mut() {
+                    waiting.deadline = waiting.deadline.saturating_add(1);
                 }
             }
-            for (read, _) in reads.extract_if(.., |(_, deadline)| *deadline < now || is_stuck) {
+            for waiting in reads.extract_if(.., |waiting| waiting.deadline < now || is_stuck) {
                 self.waiting -= 1;
-                read.waiter.fail(Outcome::refused(RefusalReason::ReadTimeout, leader));
+                waiting.read.waiter.fail(Outcome::refused(RefusalReason::ReadTimeout, leader));
+            }
+            let needs_leader = matches!(stage, Stage::NeedsIndex { .. }) && leader.is_none();
+            if needs_leader && context.options.leader_timeout.is_some() {
+                let timeout = context.options.leader_timeout_ticks();
+                for waiting in reads.extract_if(.., |waiting| now >= waiting.since + timeout) {
+                    self.waiting -= 1;
+                    waiting.read.waiter.fail(Outcome::refused(RefusalReason::NoLeader, None));
+                }
             }
             !reads.is_empty()
         });

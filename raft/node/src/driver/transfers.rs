@@ -65,7 +65,8 @@ impl Transfers {
         }
         // A follower could forward the request to the leader, but would never learn the result. So it
         // refuses.
-        match if leads { raw.transfer_leader(to) } else { Err(TransferError::NotLeader { leader }) } {
+        let begun = if leads { raw.transfer_leader(to) } else { Err(TransferError::NotLeader { leader }) };
+        match begun {
             Ok(()) => {
                 completion.mark_in_doubt();
                 self.requested.push((to, completion));
@@ -75,9 +76,9 @@ impl Transfers {
     }
 
     /// Handles the answer of a quorum. If it was lost, the client waits for its deadline.
-    pub(crate) fn on_read(&mut self, Read { id, outcome }: Read) {
-        if outcome != ReadOutcome::Lost {
-            for (_, completion, _) in self.verifying.extract_if(.., |(read, ..)| *read == id) {
+    pub(crate) fn on_read(&mut self, read: Read) {
+        if read.outcome != ReadOutcome::Lost {
+            for (_, completion, _) in self.verifying.extract_if(.., |(id, ..)| *id == read.id) {
                 completion.complete(Outcome::Applied(()));
             }
         }
@@ -91,11 +92,14 @@ impl Transfers {
     }
 
     /// Handles the end of a transfer.
-    pub(crate) fn on_end(&mut self, Transfer { to, outcome }: Transfer, leader: Option<NodeId>) {
+    pub(crate) fn on_end(&mut self, transfer: Transfer, leader: Option<NodeId>) {
+        let Transfer { to, outcome } = transfer;
         // If this node is stopping, it does not wait any longer. A cancelled transfer does not count, because
         // `begin_stop` may have replaced it with a transfer to another node.
-        self.is_handing_over &= outcome == TransferOutcome::Cancelled;
-        self.failed_target = (outcome == TransferOutcome::TimedOut).then_some(to);
+        if outcome != TransferOutcome::Cancelled {
+            self.is_handing_over = false;
+        }
+        self.failed_target = if outcome == TransferOutcome::TimedOut { Some(to) } else { None };
         // If there are several transfers to the same target, the oldest one has ended.
         if let Some((_, completion)) = self.requested.extract_if(.., |(target, _)| *target == to).next() {
             completion.complete(if outcome == TransferOutcome::Done {

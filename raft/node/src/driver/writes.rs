@@ -3,7 +3,7 @@
 //! While the storage is full, the node refuses commands, and checks for free space now and then. Reads,
 //! elections and changes of membership go on.
 
-use std::{collections::VecDeque, io, sync::Arc};
+use std::{collections::VecDeque, io, mem, sync::Arc};
 
 use super::context::Context;
 use crate::{
@@ -54,8 +54,8 @@ impl Writes {
         Self { defers_commit_writes, syncs_commit_index, ..Self::default() }
     }
 
-    /// Has the writer write the snapshot, the entries and the hard state of `ready`.
-    pub(crate) fn write(&mut self, mut ready: Box<Ready>) {
+    /// Takes the snapshot, the entries and the hard state of `ready`, and has the writer write them.
+    pub(crate) fn write(&mut self, ready: &mut Ready) {
         debug_assert!(
             self.pending.back().map_or(self.persisted, |(last, _)| *last) < ready.number,
             "Readys come in the order of their numbers"
@@ -65,14 +65,22 @@ impl Writes {
             Some((last, false)) if !ready.must_sync => *last = ready.number,
             Some(_) | None => self.pending.push_back((ready.number, ready.must_sync)),
         }
-        ready.hard_state = ready.hard_state.or(self.unwritten.take());
-        // Nothing waits for this sync.
-        ready.must_sync |= self.syncs_commit_index && ready.hard_state.is_some();
-        if ready.must_sync || (ready.hard_state.is_some() && !self.defers_commit_writes) {
-            self.jobs.push(WriteJob::Write(ready));
+        let postponed = self.unwritten.take();
+        let hard_state = ready.hard_state.or(postponed);
+        // Nothing waits for a sync of only the commit index.
+        let must_sync = ready.must_sync || (self.syncs_commit_index && hard_state.is_some());
+        if must_sync || (hard_state.is_some() && !self.defers_commit_writes) {
+            self.jobs.push(WriteJob::Write(Box::new(Ready {
+                number: ready.number,
+                snapshot: ready.snapshot.take(),
+                entries: mem::take(&mut ready.entries),
+                hard_state,
+                must_sync,
+                ..Ready::default()
+            })));
             self.idle_ticks = 0;
         } else {
-            self.unwritten = ready.hard_state;
+            self.unwritten = hard_state;
         }
     }
 
@@ -105,8 +113,9 @@ impl Writes {
     pub(crate) fn take_persisted(&mut self, written: u64) -> Option<u64> {
         let done =
             self.pending.iter().take_while(|(number, must_sync)| *number <= written || !must_sync).count();
-        (self.persisted, _) = self.pending.drain(..done).next_back()?;
-        Some(self.persisted)
+        let (last, _) = self.pending.drain(..done).next_back()?;
+        self.persisted = last;
+        Some(last)
     }
 
     /// Counts what the writer has reported, and records whether the storage is full.
@@ -120,7 +129,8 @@ impl Writes {
             let full = self.out_of_space.get_or_insert(first);
             full.reason = reason;
             full.warn(context);
-        } else if self.out_of_space.take().is_some() {
+        } else if self.is_full() {
+            self.out_of_space = None;
             raw.set_storage_full(false);
             context.conditions.clear(Kind::DiskFull);
         }
@@ -129,7 +139,10 @@ impl Writes {
     /// Has the writer look for free space, if that is due in this tick. Returns the number of the attempt.
     /// Each wait is twice as long as the one before.
     pub(super) fn retry_if_full(&mut self, context: &Context) -> Option<usize> {
-        let full = self.out_of_space.as_mut().filter(|full| context.now() >= full.next_attempt)?;
+        let full = self.out_of_space.as_mut()?;
+        if context.now() < full.next_attempt {
+            return None;
+        }
         full.attempts += 1;
         full.wait = (2 * full.wait).clamp(1, WAIT_MAX);
         full.next_attempt = context.now() + full.wait;
@@ -177,13 +190,13 @@ impl OutOfSpace {
 mod tests {
     use super::*;
 
-    fn ready(number: u64, must_sync: bool) -> Box<Ready> {
-        Box::new(Ready { number, must_sync, ..Ready::default() })
+    fn ready(number: u64, must_sync: bool) -> Ready {
+        Ready { number, must_sync, ..Ready::default() }
     }
 
     fn writes(readys: &[(u64, bool)]) -> Writes {
         let mut writes = Writes::default();
-        readys.iter().for_each(|(number, must_sync)| writes.write(ready(*number, *must_sync)));
+        readys.iter().for_each(|(number, must_sync)| writes.write(&mut ready(*number, *must_sync)));
         writes
     }
 
@@ -199,7 +212,7 @@ mod tests {
     #[test]
     fn readys_that_wait_for_the_same_write_are_coalesced() {
         let mut writes = writes(&[(1, true)]);
-        (2..100).for_each(|number| writes.write(ready(number, false)));
+        (2..100).for_each(|number| writes.write(&mut ready(number, false)));
         assert_eq!(writes.len(), 2);
         assert_eq!(writes.take_persisted(1), Some(99));
     }

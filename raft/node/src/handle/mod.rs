@@ -15,14 +15,17 @@ use bytes::Bytes;
 
 use self::{leadership_changes::LeadershipChanges, status_changes::StatusChanges};
 use crate::{
-    applier::{AnyQuery, activity::Call},
+    applier::activity::Call,
     consensus::{Envelope, LogIndex, NodeId, SnapshotStatus, Term},
-    driver::{proposals::Proposal, reads::Read},
+    driver::{
+        proposals::Proposal,
+        reads::{Read, ReadKind},
+    },
     env::{Instant, sync::Mutex},
     error::StopReason,
     export::Export,
     main_loop::{
-        event::{Control, Event, PeerEvent, Request},
+        event::{Control, Event, Request, TransportReport},
         shared::Shared,
     },
     metrics::{
@@ -55,7 +58,7 @@ impl<S: StateMachine> Handle<S> {
     /// Proposes a command. A follower forwards it to the leader.
     ///
     /// If no leader is known, the command is refused at once or waits for a leader, depending on
-    /// [`Options::request_timeout`](crate::Options::request_timeout). While the leader stays the
+    /// [`Options::leader_timeout`](crate::Options::leader_timeout). While the leader stays the
     /// same, the commands of one caller are applied in the order in which they were proposed.
     pub fn propose(&self, command: impl Into<Bytes>) -> Ticket<S::Response> {
         let (completion, ticket) = self.ticket();
@@ -109,7 +112,7 @@ impl<S: StateMachine> Handle<S> {
     /// that any client knew to be applied before this call. Nothing is written to the log.
     ///
     /// If there is no leader, the query waits for one, at most for
-    /// [`Options::request_timeout`](crate::Options::request_timeout).
+    /// [`Options::leader_timeout`](crate::Options::leader_timeout).
     pub fn query(&self, query: S::Query) -> Ticket<S::Answer> {
         self.query_at(query, Consistency::Linearizable)
     }
@@ -119,7 +122,11 @@ impl<S: StateMachine> Handle<S> {
     pub fn query_at(&self, query: S::Query, consistency: Consistency) -> Ticket<S::Answer> {
         let (waiter, ticket) = self.waiter(1, |metrics| &metrics.queries, Outcomes::only);
         if let Some(waiter) = waiter {
-            self.shared.request(Request::Read(Read { query: Some(Box::new(query)), consistency, waiter }));
+            self.shared.request(Request::Read(Read {
+                kind: ReadKind::Query(Box::new(query)),
+                consistency,
+                waiter,
+            }));
         }
         ticket
     }
@@ -170,7 +177,7 @@ impl<S> Handle<S> {
     /// Like [`export`](Self::export). `consistency` says how current the copy must be. If the majority is
     /// lost, ask for [`Consistency::AtLeast`] the commit index in the [status](Self::status).
     pub fn export_at(&self, consistency: Consistency) -> Ticket<Export> {
-        self.read(None, consistency)
+        self.read(ReadKind::Export, consistency)
     }
 
     /// Returns an index up to which the state machine of this node has applied the log. Answers that it gave
@@ -269,11 +276,10 @@ impl<S> Handle<S> {
         (Some(waiter), ticket)
     }
 
-    /// Sends a query, or asks for an export if there is none.
-    fn read<T: Send + 'static>(&self, query: Option<AnyQuery>, consistency: Consistency) -> Ticket<T> {
+    fn read<T: Send + 'static>(&self, kind: ReadKind, consistency: Consistency) -> Ticket<T> {
         let (completion, ticket) = self.ticket();
         let waiter = Waiter::new(1, |outcomes| completion.fill(outcomes.only()));
-        self.shared.request(Request::Read(Read { query, consistency, waiter }));
+        self.shared.request(Request::Read(Read { kind, consistency, waiter }));
         ticket
     }
 
@@ -301,10 +307,12 @@ impl<S> Handle<S> {
         // Check the commands here and not in the loop. The state machine may have to decode them, and the
         // threads of clients can do that in parallel.
         let is_known = commands.iter().all(|command| (self.shared.check)(command).is_ok());
-        match waiter.map(|waiter| Request::Propose(Proposal { commands, term, waiter })) {
-            Some(request) if is_known => self.shared.request(request),
-            Some(request) => self.shared.refuse(request, RefusalReason::UnknownCommand),
-            None => {}
+        let Some(waiter) = waiter else { return ticket };
+        let request = Request::Propose(Proposal { commands, term, waiter });
+        if is_known {
+            self.shared.request(request);
+        } else {
+            self.shared.refuse(request, RefusalReason::UnknownCommand);
         }
         ticket
     }
@@ -315,7 +323,15 @@ impl<S> Handle<S> {
     where
         S: StateMachine,
     {
-        self.read(Some(Box::new(query)), consistency)
+        self.read(ReadKind::Query(Box::new(query)), consistency)
+    }
+
+    /// Answers a query from the current state, before the committed entries that wait for the state machine.
+    pub fn query_urgently(&self, query: S::Query) -> Ticket<S::Answer>
+    where
+        S: StateMachine,
+    {
+        self.read(ReadKind::UrgentQuery(Box::new(query)), Consistency::Local)
     }
 
     /// Counts `count` queries with this outcome in the metrics.
@@ -388,19 +404,19 @@ impl<S> Handle<S> {
 /// their own.
 impl<S: 'static> Inbox for Handle<S> {
     fn deliver(&self, envelope: Envelope) {
-        self.shared.deliver(PeerEvent::Message(envelope));
+        self.shared.deliver(Event::Message(envelope));
     }
 
     fn report_unreachable(&self, node: NodeId) {
-        self.shared.deliver(PeerEvent::Unreachable(node));
+        self.shared.deliver(Event::Transport(TransportReport::Unreachable(node)));
     }
 
     fn report_down(&self, server: NodeId) {
-        self.shared.deliver(PeerEvent::Down(server));
+        self.shared.deliver(Event::Transport(TransportReport::Down(server)));
     }
 
     fn report_snapshot(&self, node: NodeId, status: SnapshotStatus) {
-        self.shared.deliver(PeerEvent::Snapshot(node, status));
+        self.shared.deliver(Event::Transport(TransportReport::Snapshot(node, status)));
     }
 }
 

@@ -42,19 +42,27 @@ impl CommitNotices {
         if self.due.is_some_and(|due| now >= due) {
             messages.append(&mut self.held);
         }
-        self.due = (!self.held.is_empty()).then(|| self.due.unwrap_or(now + DELAY));
+        if self.held.is_empty() {
+            self.due = None;
+        } else if self.due.is_none() {
+            self.due = Some(now + DELAY);
+        }
         self.awaited
             .retain(|(node, least)| !messages.iter().any(|envelope| announces(envelope, *node, *least)));
     }
 
     /// Looks at a message that has arrived while the log is committed up to `commit`. If a follower has
     /// passed on a command or a query, its client waits until the follower learns of a commit.
-    pub(crate) fn on_message(&mut self, Envelope { from, message, .. }: &Envelope, commit: LogIndex) {
-        if matches!(message, Message::Propose { .. } | Message::ReadIndex { .. }) {
-            let least = if matches!(message, Message::Propose { .. }) { commit.next() } else { commit };
-            self.awaited.retain(|(node, _)| node != from);
-            self.awaited.push((*from, least));
-        }
+    pub(crate) fn on_message(&mut self, envelope: &Envelope, commit: LogIndex) {
+        let least = if let Message::Propose { .. } = envelope.message {
+            commit.next()
+        } else if let Message::ReadIndex { .. } = envelope.message {
+            commit
+        } else {
+            return;
+        };
+        self.awaited.retain(|(node, _)| *node != envelope.from);
+        self.awaited.push((envelope.from, least));
     }
 
     /// Returns when notices must be sent, if any are held.

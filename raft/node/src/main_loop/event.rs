@@ -4,12 +4,14 @@ use std::{sync::Arc, time::Duration};
 
 use crate::{
     applier::ApplyReport,
-    consensus::{Entries, Envelope, LogIndex, Message, NodeId, SnapshotStatus},
+    consensus::{Envelope, LogIndex, Message, NodeId, SnapshotStatus},
     driver::{membership::MembershipChange, proposals::Proposal, reads::Read},
     env::{channel::Sender, sync::Mutex},
     error::StopReason,
+    fetcher::FetchReport,
     main_loop::running_node::RunningNode,
     quiesce::QuiesceSignal,
+    report::Reporter,
     request::{
         outcome::{Outcome, RefusalReason},
         ticket::Completion,
@@ -24,13 +26,14 @@ pub(crate) struct NodeKey(pub(crate) u64);
 
 /// An event for one node of a loop.
 ///
-/// The channel has no limit, so that a report is never lost or kept waiting. Senders of the first three kinds
+/// The channel has no limit, so that a report is never lost or kept waiting. Senders of the first four kinds
 /// check a [limit](crate::main_loop::shared::QueueLimit) first. The others only come in answer to the loop, or
 /// from the node's owner.
 pub(crate) enum Event {
     Request(Request),
     Commands(Arc<OpenProposal>),
-    Peer(PeerEvent),
+    Message(Envelope),
+    Transport(TransportReport),
     Written(WriteReport),
     Applied(Box<ApplyReport>),
     Control(Control),
@@ -57,9 +60,9 @@ pub(crate) enum Request {
     Pause(Duration, Completion<LogIndex>),
 }
 
-/// Events from the transport: see [`Inbox`](crate::transport::Inbox). Any of them may be lost.
-pub(crate) enum PeerEvent {
-    Message(Envelope),
+/// What a transport has noticed: see [`Inbox`](crate::transport::Inbox). Any of these may be lost.
+#[derive(Clone, Copy)]
+pub(crate) enum TransportReport {
     Unreachable(NodeId),
     Down(NodeId),
     Snapshot(NodeId, SnapshotStatus),
@@ -70,8 +73,7 @@ pub(crate) enum Control {
     /// Start an election now.
     Campaign,
     SnapshotMade(Box<SnapshotMade>),
-    /// The [fetcher](crate::fetcher) has read the entries from this index on.
-    Fetched(LogIndex, Entries),
+    Fetched(FetchReport),
     /// The shared log has to keep old files only because of this node.
     CompactionNeeded,
     /// See [`Handle::discard_log`](crate::Handle::discard_log).
@@ -82,16 +84,23 @@ pub(crate) enum Control {
     TransferAndStop,
 }
 
-impl PeerEvent {
-    /// Returns whether its loss costs much time: the transport has acknowledged a whole snapshot, or will not
-    /// report this again.
-    pub(crate) const fn is_sent_once(&self) -> bool {
-        match self {
-            Self::Message(envelope) => matches!(envelope.message, Message::SnapshotRequest { .. }),
-            Self::Snapshot(_, status) => !matches!(status, SnapshotStatus::InProgress),
-            Self::Down(_) => true,
-            Self::Unreachable(_) => false,
-        }
+impl Event {
+    pub(super) const fn is_request(&self) -> bool {
+        matches!(self, Self::Request(_) | Self::Commands(_))
+    }
+
+    /// Returns whether this is an event of the transport whose loss costs much time: the transport has
+    /// acknowledged a whole snapshot, or will not report this again.
+    pub(super) const fn is_sent_once(&self) -> bool {
+        matches!(
+            self,
+            Self::Message(Envelope { message: Message::SnapshotRequest { .. }, .. })
+                | Self::Transport(TransportReport::Snapshot(
+                    _,
+                    SnapshotStatus::Finish | SnapshotStatus::Failure
+                ))
+                | Self::Transport(TransportReport::Down(_))
+        )
     }
 }
 
@@ -133,5 +142,14 @@ impl LoopSender {
 
     pub(crate) fn control(&self, control: Control) {
         self.send(Event::Control(control));
+    }
+
+    /// Returns the reporter for a worker, which sends each report as an `event`. A failure stops the node.
+    pub(crate) fn reporter<R: 'static>(&self, event: fn(R) -> Event) -> Reporter<R> {
+        let to_loop = self.clone();
+        Arc::new(move |result| match result {
+            Ok(report) => to_loop.send(event(report)),
+            Err(reason) => to_loop.send(Event::Stop(reason)),
+        })
     }
 }

@@ -5,10 +5,7 @@ use std::{
     collections::{BTreeSet, VecDeque},
     mem,
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
@@ -17,23 +14,22 @@ use slog::{debug, error, info};
 use crate::{
     applier::{ApplyJob, pool::ApplyTask},
     clock::{Clock, Ticker},
-    consensus::StateRole,
+    consensus::{Envelope, StateRole},
     driver::Driver,
     env::Instant,
     error::{Component, StopReason},
-    health::event,
     main_loop::{
         commit_notices::CommitNotices,
-        event::{Control, Event, NodeKey, Request},
+        event::{Control, NodeKey, Request, TransportReport},
         shared::Shared,
     },
-    metrics::node::NodeMetrics,
     quiesce::node::Quiescence,
     request::outcome::{Outcome, RefusalReason, UnknownReason},
-    snapshotter::SnapshotMade,
+    snapshotter::Snapshotter,
+    status::NodeStatus,
     transport::Transport,
-    util::{blocking_pool::BlockingPool, latch::LatchGuard},
-    writer::{AnyWriter, WriteJob, WriteReport, thread::WriteTask},
+    util::latch::LatchGuard,
+    writer::{AnyWriter, thread::WriteTask},
 };
 
 pub(crate) struct RunningNode {
@@ -42,7 +38,7 @@ pub(crate) struct RunningNode {
     pub(crate) transport: Box<dyn Transport>,
     pub(crate) writer: WriteMode,
     pub(crate) applier: Arc<ApplyTask>,
-    pub(crate) snapshots: SnapshotThreads,
+    pub(crate) snapshotter: Snapshotter,
     pub(crate) notices: CommitNotices,
     pub(crate) quiescence: Quiescence,
     pub(crate) ticker: Ticker,
@@ -69,52 +65,30 @@ pub(crate) enum WriteMode {
     Inline(Box<dyn AnyWriter>),
 }
 
-/// The threads that write snapshots, and the latest snapshot that they were given.
-pub(crate) struct SnapshotThreads {
-    pub(crate) pool: Arc<BlockingPool>,
-    /// The number of its task, and the flag that cancels it after it has begun.
-    pub(crate) latest: Option<(u64, Arc<AtomicBool>)>,
-    /// Each task holds a reference, so that the owner of the node can wait for it.
-    pub(crate) alive: Arc<LatchGuard>,
-}
-
-impl WriteMode {
-    /// Passes on `jobs`. Returns their report if they were executed at once.
-    pub(crate) fn write(
-        &mut self,
-        jobs: &mut Vec<WriteJob>,
-        tasks: &mut Tasks,
-        metrics: &NodeMetrics,
-    ) -> Result<Option<WriteReport>, StopReason> {
-        match self {
-            Self::Thread(task) => {
-                if task.queue.push(jobs) {
-                    tasks.writes.push(Arc::clone(task));
-                }
-            }
-            Self::Inline(_) if jobs.is_empty() => {}
-            Self::Inline(writer) => {
-                let begin = Instant::now();
-                writer.stage(mem::take(jobs));
-                let report = writer.sync()?;
-                if report.syncs > 0 {
-                    metrics.writes.record(begin.elapsed(), report.entries);
-                }
-                return Ok(Some(report));
-            }
-        }
-        Ok(None)
-    }
-}
-
 impl RunningNode {
-    pub(crate) fn on_request(&mut self, request: Request, clock: &impl Clock) {
+    /// Steps a message from a peer.
+    pub(super) fn step(&mut self, envelope: Envelope, clock: &impl Clock) -> Result<(), StopReason> {
+        self.shared.messages.release(1);
+        self.quiescence.on_message(&envelope, &self.driver.raw);
+        self.notices.on_message(&envelope, self.driver.raw.hard_state().commit);
+        self.driver.step(envelope, clock)
+    }
+
+    pub(super) fn on_transport_report(&mut self, report: TransportReport) {
+        self.shared.messages.release(1);
+        match report {
+            TransportReport::Unreachable(node) => self.driver.raw.report_unreachable(node),
+            TransportReport::Down(server) => self.driver.report_down(self.transport.group(), server),
+            TransportReport::Snapshot(node, status) => self.driver.raw.report_snapshot(node, status),
+        }
+    }
+
+    /// Admits the request of a client. Commands and queries wait in the driver for the rest of the iteration.
+    pub(super) fn on_request(&mut self, request: Request, clock: &impl Clock) {
         self.shared.requests.release(request.calls());
         if !matches!(request, Request::Propose(_) | Request::ProposeEach(_) | Request::Read(_)) {
             // This request takes effect at once, and must not overtake the commands that came before it.
-            if let Some(log_clock) = &mut self.driver.log_clock {
-                log_clock.advance(clock.now());
-            }
+            self.driver.advance_log_clock(clock.now());
             self.driver.propose();
         }
         let Driver { raw, context, proposals, reads, membership, transfers, dispatch, snapshots, .. } =
@@ -138,49 +112,80 @@ impl RunningNode {
         }
     }
 
-    pub(crate) fn on_control(&mut self, control: Control) {
-        let Driver {
-            raw,
-            context,
-            snapshots,
-            writes,
-            dispatch,
-            transfers,
-            contacts,
-            log_clock,
-            storage_reads,
-            ..
-        } = &mut self.driver;
+    pub(super) fn on_control(&mut self, control: Control) {
+        let driver = &mut self.driver;
         match control {
             Control::Campaign => {
-                if let Err(error) = raw.campaign() {
-                    debug!(context.logger(), "{error} -> do not stand for election");
+                if let Err(error) = driver.raw.campaign() {
+                    debug!(driver.context.logger(), "{error} -> do not stand for election");
                 }
             }
-            Control::SnapshotMade(made) => snapshots.on_made(*made, raw, (writes, dispatch), context),
-            Control::Fetched(first, entries) => {
-                if let Some(fetcher) = storage_reads.fetcher.get() {
-                    fetcher.on_fetched(first, entries);
-                }
-                raw.on_entries_fetched();
-            }
-            Control::CompactionNeeded => snapshots.compaction.force_snapshot(),
+            Control::SnapshotMade(made) => driver.on_snapshot_made(*made),
+            Control::Fetched(report) => driver.on_fetched(report),
+            Control::CompactionNeeded => driver.snapshots.compaction.force_snapshot(),
             Control::DiscardLog(last, completion) => {
-                snapshots.compaction.discard_through(last);
-                snapshots.requests.push((last, completion));
+                driver.snapshots.compaction.discard_through(last);
+                driver.snapshots.requests.push((last, completion));
             }
             Control::Quiesce(signal) => self.quiescence.on_signal(signal),
-            Control::TransferAndStop => {
-                if let Some(clock) = log_clock {
-                    clock.before_hand_over(raw);
+            Control::TransferAndStop => driver.begin_stop(),
+        }
+    }
+
+    /// Returns whether a tick is due. If so, the caller must process it.
+    pub(super) fn take_due_tick(&mut self, now: Duration) -> bool {
+        if self.ticker.has_missed_tick(now) {
+            // More time has passed than the ticks have counted. A leader that was suspended may have been
+            // replaced.
+            self.driver.raw.expire_lease();
+        }
+        !self.quiescence.is_quiesced() && self.ticker.take_due(now)
+    }
+
+    /// If the program uses leadership guards, has the heartbeats of the next tick confirm this leader.
+    pub(super) fn renew_leadership_guard(&mut self, now: Duration) {
+        if self.shared.wants_guard() {
+            self.driver.guards.renew(&mut self.driver.raw, self.driver.context.now(), now);
+        }
+    }
+
+    /// Passes the driver's jobs to the writer, or executes them at once.
+    pub(super) fn schedule_writes(&mut self, tasks: &mut Tasks) -> Result<(), StopReason> {
+        let jobs = &mut self.driver.writes.jobs;
+        if jobs.is_empty() {
+            return Ok(());
+        }
+        match &mut self.writer {
+            WriteMode::Thread(task) => {
+                if task.queue.push(jobs) {
+                    tasks.writes.push(Arc::clone(task));
                 }
-                transfers.begin_stop(raw, contacts, context);
             }
+            WriteMode::Inline(writer) => {
+                let begin = Instant::now();
+                writer.stage(mem::take(jobs));
+                let report = writer.sync()?;
+                if report.syncs > 0 {
+                    self.shared.metrics.writes.record(begin.elapsed(), report.entries);
+                }
+                self.driver.on_written(report);
+            }
+        }
+        Ok(())
+    }
+
+    /// Passes the driver's jobs to the applier. In a tick, also checks whether that still makes progress.
+    pub(super) fn schedule_applies(&mut self, is_tick: bool, tasks: &mut Tasks) {
+        if self.applier.queue.push(&mut self.driver.dispatch.jobs) {
+            tasks.applies.push(Arc::clone(&self.applier));
+        }
+        if is_tick {
+            self.expire_stalled_requests();
         }
     }
 
     /// Ends the requests that the applier has, whenever it has made no progress for another request timeout.
-    pub(crate) fn expire_stalled_requests(&mut self) {
+    fn expire_stalled_requests(&mut self) {
         let Driver { raw, context, dispatch, proposals, reads, snapshots, .. } = &mut self.driver;
         if !dispatch.has_timed_out(raw.role(), context) {
             return;
@@ -197,8 +202,13 @@ impl RunningNode {
         }
     }
 
-    /// Passes the outbox to the transport, which may keep the messages until [`flush`](Self::flush).
-    pub(crate) fn send(&mut self) -> Result<(), StopReason> {
+    pub(super) fn hold_back_commit_notices(&mut self, now: Duration) {
+        self.notices.filter(&mut self.driver.outbox, now);
+    }
+
+    /// Passes the outbox to the transport, which may keep the messages until they are
+    /// [flushed](Self::flush_messages).
+    pub(super) fn send_messages(&mut self) -> Result<(), StopReason> {
         if self.driver.outbox.is_empty() {
             return Ok(());
         }
@@ -208,21 +218,22 @@ impl RunningNode {
         Ok(())
     }
 
-    pub(crate) fn flush(&mut self) -> Result<(), StopReason> {
-        if mem::take(&mut self.is_flush_due) { call_transport(|| self.transport.flush()) } else { Ok(()) }
+    pub(super) fn flush_messages(&mut self) -> Result<(), StopReason> {
+        if !self.is_flush_due {
+            return Ok(());
+        }
+        self.is_flush_due = false;
+        call_transport(|| self.transport.flush())
     }
 
-    /// Wakes the node up or lets it quiesce, if necessary. Returns whether that has changed.
-    pub(crate) fn update_quiescence(&mut self, is_tick: bool, now: Duration) -> bool {
+    /// Wakes the node up or lets it quiesce, if necessary.
+    pub(super) fn update_quiescence(&mut self, is_tick: bool, now: Duration) {
         // A leadership guard needs heartbeats.
         let keeps_guard = self.shared.wants_guard() && self.driver.raw.role() == StateRole::Leader;
-        let has_toggled = self.quiescence.update(
-            &mut self.driver,
-            is_tick,
-            now,
-            keeps_guard || self.notices.due().is_some(),
-        );
+        let is_needed = keeps_guard || self.notices.due().is_some();
+        let has_toggled = self.quiescence.update(&mut self.driver, is_tick, now, is_needed);
         if has_toggled {
+            self.driver.has_new_status = true;
             self.ticker = Ticker::new(self.driver.context.options.tick, now);
             // A server may have thousands of quiesced nodes, which should not keep the room of their largest
             // batch.
@@ -232,73 +243,56 @@ impl RunningNode {
                 task.queue.with_jobs(VecDeque::shrink_to_fit);
             }
         }
-        has_toggled
     }
 
-    /// Has another thread write the next snapshot, if there is one. The previous one has ended.
-    pub(crate) fn begin_snapshot_task(&mut self) {
-        let Some(task) = self.driver.snapshots.task.take() else { return };
-        let to_loop = self.shared.to_loop.clone();
-        let alive = Arc::clone(&self.snapshots.alive);
-        let is_cancelled = Arc::new(AtomicBool::new(false));
-        let own = Arc::clone(&is_cancelled);
-        let write = move || {
-            match task.run(own) {
-                Ok(made) => to_loop.control(Control::SnapshotMade(Box::new(made))),
-                Err(reason) => to_loop.send(Event::Stop(reason)),
-            }
-            drop(alive);
-        };
-        match self.snapshots.pool.run(Box::new(write)) {
-            Ok(number) => self.snapshots.latest = Some((number, is_cancelled)),
-            Err(error) => {
-                let made = SnapshotMade { result: Err(error.to_string()), is_copy: false };
-                self.shared.to_loop.control(Control::SnapshotMade(Box::new(made)));
-            }
+    /// Has another thread write the next snapshot, if the applier has begun one.
+    pub(super) fn begin_snapshot(&mut self) {
+        if let Some(task) = self.driver.snapshots.task.take() {
+            self.snapshotter.begin(*task);
+        }
+    }
+
+    /// Publishes the status in each tick, and when it has news.
+    pub(super) fn publish_status(&mut self, is_tick: bool) {
+        if is_tick {
+            self.driver.context.check_overload(self.shared.rejected_count());
+        }
+        if is_tick || self.driver.has_new_status {
+            self.driver.has_new_status = false;
+            let is_quiesced = self.quiescence.is_quiesced();
+            self.shared.publish(NodeStatus { is_quiesced, ..self.driver.status() });
         }
     }
 
     /// Records in `timers` when the node must run again even if nothing arrives.
-    pub(crate) fn update_timer(&mut self, timers: &mut BTreeSet<(Duration, NodeKey)>) {
-        let tick = (!self.quiescence.is_quiesced()).then(|| self.ticker.next());
-        let next = tick.into_iter().chain(self.notices.due()).min();
+    pub(super) fn update_timer(&mut self, timers: &mut BTreeSet<(Duration, NodeKey)>) {
+        let tick = if self.quiescence.is_quiesced() { None } else { Some(self.ticker.next()) };
+        let next = [tick, self.notices.due()].into_iter().flatten().min();
+        if next == self.timer {
+            return;
+        }
         let key = self.shared.to_loop.node;
-        if next != self.timer {
-            if let Some(before) = mem::replace(&mut self.timer, next) {
-                timers.remove(&(before, key));
-            }
-            timers.extend(next.map(|next| (next, key)));
+        if let Some(before) = self.timer {
+            timers.remove(&(before, key));
         }
-    }
-
-    /// Warns if an iteration of the loop took more than half an election timeout. A heartbeat that is less
-    /// late does no harm. Without a leader, nobody waits for heartbeats.
-    pub(crate) fn warn_if_slow(&self, took: Duration) {
-        let context = &self.driver.context;
-        let took = took.as_millis();
-        let timeout = context.options.tick.as_millis() * u128::from(context.election_ticks);
-        if took > timeout / 2 {
-            event!(
-                context.conditions,
-                "slow_loop",
-                "one iteration of the main loop took {took} ms, and the election timeout is {timeout} ms, so other nodes may \
-                 elect another leader: check whether this machine is overloaded, and whether the transport or the storage blocks"
-            );
+        if let Some(next) = next {
+            timers.insert((next, key));
         }
+        self.timer = next;
     }
 
     /// Stops the node. The writer still executes its jobs. The applier gets one more time slice, except after
     /// a failure.
-    pub(crate) fn close(&mut self, reason: StopReason, tasks: &mut Tasks) {
+    pub(super) fn close(&mut self, reason: StopReason, tasks: &mut Tasks) {
         let logger = self.driver.context.logger();
         let has_failed = !matches!(reason, StopReason::Requested | StopReason::Removed);
         if matches!(reason, StopReason::Requested) {
             info!(logger, "{reason}");
             self.driver.outbox.extend(mem::take(&mut self.notices).into_held());
             // If the transport panics now, there is nothing left to do about it.
-            let _sent = self.send().and_then(|()| self.flush());
+            let _sent = self.send_messages().and_then(|()| self.flush_messages());
             self.driver.writes.sync_commit_index();
-            let _queued = self.writer.write(&mut self.driver.writes.jobs, tasks, &self.shared.metrics);
+            let _queued = self.schedule_writes(tasks);
         } else {
             error!(logger, "this node cannot continue, and has {reason}");
         }
@@ -306,17 +300,16 @@ impl RunningNode {
         self.driver.context.conditions.forget();
         // Publish the reason first, so that a client that learns of the stop can ask for it.
         self.shared.record_stopped(reason);
-        if let Some((number, is_cancelled)) = &self.snapshots.latest {
-            is_cancelled.store(true, Ordering::Relaxed);
-            self.snapshots.pool.cancel(*number);
-        }
+        self.snapshotter.cancel();
         if has_failed {
             // Perhaps nobody waits for the end of this node, so nobody would notice if its state machine
             // hangs.
             self.applier.give_up();
         }
         self.shared.activity.is_stopping.store(true, Ordering::Relaxed);
-        if self.applier.queue.push(&mut vec![ApplyJob::Stop]) | self.applier.queue.close() {
+        let was_idle = self.applier.queue.push(&mut vec![ApplyJob::Stop]);
+        let is_idle = self.applier.queue.close();
+        if was_idle || is_idle {
             tasks.applies.push(Arc::clone(&self.applier));
         }
         if let WriteMode::Thread(task) = &self.writer

@@ -9,7 +9,7 @@ use std::{
 };
 
 use crate::{
-    applier::activity::Activity,
+    applier::{ApplyReport, activity::Activity},
     clock::SystemClock,
     consensus::{Bytes, NodeId, StateRole},
     driver::{Driver, proposals::Proposal},
@@ -17,8 +17,9 @@ use crate::{
     error::StopReason,
     extension::Check,
     leadership::guard::SharedGuard,
-    main_loop::event::{Event, LoopSender, OpenProposal, PeerEvent, Request},
+    main_loop::event::{Event, LoopSender, OpenProposal, Request},
     metrics::{AddedSources, node::NodeMetrics},
+    report::Reporter,
     request::{
         batch::Waiter,
         outcome::{Outcome, RefusalReason},
@@ -28,7 +29,7 @@ use crate::{
     util::notifier::Notifier,
 };
 
-/// The room in a full queue for events that are [sent only once](PeerEvent::is_sent_once).
+/// The room in a full queue for events that are [sent only once](Event::is_sent_once).
 const RESERVED_EVENTS: usize = 64;
 
 pub(crate) struct Shared {
@@ -74,7 +75,8 @@ impl QueueLimit {
     /// Returns whether there is room for another event, with `reserve` more than usual. If so, the loop calls
     /// [`release`](Self::release) for it.
     fn acquire(&self, reserve: usize) -> bool {
-        let add = |queued| (queued < self.max.saturating_add(reserve)).then_some(queued + 1);
+        let max = self.max.saturating_add(reserve);
+        let add = |queued| if queued < max { Some(queued + 1) } else { None };
         let has_room = self.queued.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok();
         if !has_room {
             self.rejected.fetch_add(1, Ordering::Relaxed);
@@ -173,15 +175,15 @@ impl Shared {
         let leader = self.status.lock().core.leader;
         // A node that has stopped is not the leader any more, even if it was when it last published its
         // status.
-        request
-            .refuse(reason, leader.filter(|leader| reason != RefusalReason::Stopped || *leader != self.id));
+        let is_outdated = reason == RefusalReason::Stopped && leader == Some(self.id);
+        request.refuse(reason, if is_outdated { None } else { leader });
     }
 
     /// Sends an event of the transport to the loop, or drops it if too many wait.
-    pub(crate) fn deliver(&self, event: PeerEvent) {
+    pub(crate) fn deliver(&self, event: Event) {
         let reserve = if event.is_sent_once() { RESERVED_EVENTS } else { 0 };
         if self.stopped.get().is_none() && self.messages.acquire(reserve) {
-            self.to_loop.send(Event::Peer(event));
+            self.to_loop.send(event);
         }
     }
 
@@ -245,6 +247,19 @@ impl Shared {
     /// Returns the number of requests and messages that were dropped because too many were waiting.
     pub(crate) fn rejected_count(&self) -> u64 {
         self.requests.rejected.load(Ordering::Relaxed) + self.messages.rejected.load(Ordering::Relaxed)
+    }
+
+    /// Returns the reporter for the applier. If that fails, it tells its clients before the loop has stopped,
+    /// and they may ask for the reason.
+    pub(crate) fn applier_reporter(self: &Arc<Self>) -> Reporter<ApplyReport> {
+        let shared = Arc::clone(self);
+        Arc::new(move |result| match result {
+            Ok(report) => shared.to_loop.send(Event::Applied(Box::new(report))),
+            Err(reason) => {
+                shared.record_stopped(reason.clone());
+                shared.to_loop.send(Event::Stop(reason));
+            }
+        })
     }
 
     /// Records why the node has stopped. Only the first reason is kept.

@@ -8,7 +8,7 @@ use slog::{Discard, Logger, o};
 
 use super::*;
 use crate::{
-    Consistency, Handle, NodeStatus, Options, Outcome, RefusalReason, Ticket,
+    Component, Consistency, Handle, NodeStatus, Options, Outcome, RefusalReason, Ticket,
     applier::{ApplyJob, pool::ApplyTask},
     clock::{SystemClock, Ticker},
     consensus::{
@@ -20,11 +20,12 @@ use crate::{
     health::Conditions,
     main_loop::{
         commit_notices::CommitNotices,
-        event::LoopSender,
-        running_node::{SnapshotThreads, WriteMode},
+        event::{Control, LoopSender},
+        running_node::WriteMode,
         shared::Shared,
     },
     quiesce::node::Quiescence,
+    snapshotter::Snapshotter,
     tests::Journal,
     transport::{Inbox as _, Transport},
     util::{blocking_pool::BlockingPool, latch::LatchGuard},
@@ -113,12 +114,18 @@ impl Bench {
             shared: Arc::clone(&shared),
             transport: Box::new(sent.clone()),
             writer: WriteMode::Inline(Box::new(Writer::new(storage))),
-            applier: ApplyTask::new(applier, Arc::clone(&shared), GroupId::DEFAULT, alive()),
-            snapshots: SnapshotThreads {
-                pool: BlockingPool::new("test".to_owned(), 1),
-                latest: None,
-                alive: Arc::new(alive()),
-            },
+            applier: ApplyTask::new(
+                applier,
+                shared.applier_reporter(),
+                Arc::clone(&shared.metrics),
+                GroupId::DEFAULT,
+                alive(),
+            ),
+            snapshotter: Snapshotter::new(
+                BlockingPool::new("test".to_owned(), 1),
+                shared.to_loop.reporter(|made| Event::Control(Control::SnapshotMade(Box::new(made)))),
+                alive(),
+            ),
             notices: CommitNotices::default(),
             quiescence: Quiescence::default(),
             ticker: Ticker::new(options.tick, now),
@@ -126,23 +133,26 @@ impl Bench {
             is_flush_due: false,
             _alive: alive(),
         };
-        let mut main_loop =
-            MainLoop::new(receiver, LIMIT, ManualClock { now: Cell::new(now), pause: Cell::default() });
-        main_loop.on_event(KEY, Event::Start(Box::new(node)));
+        let mut main_loop = MainLoop::new(
+            receiver,
+            LIMIT,
+            ManualClock { now: Cell::new(now), pause: Cell::default() },
+            Arc::clone(&shared.metrics),
+        );
+        main_loop.nodes.insert(KEY, Box::new(node));
         Self { main_loop, handle: Handle::new(shared), sent }
     }
 
     pub(crate) fn node(&self) -> &RunningNode {
-        &self.main_loop.nodes[&KEY]
+        &self.main_loop.nodes.running[&KEY]
     }
 
     pub(crate) fn node_mut(&mut self) -> &mut RunningNode {
-        self.main_loop.nodes.get_mut(&KEY).unwrap()
+        self.main_loop.nodes.running.get_mut(&KEY).unwrap()
     }
 
     fn iterate(&mut self) {
-        let (first, begin) = (self.main_loop.events.try_recv().ok(), self.main_loop.clock.now());
-        for task in self.main_loop.iterate(first, begin).applies {
+        for task in self.main_loop.iterate(Duration::ZERO).applies {
             while task.run() {}
         }
     }
@@ -150,7 +160,9 @@ impl Bench {
     /// Sets the clock, and iterates until the loop would wait.
     pub(crate) fn run_at(&mut self, now: Duration) {
         self.main_loop.clock.now.set(now);
-        while self.main_loop.events.len() > 0 || self.main_loop.time_to_wait().is_zero() {
+        while self.main_loop.events.len() > 0
+            || self.main_loop.nodes.time_to_wait(&self.main_loop.clock).is_zero()
+        {
             self.iterate();
         }
     }
@@ -189,7 +201,7 @@ impl Bench {
             } else if let Message::AppendRequest { previous, entries, .. } = message {
                 Message::AppendAccepted { matched: entries.last_id().unwrap_or(previous).index }
             } else if let Message::Heartbeat { echo, .. } = message {
-                Message::HeartbeatResponse { echo, applied: LogIndex::ZERO }
+                Message::HeartbeatResponse { echo, applied: None }
             } else {
                 continue;
             };
@@ -357,13 +369,13 @@ fn j27_full_message_queue_does_not_block_internal_reports() {
     };
     bench.handle.campaign();
     // Each entry makes a snapshot due.
-    while bench.node().snapshots.latest.is_none() {
+    while bench.node().snapshotter.latest.is_none() {
         fill(&bench);
         bench.iterate();
     }
     fill(&bench);
     // The thread finishes although the loop does not run.
-    while bench.node().snapshots.pool.tasks() > 0 {
+    while bench.node().snapshotter.pool.tasks() > 0 {
         std::thread::yield_now();
     }
     bench.run();

@@ -30,7 +30,7 @@ use crate::{
         MainLoop,
         commit_notices::CommitNotices,
         event::{Control, Event, LoopSender, NodeKey},
-        running_node::{RunningNode, SnapshotThreads, WriteMode},
+        running_node::{RunningNode, WriteMode},
         shared::Shared,
     },
     metrics::node::NodeMetrics,
@@ -38,6 +38,7 @@ use crate::{
     options::Options,
     overrides::Overrides,
     quiesce::{heartbeat_thread::HeartbeatThread, node::Quiescence},
+    snapshotter::Snapshotter,
     state_machine::StateMachine,
     transport::{Transport, heartbeat::HeartbeatTransport},
     util::{blocking_pool::BlockingPool, latch::LatchGuard},
@@ -140,13 +141,13 @@ impl Host {
             Inner { loops: Vec::new(), writer, snapshots, readers, started, clock, metrics, budget };
         for _ in 0..loops.max(1) {
             let (sender, events) = unbounded();
-            let main_loop = MainLoop::new(events, overrides.max_events_per_iteration, clock);
+            let main_loop =
+                MainLoop::new(events, overrides.max_events_per_iteration, clock, Arc::clone(&inner.metrics));
             let writer = inner.writer.clone();
             let appliers = Arc::clone(&appliers);
-            let metrics = Arc::clone(&inner.metrics);
             thread::spawn(format!("{name}-loop"), move || {
                 THREAD_ROLE.set(ThreadRole::Loop);
-                main_loop.run(&writer, &appliers, &metrics);
+                main_loop.run(&writer, &appliers);
             })?;
             inner.loops.push(sender);
         }
@@ -241,11 +242,14 @@ impl Host {
         let [in_loop, applying, writing, reading, snapshotting] = [(); 5].map(|()| LatchGuard::new());
         if storage.waits_for_device() {
             let reader = Box::new(storage.reader());
-            let fetcher = Fetcher::new(reader, Arc::clone(&inner.readers), to_loop.clone(), reading.0);
+            let report = to_loop.reporter(|report| Event::Control(Control::Fetched(report)));
+            let fetcher = Fetcher::new(reader, Arc::clone(&inner.readers), report, reading.0);
             fetcher.prefetch(driver.dispatch.last.index.next(), driver.raw.hard_state().commit)?;
             driver.storage_reads.fetcher.get_or_init(|| fetcher);
         }
-        let applier = ApplyTask::new(applier, Arc::clone(&shared), transport.group(), applying.0);
+        let metrics = Arc::clone(&inner.metrics);
+        let applier =
+            ApplyTask::new(applier, shared.applier_reporter(), metrics, transport.group(), applying.0);
         let parts = [
             (Component::StateMachine, applying.1),
             (Component::Storage, writing.1),
@@ -257,22 +261,16 @@ impl Host {
             (options.tick.saturating_mul(options.stop_transfer_ticks), options.overrides.stop_timeout);
         let threads =
             Threads { main_loop: in_loop.1, others: parts, applier: Arc::clone(&applier), timeouts };
-        // On a server, this group has the metadata, without which no other group can be found.
-        let detector =
-            if transport.group() == GroupId::DEFAULT { None } else { self.heartbeat_thread.as_ref() };
-        let registration = detector.map(|thread| thread.register(transport.group(), to_loop.clone()));
+        let quiescence = self.quiescence(transport.group(), &to_loop);
+        let report_snapshot = to_loop.reporter(|made| Event::Control(Control::SnapshotMade(Box::new(made))));
         to_loop.send(Event::Start(Box::new(RunningNode {
             shared: Arc::clone(&shared),
             transport: Box::new(transport),
             writer: self.write_mode(storage, &to_loop, writing.0),
             applier,
-            snapshots: SnapshotThreads {
-                pool: Arc::clone(&inner.snapshots),
-                latest: None,
-                alive: Arc::new(snapshotting.0),
-            },
+            snapshotter: Snapshotter::new(Arc::clone(&inner.snapshots), report_snapshot, snapshotting.0),
             notices: CommitNotices::default(),
-            quiescence: Quiescence::new(registration),
+            quiescence,
             ticker: Ticker::new(driver.context.options.tick, inner.clock.now()),
             driver,
             timer: None,
@@ -290,6 +288,18 @@ impl Host {
         LoopSender { node: NodeKey(number), events: loops[number as usize % loops.len()].clone() }
     }
 
+    /// Registers a new node with the failure detector, if it may quiesce.
+    fn quiescence(&self, group: GroupId, to_loop: &LoopSender) -> Quiescence {
+        let Some(detector) = &self.heartbeat_thread else { return Quiescence::default() };
+        // On a server, this group has the metadata, without which no other group can be found.
+        if group == GroupId::DEFAULT {
+            return Quiescence::default();
+        }
+        let to_loop = to_loop.clone();
+        let registration = detector.register(group, move |signal| to_loop.control(Control::Quiesce(signal)));
+        Quiescence::new(Some(registration))
+    }
+
     fn write_mode(
         &self,
         mut storage: impl StorageWriter + 'static,
@@ -299,7 +309,11 @@ impl Host {
         let sender = to_loop.clone();
         storage.on_compaction_needed(Box::new(move || sender.control(Control::CompactionNeeded)));
         if storage.waits_for_device() {
-            WriteMode::Thread(self.inner.writer.task(Box::new(Writer::new(storage)), to_loop.clone(), alive))
+            WriteMode::Thread(self.inner.writer.task(
+                Box::new(Writer::new(storage)),
+                to_loop.reporter(Event::Written),
+                alive,
+            ))
         } else {
             WriteMode::Inline(Box::new(Writer::new(storage)))
         }

@@ -11,9 +11,8 @@ use crate::{
     consensus::NodeId,
     env::thread,
     group::GroupId,
-    main_loop::event::{Control, LoopSender},
     quiesce::{
-        FailureDetector,
+        FailureDetector, QuiesceSignal,
         registry::{Registration, Registry},
     },
     transport::heartbeat::{HeartbeatInbox, HeartbeatTransport, ServerHeartbeat},
@@ -67,9 +66,13 @@ impl HeartbeatThread {
         Ok(heartbeat_thread)
     }
 
-    /// Registers a node of `group`, whose loop then gets the calls of the failure detector.
-    pub(crate) fn register(&self, group: GroupId, to_loop: LoopSender) -> Registration {
-        Registration::take(&self.registry, group, move |signal| to_loop.control(Control::Quiesce(signal)))
+    /// Registers a node of `group`. `on_signal` gets the calls of the failure detector.
+    pub(crate) fn register(
+        &self,
+        group: GroupId,
+        on_signal: impl Fn(QuiesceSignal) + Send + Sync + 'static,
+    ) -> Registration {
+        Registration::take(&self.registry, group, on_signal)
     }
 }
 

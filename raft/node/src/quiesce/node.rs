@@ -52,7 +52,10 @@ impl Quiescence {
     /// Handles a signal from the failure detector.
     pub(crate) fn on_signal(&mut self, signal: QuiesceSignal) {
         match signal {
-            QuiesceSignal::WakeUp => (self.must_wake, self.quiet_ticks) = (true, 0),
+            QuiesceSignal::WakeUp => {
+                self.must_wake = true;
+                self.quiet_ticks = 0;
+            }
             QuiesceSignal::MayQuiesce => self.may_quiesce = true,
         }
     }

@@ -49,7 +49,6 @@ pub enum Consistency {
     /// [`StateMachine::apply`](crate::StateMachine::apply) receives the index of each command. The state
     /// machine can return it in its response, so that clients know it.
     ///
-    /// This needs no messages. The query waits until this node has applied the entry at the index. With the
-    /// index 0, it does not even wait for committed entries that are queued for the state machine.
+    /// This needs no messages. The query waits until this node has applied the entry at the index.
     AtLeast(LogIndex),
 }

@@ -229,6 +229,7 @@ impl<T> Outcome<T> {
     }
 }
 
+#[expect(clippy::wildcard_enum_match_arm, reason = "the errors of the core are not exhaustive")]
 impl Refusal {
     /// Converts the error of a proposal. `leader` is the leader that the node knows.
     pub(crate) const fn of_proposal(error: ProposeError, leader: Option<NodeId>) -> Self {
@@ -240,6 +241,8 @@ impl Refusal {
             ProposeError::Busy { .. } => RefusalReason::Busy,
             ProposeError::StorageFull => RefusalReason::StorageFull,
             ProposeError::TransferringLeadership { .. } => RefusalReason::TransferringLeadership,
+            // The core has the same version as this crate, so there are no other variants.
+            _ => RefusalReason::RefusedByLeader,
         };
         Self { reason, leader }
     }
@@ -250,9 +253,7 @@ impl Refusal {
             ConfChangeError::NotLeader { leader: None } => RefusalReason::NoLeader,
             ConfChangeError::NotLeader { leader: Some(_) } => RefusalReason::NotLeader,
             ConfChangeError::TransferringLeadership { .. } => RefusalReason::TransferringLeadership,
-            ConfChangeError::InFlight { .. }
-            | ConfChangeError::TermNotCommitted
-            | ConfChangeError::Change(_) => RefusalReason::ConfChange(error),
+            _ => RefusalReason::ConfChange(error),
         };
         Self { reason, leader }
     }
@@ -262,9 +263,7 @@ impl Refusal {
         let reason = match error {
             TransferError::NotLeader { leader: None } => RefusalReason::NoLeader,
             TransferError::NotLeader { leader: Some(_) } => RefusalReason::NotLeader,
-            TransferError::AlreadyLeader
-            | TransferError::NotVoter { .. }
-            | TransferError::InProgress { .. } => RefusalReason::Transfer(error),
+            _ => RefusalReason::Transfer(error),
         };
         Self { reason, leader }
     }
@@ -280,7 +279,6 @@ impl RefusalReason {
             | Self::Overwritten
             | Self::RefusedByLeader
             | Self::VersionPending
-
             | Self::ReadTimeout => true,
             // For these, the user has to do something first: ask another node, make room on a disk, or change
             // the command.

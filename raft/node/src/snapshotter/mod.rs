@@ -16,7 +16,8 @@ use crate::{
     consensus::{EntryId, Membership, Snapshot, SnapshotSaver, StorageError, WriteSnapshotFn},
     env::sync::Mutex,
     error::{Component, StopReason},
-    util::panics::panic_message,
+    report::Reporter,
+    util::{blocking_pool::BlockingPool, latch::LatchGuard, panics::panic_message},
 };
 
 /// Saves snapshots. Only one task uses it at a time.
@@ -41,6 +42,46 @@ pub(crate) struct SnapshotMade {
     pub(crate) result: Result<Snapshot, String>,
     /// Whether the snapshot was not saved, but is to be sent to a follower.
     pub(crate) is_copy: bool,
+}
+
+/// Runs the snapshot tasks of one node on the threads of a pool.
+pub(crate) struct Snapshotter {
+    pub(crate) pool: Arc<BlockingPool>,
+    report: Reporter<SnapshotMade>,
+    /// The number of the latest task in the pool, and the flag that cancels it after it has begun.
+    pub(crate) latest: Option<(u64, Arc<AtomicBool>)>,
+    /// Each task holds a reference, so that the owner of the node can wait for it.
+    alive: Arc<LatchGuard>,
+}
+
+impl Snapshotter {
+    pub(crate) fn new(pool: Arc<BlockingPool>, report: Reporter<SnapshotMade>, alive: LatchGuard) -> Self {
+        Self { pool, report, latest: None, alive: Arc::new(alive) }
+    }
+
+    /// Begins a task. The previous one has ended.
+    pub(crate) fn begin(&mut self, task: SnapshotTask) {
+        let report = Arc::clone(&self.report);
+        let alive = Arc::clone(&self.alive);
+        let is_cancelled = Arc::new(AtomicBool::new(false));
+        let is_task_cancelled = Arc::clone(&is_cancelled);
+        let started = self.pool.run(Box::new(move || {
+            report(task.run(is_task_cancelled));
+            drop(alive);
+        }));
+        match started {
+            Ok(number) => self.latest = Some((number, is_cancelled)),
+            Err(error) => (self.report)(Ok(SnapshotMade { result: Err(error.to_string()), is_copy: false })),
+        }
+    }
+
+    /// Cancels the latest task, unless it has ended.
+    pub(crate) fn cancel(&self) {
+        if let Some((number, is_cancelled)) = &self.latest {
+            is_cancelled.store(true, Ordering::Relaxed);
+            self.pool.cancel(*number);
+        }
+    }
 }
 
 impl SnapshotTask {

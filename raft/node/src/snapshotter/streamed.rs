@@ -38,7 +38,9 @@ struct Measured {
 impl Write for Measured {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.bytes += bytes.len() as u64;
-        self.kept.take_if(|kept| kept.len() + bytes.len() > IN_MEMORY_MAX);
+        if self.bytes > IN_MEMORY_MAX as u64 {
+            self.kept = None;
+        }
         if let Some(kept) = &mut self.kept {
             kept.extend_from_slice(bytes);
         }
@@ -68,7 +70,8 @@ impl SnapshotSource for Streamed {
         let run = move || {
             let mut output = BufWriter::with_capacity(PIECE_BYTES, writer);
             let written = write.lock()(&mut output).and_then(|()| output.flush());
-            if let (Err(error), (pipe, _)) = (written, output.into_parts()) {
+            if let Err(error) = written {
+                let (pipe, _unwritten) = output.into_parts();
                 pipe.fail(error);
             }
         };

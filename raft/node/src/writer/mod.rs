@@ -21,8 +21,8 @@ use crate::{
 /// A job for the storage.
 #[derive(Debug)]
 pub(crate) enum WriteJob {
-    /// Write the contents of a `Ready`: its snapshot, its entries and its hard state. The other fields were
-    /// taken out, except for the number and `must_sync`.
+    /// Write the contents of a `Ready`: its snapshot, its entries and its hard state. Of the other fields,
+    /// only the number and `must_sync` are set.
     Write(Box<Ready>),
     /// Install a snapshot that was saved before, and compact the log: see
     /// [`StorageWriter::compact`](crate::consensus::StorageWriter::compact).
@@ -114,7 +114,8 @@ impl<W: StorageWriter> AnyWriter for Writer<W> {
 
     fn sync(&mut self) -> Result<WriteReport, StopReason> {
         self.guard(|writer| {
-            if std::mem::take(&mut writer.wants_sync) {
+            if writer.wants_sync {
+                writer.wants_sync = false;
                 writer.make_durable()?;
             }
             writer.report.out_of_space = match &writer.out_of_space {
@@ -152,8 +153,10 @@ impl<W: StorageWriter> Writer<W> {
 
     fn execute(&mut self, jobs: impl Iterator<Item = WriteJob>) -> Result<(), StopReason> {
         if self.out_of_space.is_none() {
-            self.write_all(jobs)?;
-        } else if self.defer_job(jobs)? {
+            return self.write_all(jobs);
+        }
+        let should_retry = self.defer_jobs(jobs)?;
+        if should_retry {
             self.storage.reclaim_space();
             let waiting = std::mem::take(&mut self.waiting);
             self.write_all(waiting.into_iter())?;
@@ -169,7 +172,7 @@ impl<W: StorageWriter> Writer<W> {
         while let Some(job) = jobs.next() {
             self.write(job)?;
             if self.out_of_space.is_some() {
-                self.defer_job(jobs)?;
+                self.defer_jobs(jobs)?;
                 break;
             }
         }
@@ -198,13 +201,14 @@ impl<W: StorageWriter> Writer<W> {
     }
 
     /// Keeps writes until there is room. Returns whether the storage should look for room now.
-    fn defer_job(&mut self, jobs: impl Iterator<Item = WriteJob>) -> Result<bool, StopReason> {
+    fn defer_jobs(&mut self, jobs: impl Iterator<Item = WriteJob>) -> Result<bool, StopReason> {
         let mut should_retry = false;
         for job in jobs {
             match job {
                 WriteJob::Write(_) => self.waiting.push(job),
                 WriteJob::Compact { snapshot, keep, retention_bytes } => {
-                    should_retry |= self.compact(*snapshot, keep, retention_bytes)?;
+                    let has_compacted = self.compact(*snapshot, keep, retention_bytes)?;
+                    should_retry = should_retry || has_compacted;
                 }
                 WriteJob::ReclaimSpace => should_retry = true,
             }
@@ -218,7 +222,11 @@ impl<W: StorageWriter> Writer<W> {
         self.storage.retain_kept_entries(retention_bytes);
         match self.storage.compact(snapshot, keep) {
             Err(error) if error.is_fatal() => Err(error.into()),
-            compacted => Ok(self.report.compacted.insert(compacted.map(|()| last)).is_ok()),
+            compacted => {
+                let has_succeeded = compacted.is_ok();
+                self.report.compacted = Some(compacted.map(|()| last));
+                Ok(has_succeeded)
+            }
         }
     }
 

@@ -2,14 +2,14 @@
 //!
 //! It works in rounds. It takes all nodes that have jobs, and has each storage
 //! [stage](crate::consensus::StorageWriter::stage) them. Then it has each storage
-//! [sync](crate::consensus::StorageWriter::sync), and reports the result to the node's loop. If the storages
+//! [sync](crate::consensus::StorageWriter::sync), and reports the result. If the storages
 //! are parts of one log, the first sync makes the writes of all of them durable, and the others have nothing
 //! left to do.
 //!
 //! A snapshot from a leader may be large, and must be copied first. Another thread does that, so that only
 //! this node has to wait for it.
 
-use std::{io, iter, sync::Arc};
+use std::{io, sync::Arc};
 
 use crate::{
     env::{
@@ -19,10 +19,10 @@ use crate::{
         thread,
     },
     job_queue::{JobQueue, Next},
-    main_loop::event::{Event, LoopSender},
     metrics::node::NodeMetrics,
+    report::Reporter,
     util::{blocking_pool::BlockingPool, latch::LatchGuard, panics::call},
-    writer::{AnyWriter, WriteJob},
+    writer::{AnyWriter, WriteJob, WriteReport},
 };
 
 /// The maximum size of the entries, in bytes, that one node may write in a round, so that the other nodes do
@@ -39,7 +39,7 @@ pub(crate) struct WriteTask {
     /// `None` after the end. The guard is dropped last, because a caller that waits for it may open the
     /// storage again.
     writer: Mutex<Option<(Box<dyn AnyWriter>, LatchGuard)>>,
-    to_loop: LoopSender,
+    report: Reporter<WriteReport>,
     thread: WriterThread,
 }
 
@@ -59,11 +59,11 @@ impl WriterThread {
     pub(crate) fn task(
         &self,
         writer: Box<dyn AnyWriter>,
-        to_loop: LoopSender,
+        report: Reporter<WriteReport>,
         alive: LatchGuard,
     ) -> Arc<WriteTask> {
         let writer = Mutex::new(Some((writer, alive)));
-        Arc::new(WriteTask { queue: JobQueue::new(), writer, to_loop, thread: self.clone() })
+        Arc::new(WriteTask { queue: JobQueue::new(), writer, report, thread: self.clone() })
     }
 
     /// Adds tasks to the next round.
@@ -76,19 +76,19 @@ impl WriterThread {
 }
 
 fn run(tasks: &Receiver<Vec<Arc<WriteTask>>>, pool: &Arc<BlockingPool>, metrics: &NodeMetrics) {
-    while let Ok(first) = tasks.recv() {
+    while let Ok(mut waiting) = tasks.recv() {
         // Tasks that come from now on wait for the next round. Otherwise the first node might wait for ever.
-        let mut round: Vec<_> =
-            iter::once(first).chain(tasks.try_iter().take(tasks.len())).flatten().collect();
+        waiting.extend(tasks.try_iter().take(tasks.len()).flatten());
         let begin = Instant::now();
-        round.retain(|task| {
+        let mut round = Vec::with_capacity(waiting.len());
+        for task in waiting {
             let has_snapshot = task.queue.with_jobs(|jobs| jobs.iter().any(is_snapshot));
-            let stays = !has_snapshot || task.stage_on(pool).is_err();
-            if stays {
-                task.stage(has_snapshot);
+            if has_snapshot && task.stage_on(pool).is_ok() {
+                continue;
             }
-            stays
-        });
+            task.stage(has_snapshot);
+            round.push(task);
+        }
         for task in round {
             task.sync(begin, metrics);
         }
@@ -113,15 +113,18 @@ impl WriteTask {
 
     /// Has the storage stage the jobs that one node may write in a round.
     fn stage(&self, may_take_long: bool) {
-        let mut bytes = 0;
-        let fits = |job: &&WriteJob| {
-            let is_first = bytes == 0;
-            bytes += job.bytes();
-            (is_first || bytes <= ROUND_BYTES) && (may_take_long || !is_snapshot(job))
-        };
-        let jobs = self.queue.with_jobs(|jobs| {
-            let count = jobs.iter().take_while(fits).count();
-            jobs.drain(..count).collect()
+        let jobs = self.queue.with_jobs(|waiting| {
+            let mut jobs = Vec::new();
+            let mut bytes = 0;
+            while let Some(next) = waiting.front() {
+                let fits = bytes == 0 || bytes + next.bytes() <= ROUND_BYTES;
+                if !fits || (is_snapshot(next) && !may_take_long) {
+                    break;
+                }
+                bytes += next.bytes();
+                jobs.extend(waiting.pop_front());
+            }
+            jobs
         });
         if let Some((writer, _)) = &mut *self.writer.lock() {
             writer.stage(jobs);
@@ -131,15 +134,13 @@ impl WriteTask {
     /// Makes the staged jobs durable, and reports that. `begin` is the beginning of the round.
     fn sync(self: Arc<Self>, begin: Instant, metrics: &NodeMetrics) {
         let synced = self.writer.lock().as_mut().map(|(writer, _)| writer.sync());
-        match synced {
-            Some(Ok(report)) => {
-                if report.syncs > 0 {
-                    metrics.writes.record(begin.elapsed(), report.entries);
-                }
-                self.to_loop.send(Event::Written(report));
+        if let Some(result) = synced {
+            if let Ok(report) = &result
+                && report.syncs > 0
+            {
+                metrics.writes.record(begin.elapsed(), report.entries);
             }
-            Some(Err(reason)) => self.to_loop.send(Event::Stop(reason)),
-            None => {}
+            (self.report)(result);
         }
         match self.queue.end_run(false) {
             Next::Again => self.thread.schedule(vec![Arc::clone(&self)]),

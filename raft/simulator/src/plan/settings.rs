@@ -91,7 +91,7 @@ macro_rules! settings {
             #[must_use]
             pub fn options(&self) -> Options {
                 let overrides = Overrides { $($runtime: self.$runtime.into(),)* ..Overrides::default() };
-                Options { overrides, $($option: self.$option,)* }
+                Options { overrides, leader_timeout: None, $($option: self.$option,)* }
             }
         }
     };

@@ -336,7 +336,10 @@ pub(super) fn administer(admin: &Admin, request: &AdminRequest) -> Result<(), Ad
 }
 
 fn have_answered(answered: usize, servers: usize) -> Result<(), AdminError> {
-    let failed = || AdminError::Refused(format!("{answered} of {servers} servers have answered"));
+    let failed = || AdminError::Refused {
+        cause: quorate::admin::RefusalCause::Unhealthy,
+        message: format!("{answered} of {servers} servers have answered"),
+    };
     if answered == servers { Ok(()) } else { Err(failed()) }
 }
 

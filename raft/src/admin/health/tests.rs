@@ -32,7 +32,9 @@ fn cluster(servers: u64, voters: u64) -> Vec<ServerStatus> {
 }
 
 fn status(servers: &[ServerStatus]) -> ClusterStatus {
-    ClusterStatus::of(servers.iter().map(|server| (server.id.to_string(), Ok(server.clone()))).collect())
+    ClusterStatus::of(
+        servers.iter().map(|server| (Some(server.id.to_string()), Ok(server.clone()))).collect(),
+    )
 }
 
 fn health(servers: &[ServerStatus]) -> Health {
@@ -93,7 +95,7 @@ fn server_lag_is_computed_from_the_reported_indexes() {
         servers[0].main.applied,
         servers[1].main.committed,
         servers[1].main.applied,
-    ) = (563, 563, 515, 515);
+    ) = [563, 563, 515, 515].map(crate::consensus::LogIndex).into();
     assert_eq!(
         health(&servers).behind,
         [(1, 0), (2, 48), (3, 63)].map(|(id, behind)| (NodeId(id), behind)).into(),

@@ -144,6 +144,8 @@ impl ConnectionState {
 pub(crate) enum RpcError {
     #[error("{0}")]
     Unreachable(Arc<ConnectError>),
+    #[error("no address of it is known")]
+    NoAddress,
     /// The server may have executed the request.
     #[error("it has not answered")]
     NoResponse,
@@ -171,7 +173,9 @@ pub(crate) fn value_in<T: DeserializeOwned>(response: Response) -> Result<T, Rpc
             }
         },
         Response::Forbidden(needs) => return Err(RpcError::Forbidden(needs)),
-        Response::Failed(reason) | Response::InProgress(reason) => reason,
+        Response::Failed(reason) | Response::OperationRefused(_, reason) | Response::InProgress(reason) => {
+            reason
+        }
         Response::Refused { reason, .. } => reason.to_string(),
         Response::NoReplica | Response::GroupRemoved => "it runs no replica of the group".to_owned(),
         Response::NoMember => "it does not belong to a cluster yet".to_owned(),

@@ -33,7 +33,7 @@ impl MembershipController {
         let mut joiners = BTreeMap::new();
         loop {
             let mut joining = Vec::new();
-            if self.metadata.replica.leads() {
+            if self.metadata.leads() {
                 joining.extend(self.metadata.snapshot().members.in_state(MemberState::Joining));
             }
             joiners.retain(|node, _| joining.contains(node));
@@ -49,7 +49,7 @@ impl MembershipController {
 
     async fn check_join(&self, node: ServerId, joiner: &mut Joiner, timeout: Duration) {
         // If a command is lost, it is repeated after the next check.
-        let submit = |change| drop(self.metadata.replica.submit(MetadataCommand::Members(change).encode()));
+        let submit = |change| self.metadata.submit(&MetadataCommand::Members(change));
         let Some(member) = self.metadata.snapshot().members.get(node).cloned() else { return };
         if self.peers.is_running(GroupId::METADATA, node).await {
             joiner.last_seen = Instant::now();

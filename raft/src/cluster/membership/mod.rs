@@ -91,7 +91,7 @@ impl MembershipController {
 
     /// Returns the groups that do not have their desired members, in the order of their ids.
     fn converging_groups(&self) -> Vec<GroupId> {
-        let membership = self.metadata.replica.node.status().core.membership;
+        let membership = self.metadata.status().core.membership;
         let metadata = self.metadata.snapshot();
         let own = is_metadata_converging(&metadata, &membership).then_some(GroupId::METADATA);
         own.into_iter().chain(metadata.groups.converging().map(|(group, _)| group)).collect()

@@ -287,7 +287,7 @@ impl<'a> MembershipTask<'a> {
                 .is_none();
         }
         let status = self.peers.call(ServerId::of(node), rpc::GetReplicaStatus(group), PROBE_TIMEOUT).await;
-        let applied = status.ok().map(|status| LogIndex(status.applied));
+        let applied = status.ok().map(|status| status.applied);
         self.replica.failed_at().is_some() || applied.as_ref() >= self.targets.get(&node)
     }
 

@@ -11,7 +11,7 @@ use super::{
     preflight::check_healthy,
 };
 use crate::{
-    admin::{AdminError, BlockedOn, GroupStatus, Unhealthy, VoterHealth, refused},
+    admin::{AdminError, BlockedOn, GroupStatus, RefusalCause, Unhealthy, VoterHealth, refused},
     cluster::{OPERATION_TIMEOUT, RESPONSE_TIMEOUT, membership::desired_members, upgrade::check_version},
     consensus::{NodeId, TransferError},
     group::GroupId,
@@ -28,7 +28,10 @@ impl Operations {
     /// Removes a group and its state.
     pub(super) fn remove_group(&self, group: GroupId) -> Result<(), AdminError> {
         if !group.is_named() {
-            return refused("the main group cannot be removed: to end the cluster, stop its servers");
+            return refused(
+                RefusalCause::NotPossible,
+                "the main group cannot be removed: to end the cluster, stop its servers",
+            );
         }
         self.metadata.commit_one(MetadataCommand::Groups(GroupChange::Remove(group)))?;
         // The other servers stop their replicas when they apply the change. On this server, the group must
@@ -46,16 +49,21 @@ impl Operations {
         blocked_on: &BlockedOn,
     ) -> Result<(), AdminError> {
         if !group.is_named() {
-            return refused("the main group has a replica on every server: replace the server instead");
+            return refused(
+                RefusalCause::NotPossible,
+                "the main group has a replica on every server: replace the server instead",
+            );
         }
         let placement = || self.metadata.snapshot().groups.group(group).cloned();
         let members = placement().map(|placement| placement.members).unwrap_or_default();
         block_on(check_version(&self.peers, group, &members, new))
-            .or_else(|error| refused(error.to_string()))?;
+            .or_else(|error| refused(RefusalCause::NotPossible, error.to_string()))?;
         self.metadata.commit_one(MetadataCommand::Groups(GroupChange::Replace { group, old, new }))?;
         self.wait_for(blocked_on, || match placement() {
             Some(placement) if placement.has_voter_on(new) => Ok(move_blocker(&placement)),
-            Some(_) => refused("another operation has moved the replica elsewhere meanwhile"),
+            Some(_) => {
+                refused(RefusalCause::Conflict, "another operation has moved the replica elsewhere meanwhile")
+            }
             None => self.metadata.check_reply(GroupReply::NoGroup).map(|()| None),
         })
     }
@@ -118,14 +126,12 @@ impl Operations {
             let request = PeerRequest::TransferLeader { group, to };
             let first = if self.replicas.running(group).is_some() { self.metadata.server } else { server };
             let response = match redirect.take() {
-                Some::<String>(leader) => {
-                    block_on(self.peers.pool.to(&leader).call(&request.into(), RESPONSE_TIMEOUT))
-                }
+                Some::<String>(leader) => block_on(self.peers.send_to(&leader, request, RESPONSE_TIMEOUT)),
                 None => block_on(self.peers.send(first, request, RESPONSE_TIMEOUT)),
             };
             match response.ok()? {
                 Response::Done => return Some(Ok(())),
-                Response::Failed(reason) => return Some(refused(reason)),
+                Response::Failed(reason) => return Some(refused(RefusalCause::NotPossible, reason)),
                 Response::Refused { redirect: leader, .. } => redirect = leader,
                 _ => {}
             }
@@ -136,7 +142,10 @@ impl Operations {
     /// Returns the replica that the group has on this server, or is about to get there.
     fn desired_replica(&self, group: GroupId, server: ServerId) -> Result<NodeId, AdminError> {
         if self.metadata.snapshot().members.learners().any(|learner| learner == server) {
-            return refused(format!("{server} is a read replica, which cannot lead: promote it first"));
+            return refused(
+                RefusalCause::NotPossible,
+                format!("{server} is a read replica, which cannot lead: promote it first"),
+            );
         }
         let desired = desired_members(&self.metadata.snapshot(), group);
         let desired = desired.ok_or(GroupReply::NoGroup).and_then(|desired| {
@@ -173,9 +182,12 @@ impl Operations {
         let transfer = |(group, server): &(GroupId, ServerId)| self.transfer_leader(*group, *server);
         match balance(&groups).into_iter().filter(|step| transfer(step).is_err()).count() {
             0 => Ok(()),
-            failed => refused(format!(
-                "the leadership of {failed} groups could not be transferred: check that all servers are running, then try again"
-            )),
+            failed => refused(
+                RefusalCause::Unhealthy,
+                format!(
+                    "the leadership of {failed} groups could not be transferred: check that all servers are running, then try again"
+                ),
+            ),
         }
     }
 

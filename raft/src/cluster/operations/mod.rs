@@ -17,7 +17,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use super::{MetadataStore, OPERATION_TIMEOUT, Peers, Rebuilder, Skipper};
 use crate::{
-    admin::{AdminError, BlockedOn, Operation, refused, spawn_operation},
+    admin::{AdminError, BlockedOn, Operation, RefusalCause, refused, spawn_operation},
     env::{Instant, sync::Mutex},
     health::Conditions,
     metadata::Placement,
@@ -91,7 +91,7 @@ impl Operations {
         *asked = Instant::now();
         match operation.wait(Duration::ZERO) {
             Ok(()) => Ok(()),
-            Err(AdminError::Refused(reason)) => Err(Rejection::Failed(reason)),
+            Err(AdminError::Refused { cause, message }) => Err(Rejection::OperationRefused(cause, message)),
             // On a server that has stopped, it ends in a moment. It has succeeded if it was the removal of
             // this server.
             Err(AdminError::InProgress(text)) if availability != Err(RefusalReason::NoLeader) => {
@@ -134,10 +134,10 @@ impl Operations {
             end => Some(end.map(drop)),
         };
         match self.metadata.retry(OPERATION_TIMEOUT, attempt) {
-            Err(AdminError::Aborted) if self.replicas.stop_reason().is_none() => refused(format!(
-                "the operation takes too long, but the cluster continues it: {}",
-                blocked_on.get()
-            )),
+            Err(AdminError::Aborted) if self.replicas.stop_reason().is_none() => refused(
+                RefusalCause::TooSlow,
+                format!("the operation takes too long, but the cluster continues it: {}", blocked_on.get()),
+            ),
             end => end,
         }
     }

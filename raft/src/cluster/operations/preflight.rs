@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::Operations;
 use crate::{
-    admin::{AdminError, BlockedOn, Unhealthy, VoterHealth},
+    admin::{AdminError, BlockedOn, RefusalCause, Unhealthy, VoterHealth},
     cluster::PROBE_TIMEOUT,
     group::{MAIN_NAME, METADATA_NAME, describe_group},
     metadata::{ClusterMetadata, MetadataCommand, ServerId},
@@ -15,7 +15,11 @@ use crate::{
 fn check_failed(consequence: &str, server: ServerId, problem: Unhealthy<'_>) -> AdminError {
     let remedy = if problem == Unhealthy::NoAnswer { "start" } else { "repair" };
     let reason = format!("{consequence}: first {remedy} {server}, or remove it. {server} {problem}");
-    if problem.is_fault() { AdminError::Refused(reason) } else { AdminError::InProgress(reason) }
+    if problem.is_fault() {
+        AdminError::Refused { cause: RefusalCause::Unhealthy, message: reason }
+    } else {
+        AdminError::InProgress(reason)
+    }
 }
 
 impl Operations {

@@ -7,7 +7,7 @@ use super::{
     preflight::{check_healthy, check_removal, check_replacement},
 };
 use crate::{
-    admin::{AdminError, BlockedOn, Unhealthy, VoterHealth, refused},
+    admin::{AdminError, BlockedOn, RefusalCause, Unhealthy, VoterHealth, refused},
     cluster::{OPERATION_TIMEOUT, membership::CatchUp},
     group::{MAIN_NAME, METADATA_NAME},
     health::Kind,
@@ -33,9 +33,10 @@ impl Operations {
         self.wait_for(blocked_on, || {
             let ClusterMetadata { members, groups, .. } = &*self.metadata.snapshot();
             if members.get(server).is_none_or(|member| member.state == MemberState::Leaving) {
-                return refused(format!(
-                    "{server} had joined, but another operation has removed it meanwhile"
-                ));
+                return refused(
+                    RefusalCause::Conflict,
+                    format!("{server} had joined, but another operation has removed it meanwhile"),
+                );
             }
             let converging = groups.converging().find(|(_, placement)| placement.has_voter_on(server));
             Ok(converging.and_then(|(_, placement)| move_blocker(placement)))
@@ -50,9 +51,10 @@ impl Operations {
         blocked_on: &BlockedOn,
     ) -> Result<(), AdminError> {
         if old == new {
-            return refused(format!(
-                "{old} cannot replace itself: let another server join, and name that one"
-            ));
+            return refused(
+                RefusalCause::NotPossible,
+                format!("{old} cannot replace itself: let another server join, and name that one"),
+            );
         }
         self.metadata.commit_one(MetadataCommand::Members(MemberChange::Replace { old, new }))?;
         let is_learner = !self.wait_for_join(new, blocked_on)?.is_voter();
@@ -80,12 +82,18 @@ impl Operations {
         let decommission = |voters, down| MemberChange::Decommission { node, voters, down };
         match self.remove_voter(node, decommission, blocked_on)? {
             MetadataReply::Members(MemberReply::LastVoter) => {
-                return refused(format!(
-                    "{node} is the last member of its cluster that votes: to end the cluster, stop it"
-                ));
+                return refused(
+                    RefusalCause::NotPossible,
+                    format!(
+                        "{node} is the last member of its cluster that votes: to end the cluster, stop it"
+                    ),
+                );
             }
             MetadataReply::Members(MemberReply::NotListed) => {
-                return refused(format!("{node} does not belong to the cluster"));
+                return refused(
+                    RefusalCause::UnknownServer,
+                    format!("{node} does not belong to the cluster"),
+                );
             }
             _ => {}
         }
@@ -159,7 +167,9 @@ impl Operations {
             self.metadata.commit_one(MetadataCommand::Members(MemberChange::Promote { node, generation }))?;
         }
         self.wait_for(blocked_on, || match self.member(node)? {
-            member if member.is_learner => refused(format!("another operation has demoted {node} meanwhile")),
+            member if member.is_learner => {
+                refused(RefusalCause::Conflict, format!("another operation has demoted {node} meanwhile"))
+            }
             member if member.is_voter() => Ok(None),
             _ => Ok(Some(self.describe_join(node))),
         })?;
@@ -171,14 +181,18 @@ impl Operations {
         let generation = self.wait_for_join(node, blocked_on)?.generation;
         let demote = |voters, down| MemberChange::Demote { node, generation, voters, down };
         if self.remove_voter(node, demote, blocked_on)? == MetadataReply::Members(MemberReply::LastVoter) {
-            return refused(format!(
-                "{node} is the last voter of its cluster: promote or add another server first"
-            ));
+            return refused(
+                RefusalCause::NotPossible,
+                format!("{node} is the last voter of its cluster: promote or add another server first"),
+            );
         }
         self.wait_for(blocked_on, || {
             let member = self.member(node)?;
             if !member.is_learner {
-                return refused(format!("another operation has promoted {node} meanwhile"));
+                return refused(
+                    RefusalCause::Conflict,
+                    format!("another operation has promoted {node} meanwhile"),
+                );
             }
             if member.state == MemberState::Changing {
                 return Ok(Some(format!(
@@ -204,7 +218,14 @@ impl Operations {
     fn member(&self, node: ServerId) -> Result<Member, AdminError> {
         let member = self.metadata.snapshot().members.get(node).cloned();
         let member = member.filter(|member| member.state != MemberState::Leaving);
-        member
-            .map_or_else(|| refused(format!("{node} was removed from the cluster, or is being removed")), Ok)
+        member.map_or_else(
+            || {
+                refused(
+                    RefusalCause::UnknownServer,
+                    format!("{node} was removed from the cluster, or is being removed"),
+                )
+            },
+            Ok,
+        )
     }
 }

@@ -18,6 +18,7 @@ use std::{
 pub(crate) use self::{peers::RemotePeers, rebuild::Rebuilder, source::RepairSource};
 use super::{MetadataStore, PROBE_TIMEOUT, Peers, Workers};
 use crate::{
+    client::ConnectionPool,
     consensus::{LogIndex, NodeId, StorageError},
     env::Instant,
     group::GroupId,
@@ -49,6 +50,7 @@ pub(crate) struct Repairs {
     metadata: Arc<MetadataStore>,
     replicas: Arc<Replicas>,
     peers: Arc<Peers>,
+    pool: Arc<ConnectionPool>,
     conditions: Conditions,
     repairer: Repairer,
     /// The addresses that the program has given.
@@ -65,6 +67,7 @@ impl Repairs {
         metadata: &Arc<MetadataStore>,
         replicas: &Arc<Replicas>,
         peers: &Arc<Peers>,
+        pool: &Arc<ConnectionPool>,
         conditions: &Conditions,
         repairer: Repairer,
         seeds: Vec<String>,
@@ -73,6 +76,7 @@ impl Repairs {
             metadata: Arc::clone(metadata),
             replicas: Arc::clone(replicas),
             peers: Arc::clone(peers),
+            pool: Arc::clone(pool),
             conditions: conditions.clone(),
             repairer,
             seeds,
@@ -108,7 +112,7 @@ impl Repairs {
         let mut waiting = Vec::new();
         let mut is_underway = false;
         for groups in groups.chunks(GROUPS_PER_ROUND) {
-            let peers = RemotePeers::new(&self.peers.pool, &self.metadata, &self.seeds);
+            let peers = RemotePeers::new(&self.pool, &self.metadata, &self.seeds);
             for (group, progress) in self.repairer.round(log, groups, &peers) {
                 match progress {
                     RepairState::Repaired => self.finish(group),

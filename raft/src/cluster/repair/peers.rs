@@ -42,11 +42,10 @@ impl<'a> RemotePeers<'a> {
         metadata: &'a MetadataCache,
         seeds: impl IntoIterator<Item = &'a String>,
     ) -> Self {
-        let mut known = metadata.latest_addresses();
+        let mut known = metadata.known_addresses();
         let own = known.remove(&metadata.server);
         let addresses = known.into_values().chain(seeds.into_iter().cloned());
-        let addresses =
-            addresses.filter(|address| !address.is_empty() && Some(address) != own.as_ref()).collect();
+        let addresses = addresses.filter(|address| Some(address) != own.as_ref()).collect();
         Self { pool, metadata, addresses, found: RefCell::default(), lost: RefCell::default() }
     }
 

@@ -13,7 +13,7 @@ use slog::info;
 
 use super::state_copy;
 use crate::{
-    admin::{AdminError, BlockedOn, refused, rpc},
+    admin::{AdminError, BlockedOn, RefusalCause, refused, rpc},
     cluster::{MetadataStore, OPERATION_TIMEOUT, PROBE_TIMEOUT, Peers, RESPONSE_TIMEOUT, Verifier, retry},
     consensus::LogIndex,
     env::Instant,
@@ -82,9 +82,10 @@ impl Rebuilder {
         blocked_on: &BlockedOn,
     ) -> Result<(), AdminError> {
         if server == from {
-            return refused(format!(
-                "{server} cannot be rebuilt from itself: choose a server whose state is right"
-            ));
+            return refused(
+                RefusalCause::NotPossible,
+                format!("{server} cannot be rebuilt from itself: choose a server whose state is right"),
+            );
         }
         if server == self.metadata.server {
             return self.rebuild_replica(group, from, blocked_on);
@@ -94,7 +95,7 @@ impl Rebuilder {
         self.metadata.retry(OPERATION_TIMEOUT, |_| {
             match block_on(self.peers.send(server, request.clone(), PROBE_TIMEOUT)) {
                 Ok(Response::Done) => return Some(Ok(())),
-                Ok(Response::Failed(reason)) => return Some(refused(reason)),
+                Ok(Response::OperationRefused(cause, message)) => return Some(refused(cause, message)),
                 Ok(Response::Unknown) => return Some(Err(AdminError::Aborted)),
                 Ok(Response::InProgress(text)) => {
                     blocked_on.set(text);
@@ -103,7 +104,10 @@ impl Rebuilder {
                 _ => {}
             }
             (answered.elapsed() >= RESPONSE_TIMEOUT).then(|| {
-                refused(format!("{server} does not answer, or knows no leader: start it, then try again"))
+                refused(
+                    RefusalCause::Unhealthy,
+                    format!("{server} does not answer, or knows no leader: start it, then try again"),
+                )
             })
         })
     }
@@ -118,7 +122,8 @@ impl Rebuilder {
         let server = self.metadata.server;
         let what = self.metadata.describe(group);
         let failed = |reason: &str| {
-            AdminError::Refused(format!("the replica of {what} on {server} was not rebuilt: {reason}"))
+            let message = format!("the replica of {what} on {server} was not rebuilt: {reason}");
+            AdminError::Refused { cause: RefusalCause::NotPossible, message }
         };
         let replica = if group == GroupId::METADATA { None } else { self.replicas.running(group) };
         let replica = replica.ok_or_else(|| failed("it does not run there"))?;
@@ -163,7 +168,10 @@ impl Rebuilder {
         let reader = log.reader(group).map_err(io::Error::other)?.ok_or(io::ErrorKind::NotFound)?;
         // The state must not go back.
         let at_least = stopped.node.last_applied().0.max(reader.summary().snapshot);
-        let copy = state_copy::fetch(&self.peers.connection_to(from), group, at_least, true);
+        let copy = self
+            .peers
+            .connection_to(from)
+            .and_then(|source| state_copy::fetch(&source, group, at_least, true));
         let Export { last, membership, write, .. } =
             copy.map_err(|error| io::Error::other(format!("{from} gives no copy ({error})")))?;
         log.replace_snapshot(&reader, last, membership, write, Vec::new()).map_err(io::Error::other)?;

@@ -107,7 +107,7 @@ impl Join<'_> {
             Stage::New | Stage::Member { .. } | Stage::Removed => None,
         };
         let own = InitialMember {
-            address: self.own.address.clone(),
+            address: self.own.address.clone().into(),
             dir_id: identity.dir_id,
             created_ms: identity.created_ms,
         };
@@ -153,7 +153,7 @@ impl Join<'_> {
 
     /// Exchanges states with the servers about which this one does not know enough yet.
     fn exchange_states(&mut self, bootstrap: &mut Bootstrap, wait: &mut Wait) -> Result<(), ServerError> {
-        let from = self.own.address.clone();
+        let from = self.own.address.clone().into();
         let state = bootstrap.state();
         let request = rpc::Bootstrap(from, state).into();
         let pending: Vec<_> = bootstrap.pending().cloned().collect();

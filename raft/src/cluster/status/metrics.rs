@@ -29,30 +29,23 @@ impl Reporter {
     fn collect(&self, out: &mut Encoder<'_>) {
         self.replicas.main_status().collect(out);
         self.replicas.main().session_usage().collect(out);
-        self.metadata.replica.node.collect_host(out);
+        self.replicas.collect_shared(out);
         let mut leading = 0;
         let mut following = 0;
         let mut stopped = 0;
         for replica in self.replicas.all().iter().filter(|replica| replica.group.is_named()) {
             let status = replica.node.status();
-            *match (&status.stopped, status.core.role) {
-                (Some(_), _) => &mut stopped,
-                (None, StateRole::Leader) => &mut leading,
-                (None, _) => &mut following,
-            } += 1;
+            if status.stopped.is_some() {
+                stopped += 1;
+            } else if status.core.role == StateRole::Leader {
+                leading += 1;
+            } else {
+                following += 1;
+            }
         }
         let help = "Replicas of groups on this server, by what they do; those that have stopped by themselves need an operator";
         let states = [("leading", leading), ("following", following), ("stopped", stopped)];
         out.gauges("quorate_group_replicas", help, "state", states);
-        let help = "Log entries that the replicas of groups on this server have applied";
-        out.counter(
-            "quorate_group_entries_applied",
-            help,
-            self.metadata.replica.node.group_entries_applied(),
-        );
-        let failures = &self.replicas.failures;
-        let help = "Replicas on this server, including that of the main group, that no longer apply commands because their states have failed";
-        out.gauge("quorate_groups_failed", help, failures.halted().len() as u64);
         let converging = self.metadata.snapshot().groups.converging().count();
         let help = "Groups of the cluster whose replicas are being moved, added or removed";
         out.gauge("quorate_groups_converging", help, converging as u64);

@@ -20,10 +20,11 @@ use super::{
 use crate::{
     NodeId,
     admin::{ClusterStatus, GroupStatus, Quorum, ReplicaStatus, ServerStatus},
+    consensus::LogIndex,
     env::{self, Instant, sync::Mutex},
     group::{GroupId, MAIN_NAME, METADATA_NAME, server_of},
     health::{Conditions, Kind},
-    metadata::{Member, MemberState, Placement, ServerId, known_address},
+    metadata::{Member, MemberState, Placement, ServerId},
     node::NodeStatus,
     protocol::ReplicaProgress,
     replica::{Replica, Replicas},
@@ -118,7 +119,7 @@ impl Reporter {
         ServerStatus {
             cluster: self.metadata.initial_members.cluster(),
             id: self.metadata.server.node_id(),
-            address: self.metadata.address_of(self.metadata.server).and_then(known_address),
+            address: self.metadata.address_of(self.metadata.server),
             library_version: env!("CARGO_PKG_VERSION").to_owned(),
             clock_ms: env::unix_millis(),
             uptime_ms: millis(self.started.elapsed()),
@@ -132,10 +133,9 @@ impl Reporter {
             totals: main.node.totals(),
             conditions: self.conditions.list(),
             differences: self.verifier.differences(),
-            replicas_without_digest: self.replicas.digests.without_digest(),
+            replicas_without_digest: self.verifier.replicas_without_digest(),
             failures: self
                 .replicas
-                .failures
                 .halted()
                 .into_values()
                 .take(FAILURES_MAX)
@@ -163,18 +163,18 @@ impl Reporter {
         ReplicaStatus {
             server: self.metadata.server.node_id(),
             role: node.role_of(core.id),
-            term: core.hard_state.term.0,
+            term: core.hard_state.term,
             leader: core.leader.map(server_of),
             is_quiesced: node.is_quiesced,
             state_version: replica.state_version(),
             known_state_version: replica.known_version(),
-            last: core.last_index.0,
-            committed: core.hard_state.commit.0,
-            applied: node.applied(),
+            last: core.last_index,
+            committed: core.hard_state.commit,
+            applied: LogIndex(node.applied()),
             members,
             failure: node.failure.as_deref().cloned(),
             // These are read after `applied`, so that none is missing up to there.
-            digests: self.replicas.digests.of(replica.group),
+            digests: self.verifier.digests_of(replica.group),
             equal_at: self.verifier.equal_at(replica.group),
         }
     }
@@ -249,7 +249,7 @@ impl Reporter {
         };
         let voters = &main.core.membership.voters;
         add(GroupId::MAIN, MAIN_NAME, voters.incoming.nodes(), voters.outgoing.nodes());
-        let voters = self.metadata.replica.node.status().core.membership.voters;
+        let voters = self.metadata.status().core.membership.voters;
         add(GroupId::METADATA, METADATA_NAME, voters.incoming.nodes(), voters.outgoing.nodes());
         for (group, placement) in self.metadata.snapshot().groups.named() {
             // Only a group that is moving has other voters than its placement. A replica without a leader may

@@ -271,12 +271,11 @@ impl Check<'_> {
     /// Checks that reads in the background end. They do not hold up a replica, so nothing else shows that
     /// they hang.
     fn background_reads(&mut self, timer: &mut StallTimer) {
-        let threads = &self.watchdog.replicas.read_threads;
-        if let Some(lasted) = timer.observe(threads.progress(), self.time) {
+        let (progress, count) = self.watchdog.replicas.background_reads();
+        if let Some(lasted) = timer.observe(progress, self.time) {
             let message = format!(
-                "no read in the background has ended for {lasted:.0?}, and {} are in progress: unless they are meant to \
-                 take this long, look for an endless loop, a lock or a slow disk. Only a restart ends a read that hangs",
-                threads.tasks()
+                "no read in the background has ended for {lasted:.0?}, and {count} are in progress: unless they are meant to \
+                 take this long, look for an endless loop, a lock or a slow disk. Only a restart ends a read that hangs"
             );
             self.found.push((self.watchdog.conditions.clone(), Kind::ReadStalled, message));
         }
@@ -306,7 +305,7 @@ impl Check<'_> {
             let message = format!("a comparison has found that {difference}: {ADVICE}");
             self.add(&difference.group, Kind::ReplicasDiffer, message);
         }
-        let leads = self.watchdog.metadata.replica.leads();
+        let leads = self.watchdog.metadata.leads();
         let metadata = self.watchdog.metadata.snapshot();
         let mut leaving = metadata.members.in_state(MemberState::Leaving);
         if leads

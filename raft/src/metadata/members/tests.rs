@@ -59,7 +59,7 @@ fn a_server_that_has_moved_keeps_its_id_and_removes_no_other_one() {
             MemberReply::Registered { node: ServerId(2) }
         );
     }
-    assert_eq!(table.get(ServerId(3)).unwrap().address, "", "it has moved too");
+    assert_eq!(table.get(ServerId(3)).unwrap().address, OptionalAddress::NONE, "it has moved too");
     assert_eq!(table.voters(), [1, 2, 3].map(ServerId).into());
 }
 

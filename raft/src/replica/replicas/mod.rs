@@ -22,11 +22,12 @@ use crate::{
     health::Conditions,
     log::DiskLog,
     metadata::ServerId,
+    metrics::Encoder,
     node::{
-        Completion, Host, NodeStatus, Outcome, StartError, StateError, StopReason, Ticket,
+        Completion, Failure, Host, NodeStatus, Outcome, StartError, StateError, StopReason, Ticket,
         internals::check_settings,
     },
-    protocol::Topology,
+    protocol::{Topology, VersionSupport},
     state::StateDirs,
     tcp::TcpTransport,
     transport::Transport as _,
@@ -46,9 +47,9 @@ pub(crate) struct Runtime {
 pub(crate) struct Replicas {
     /// Says which replicas must run.
     pub(crate) metadata: Arc<MetadataCache>,
-    pub(crate) versions: Arc<Versions>,
-    pub(crate) digests: Arc<Digests>,
-    pub(crate) failures: Arc<Failures>,
+    versions: Arc<Versions>,
+    digests: Arc<Digests>,
+    failures: Arc<Failures>,
     /// The groups that the program has started, the main group, and that of the metadata.
     slots: RwLock<BTreeMap<GroupId, Arc<ReplicaSlot>>>,
     main: Arc<ReplicaSlot>,
@@ -58,7 +59,7 @@ pub(crate) struct Replicas {
     transport: Option<TcpTransport>,
     states: StateDirs,
     /// The threads for reads in the background.
-    pub(crate) read_threads: Arc<BlockingPool>,
+    read_threads: Arc<BlockingPool>,
     /// The threads that start and stop replicas.
     threads: Arc<BlockingPool>,
     conditions: Conditions,
@@ -100,6 +101,67 @@ impl Replicas {
             threads: BlockingPool::elastic("quorate-replicas".to_owned(), 1),
             conditions: conditions.clone(),
         })
+    }
+
+    /// Returns the versions of the states, for the constructor of a controller.
+    pub(crate) fn versions(&self) -> Arc<Versions> {
+        Arc::clone(&self.versions)
+    }
+
+    /// Returns the digests of the states, for the constructor of a controller.
+    pub(crate) fn digests(&self) -> Arc<Digests> {
+        Arc::clone(&self.digests)
+    }
+
+    /// Returns the failures of the states, for the constructor of a controller.
+    pub(crate) fn failures(&self) -> Arc<Failures> {
+        Arc::clone(&self.failures)
+    }
+
+    /// Returns the version at which the group's replica on this server applies commands.
+    pub(crate) fn state_version(&self, group: GroupId) -> u32 {
+        self.versions.active(group)
+    }
+
+    /// Returns why the group's replica on this server is halted, if it is.
+    pub(crate) fn failure_of(&self, group: GroupId) -> Option<Arc<Failure>> {
+        self.failures.of(group)
+    }
+
+    /// Returns the groups whose replicas on this server are halted, and why.
+    pub(crate) fn halted(&self) -> BTreeMap<GroupId, Arc<Failure>> {
+        self.failures.halted()
+    }
+
+    pub(crate) fn version_support(&self, groups: &[GroupId]) -> Vec<VersionSupport> {
+        self.versions.support(groups)
+    }
+
+    /// Returns a number that changes when a read in the background ends, if any are in progress, and how many
+    /// are.
+    pub(crate) fn background_reads(&self) -> (Option<u64>, usize) {
+        (self.read_threads.progress(), self.read_threads.tasks())
+    }
+
+    /// Writes the file of skipped commands again if it is damaged. Returns the problem if that fails.
+    pub(crate) fn repair_skips(&self) -> Option<String> {
+        self.failures.skips.file.repair(self.conditions.logger())
+    }
+
+    /// Forgets which commands the replicas of removed groups were applying.
+    pub(crate) fn forget_removed_groups(&self) {
+        let groups = &self.metadata.snapshot().groups;
+        self.failures.applying.forget(|group| groups.was_removed(group));
+    }
+
+    /// Adds the metrics that all replicas share.
+    pub(crate) fn collect_shared(&self, out: &mut Encoder<'_>) {
+        let node = &self.main().node;
+        node.collect_host(out);
+        let help = "Log entries that the replicas of groups on this server have applied";
+        out.counter("quorate_group_entries_applied", help, node.group_entries_applied());
+        let help = "Replicas on this server, including that of the main group, that no longer apply commands because their states have failed";
+        out.gauge("quorate_groups_failed", help, self.halted().len() as u64);
     }
 
     /// Returns the settings of the main group.

@@ -10,6 +10,7 @@ use crate::{
     group::GroupId,
     log::OpenError,
     node::{StartError, StateError},
+    overrides::Supervision,
     replica::{
         GroupConfig, Replica, ReplicaSlot,
         failure::ApplyGuard,
@@ -98,7 +99,7 @@ impl Replicas {
             is_digest_due: false,
             _alive: alive,
         });
-        let GroupConfig { mut raft, node: options } = slot.config.clone();
+        let GroupConfig { mut raft, node: mut options } = slot.config.clone();
         if let Some(limits) = options.overrides.session_limits {
             machine.sessions.set_limits(limits);
         }
@@ -108,7 +109,10 @@ impl Replicas {
         raft.forward_proposals = true;
         // The status of the main group is that of the server, so it must notice at once when a member is
         // silent.
-        let host = if group == GroupId::MAIN { &host.without_quiescence() } else { host };
+        let is_main = group == GroupId::MAIN;
+        let host = if is_main { &host.without_quiescence() } else { host };
+        options.overrides.supervision =
+            if is_main { Supervision::Server } else { Supervision::ServerWithMembers };
         let session_usage = Arc::clone(&machine.session_usage);
         let node = match &self.transport {
             Some(tcp) => {

@@ -15,7 +15,7 @@ fn connections(options: &TcpOptions) -> (Connection, Connection) {
     let incoming = Socket::new(listener.accept().unwrap().0);
     thread::scope(|scope| {
         let responder = scope.spawn(|| Connection::respond(options, incoming).unwrap());
-        (Connection::initiate(options, outgoing, 7, NodeId(2)).unwrap(), responder.join().unwrap())
+        (Connection::initiate(options, outgoing, Some((7, NodeId(2)))).unwrap(), responder.join().unwrap())
     })
 }
 

@@ -43,7 +43,8 @@ fn dial(
             break (socket, open);
         }
     };
-    let mut connection = Connection::initiate(&shared.options, socket, shared.identity.cluster, peer.id)?;
+    let mut connection =
+        Connection::initiate(&shared.options, socket, Some((shared.identity.cluster, peer.id)))?;
     let limits = handshake::initiate(shared, &mut connection, peer.id, purpose)?;
     Ok((connection, limits, open))
 }

@@ -28,9 +28,9 @@ impl TlsCodec {
     pub(crate) fn initiate(
         tls: &Tls,
         socket: &mut SocketWithDeadline,
-        cluster: u64,
-        peer: NodeId,
+        expected: Option<(u64, NodeId)>,
     ) -> io::Result<Self> {
+        let (cluster, peer) = expected.unwrap_or_default();
         let name = if tls.names_nodes { Tls::name(cluster, peer) } else { Tls::SERVER.to_owned() };
         let name = ServerName::try_from(name).map_err(io::Error::other)?;
         let used = tls.certificates.current();

@@ -130,10 +130,7 @@ fn a_snapshot_that_is_still_being_made_is_asked_for_again() {
     is_made.store(true, Ordering::Relaxed);
     node.tick();
     assert_eq!(sent_to_the_third(&mut node, &mut disk), ["heartbeat"]);
-    node.step(from(
-        3,
-        Message::HeartbeatResponse { echo: quorate::consensus::Bytes::new(), applied: LogIndex::ZERO },
-    ))
-    .unwrap();
+    node.step(from(3, Message::HeartbeatResponse { echo: quorate::consensus::Bytes::new(), applied: None }))
+        .unwrap();
     assert_eq!(sent_to_the_third(&mut node, &mut disk), ["snapshot_request"]);
 }

@@ -26,7 +26,7 @@ fn status_covers_all_servers_given_one_address_even_if_one_is_down() {
         );
         let own = &status.servers[&NodeId(1)];
         // The servers have commands of their own.
-        assert!(own.totals.commands >= 1 && own.totals.command_times.count() >= 1 && own.main.applied > 0);
+        assert!(own.totals.commands >= 1 && own.totals.command_times.count() >= 1 && own.main.applied.0 > 0);
 
         third.stop().unwrap();
         let is_missed = |status: &ClusterStatus| {
@@ -133,7 +133,7 @@ fn admin_says_at_once_why_no_server_can_help() {
         }
         let AdminError::Unreachable(text) = error_of(admin(&addresses[1..])) else { panic!("it is reached") };
         assert_eq!(text.matches("nobody answers there").count(), 2, "{text}");
-        assert!(matches!(admin(&addresses).remove("n1").wait(TIMEOUT), Err(AdminError::Refused(_))));
+        assert!(matches!(admin(&addresses).remove("n1").wait(TIMEOUT), Err(AdminError::Refused { .. })));
     });
 }
 

@@ -2,7 +2,7 @@
 
 use quorate::{
     Group, GroupId, LeadershipChange, NodeId, Server,
-    admin::AdminError,
+    admin::{AdminError, RefusalCause},
     client::CallError,
     consensus::Membership,
     log::{DiskLog, DiskOptions},
@@ -97,7 +97,13 @@ fn a_recreated_group_has_nothing_of_the_removed_one() {
             old[1].call(add("a")) == Err(CallError::GroupRemoved)
         });
         assert_eq!(old[0].call(add("a")), Err(CallError::GroupRemoved));
-        assert_eq!(remove(), Err(AdminError::Refused("there is no group orders".to_owned())));
+        assert_eq!(
+            remove(),
+            Err(AdminError::Refused {
+                cause: RefusalCause::UnknownGroup,
+                message: "there is no group orders".to_owned()
+            })
+        );
         let new = start_group(&servers[..2], "orders");
         assert_ne!(new[0].id(), old[0].id());
         assert_eq!(new[0].call(add("a")).unwrap(), 1);

@@ -11,7 +11,7 @@ fn cluster_of(priorities: [u32; 3]) -> [Server<Words>; 3] {
 }
 
 fn term(server: &Server<Words>) -> u64 {
-    server.server_status().main.term
+    server.server_status().main.term.0
 }
 
 #[test]

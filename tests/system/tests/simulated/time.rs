@@ -178,7 +178,7 @@ fn an_idle_group_writes_ever_fewer_entries() {
         };
         let (before, after) = (last_index_after(6, 100), last_index_after(60, 10));
         // The pauses grow by a tenth, so at most seven timestamps are written while the idle time doubles.
-        assert!((10..=14).contains(&(after - before)), "{} entries in ten minutes", after - before);
+        assert!((10..=14).contains(&(after.0 - before.0)), "{} entries in ten minutes", after.0 - before.0);
     });
 }
 

@@ -48,7 +48,7 @@ impl Raft {
         self.role.as_leader().ok_or(ReadError::NoLeader)?;
         self.check_read_limit()?;
         let id = self.reads.next_id();
-        self.begin_read(SentRead { reader: Reader::Stateless(id), follows: false, since: self.now });
+        self.begin_read(SentRead { reader: Reader::Verification(id), follows: false, since: self.now });
         Ok(id)
     }
 
@@ -161,10 +161,7 @@ impl Raft {
         self.reads.tick(now, timeout);
         let Role::Leader(leader) = &mut self.role else { return };
         while let Some(asked) = leader.reads.take_overdue(now, timeout) {
-            // If another node has asked, it gives the read up by itself.
-            if let Reader::Here(id) | Reader::Stateless(id) = asked.reader {
-                self.reads.lose([id]);
-            }
+            self.reads.lose(&asked.reader);
         }
     }
 
@@ -205,7 +202,7 @@ impl Raft {
             debug_assert!(index <= committed, "a read sees entry {index}, and only {committed} is committed");
             match asked.reader {
                 Reader::Here(id) => self.reads.confirm(id, index, self.log.applying()),
-                Reader::Stateless(id) => self.reads.confirm(id, LogIndex::ZERO, self.log.applying()),
+                Reader::Verification(id) => self.reads.end_verification(id, true),
                 Reader::At(node, token) => self.send(node, Message::ReadIndexResponse { token, index }),
             }
         }

@@ -5,7 +5,7 @@ use alloc::{collections::VecDeque, vec::Vec};
 use bytes::Bytes;
 
 use crate::{
-    ready::{Read, ReadId, ReadOutcome},
+    ready::{Read, ReadId, ReadOutcome, Ready, Verification},
     types::{LogIndex, NodeId, Tick},
 };
 
@@ -46,7 +46,7 @@ pub(crate) struct WaitingRead {
 pub(crate) enum Reader {
     Here(ReadId),
     /// A client of this node that only asks whether the node still leads.
-    Stateless(ReadId),
+    Verification(ReadId),
     At(NodeId, Bytes),
 }
 
@@ -184,13 +184,9 @@ impl LeaderReads {
         if self.round == 0 { Bytes::new() } else { Bytes::copy_from_slice(&self.round.to_be_bytes()) }
     }
 
-    /// The reads of this node's own clients that are in progress.
-    pub(crate) fn local_ids(&self) -> impl Iterator<Item = ReadId> {
-        let asked = self.waiting.iter().map(|read| &read.asked).chain(&self.early);
-        asked.filter_map(|asked| match &asked.reader {
-            Reader::Here(id) | Reader::Stateless(id) => Some(*id),
-            Reader::At(..) => None,
-        })
+    /// The readers of all reads that are in progress.
+    pub(crate) fn readers(&self) -> impl Iterator<Item = &Reader> {
+        self.waiting.iter().map(|read| &read.asked).chain(&self.early).map(|asked| &asked.reader)
     }
 }
 
@@ -204,6 +200,7 @@ pub(crate) struct PendingReads {
     /// entry.
     confirmed: VecDeque<(LogIndex, ReadId)>,
     ended: Vec<Read>,
+    verifications: Vec<Verification>,
 }
 
 /// A read for which the leader was asked.
@@ -270,16 +267,27 @@ impl PendingReads {
         count > 0
     }
 
-    pub(crate) fn lose(&mut self, ids: impl IntoIterator<Item = ReadId>) {
-        self.ended.extend(ids.into_iter().map(|id| Read { id, outcome: ReadOutcome::Lost }));
+    pub(crate) fn end_verification(&mut self, id: ReadId, is_confirmed: bool) {
+        self.verifications.push(Verification { id, is_confirmed });
+    }
+
+    /// Gives up a read for which this node was asked as the leader.
+    pub(crate) fn lose(&mut self, reader: &Reader) {
+        match *reader {
+            Reader::Here(id) => self.ended.push(Read { id, outcome: ReadOutcome::Lost }),
+            Reader::Verification(id) => self.end_verification(id, false),
+            // The other node gives the read up by itself.
+            Reader::At(..) => {}
+        }
     }
 
     /// The leader or the term has changed, so there will be no answer, and the entries that reads wait for
     /// may never come.
     pub(crate) fn lose_all(&mut self) {
         self.lose_asked_if(|_| true);
-        let confirmed = core::mem::take(&mut self.confirmed);
-        self.lose(confirmed.into_iter().map(|(_, id)| id));
+        for (_, id) in core::mem::take(&mut self.confirmed) {
+            self.ended.push(Read { id, outcome: ReadOutcome::Lost });
+        }
     }
 
     pub(crate) fn tick(&mut self, now: Tick, timeout: u32) {
@@ -298,11 +306,12 @@ impl PendingReads {
 
     #[inline]
     pub(crate) fn has_ended(&self) -> bool {
-        !self.ended.is_empty()
+        !self.ended.is_empty() || !self.verifications.is_empty()
     }
 
-    pub(crate) fn take_ended(&mut self, ended: &mut Vec<Read>) {
-        ended.append(&mut self.ended);
+    pub(crate) fn take_ended(&mut self, ready: &mut Ready) {
+        ready.reads.append(&mut self.ended);
+        ready.verifications.append(&mut self.verifications);
     }
 }
 

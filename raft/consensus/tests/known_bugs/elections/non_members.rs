@@ -26,7 +26,7 @@ fn j31_term_near_the_maximum_does_not_stop_elections() {
         for message in [
             heartbeat(),
             vote_request(None),
-            Message::HeartbeatResponse { echo: Bytes::new(), applied: LogIndex::ZERO },
+            Message::HeartbeatResponse { echo: Bytes::new(), applied: None },
         ] {
             cluster.step(envelope(99, id, HUGE, message));
         }

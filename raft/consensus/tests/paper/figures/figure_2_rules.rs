@@ -26,7 +26,7 @@ fn newer_term_turns_every_role_into_a_follower() {
         accepted(0),
         Message::AppendRejected { rejected: LogIndex(1), hint: EntryId::ZERO },
         heartbeat(0),
-        Message::HeartbeatResponse { echo: quorate_consensus::Bytes::new(), applied: LogIndex::ZERO },
+        Message::HeartbeatResponse { echo: quorate_consensus::Bytes::new(), applied: None },
         Message::PreVoteResponse { granted: false, committed: None },
     ];
     for message in messages {

@@ -197,14 +197,18 @@ impl Compaction {
 
     /// Makes the next snapshot due at once.
     pub(crate) fn force_snapshot(&mut self) {
-        self.is_urgent |= self.is_enabled();
+        if self.is_enabled() {
+            self.is_urgent = true;
+        }
     }
 
     /// Has the entries up to `last` removed from the log with the next snapshot, even if followers lack them.
     /// That is due at once unless the stored one contains them, even if the node makes none otherwise.
     pub(crate) fn discard_through(&mut self, last: LogIndex) {
         self.discarded = self.discarded.max(last);
-        self.is_urgent |= self.snapshot_index < last;
+        if self.snapshot_index < last {
+            self.is_urgent = true;
+        }
     }
 
     /// Returns how many entries stay in the log before the latest snapshot, which ends at `last`: the usual
@@ -269,10 +273,10 @@ impl Compaction {
         WriteJob::Compact { snapshot: Box::new(snapshot), keep, retention_bytes }
     }
 
-    /// Lets no other snapshot begin until [`on_ended`](Self::on_ended). Returns `false` if one is in
-    /// progress.
-    pub(crate) fn reserve(&mut self) -> bool {
-        !std::mem::replace(&mut self.is_in_progress, true)
+    /// Lets no other snapshot begin until [`on_ended`](Self::on_ended).
+    pub(crate) fn on_begun(&mut self) {
+        debug_assert!(!self.is_in_progress, "one snapshot is made at a time");
+        self.is_in_progress = true;
     }
 
     /// Returns whether a snapshot is being made or installed.
@@ -308,8 +312,14 @@ impl Compaction {
         if self.is_in_progress {
             self.snapshot_time += tick;
         }
-        self.retry_in = self.retry_in.map(|ticks| ticks.saturating_sub(1));
-        self.is_urgent |= self.retry_in.take_if(|ticks| *ticks == 0).is_some();
+        match self.retry_in {
+            Some(0 | 1) => {
+                self.retry_in = None;
+                self.is_urgent = true;
+            }
+            Some(ticks) => self.retry_in = Some(ticks - 1),
+            None => {}
+        }
     }
 
     /// Returns whether a snapshot up to `last` is newer than the stored one. A snapshot from the leader may

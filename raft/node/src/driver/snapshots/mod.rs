@@ -14,7 +14,8 @@ use self::{compaction::Compaction, streaming::StreamedSnapshots};
 use super::{context::Context, dispatch::Dispatch, writes::Writes};
 use crate::{
     applier::{ApplyJob, ApplyReport},
-    consensus::{LogIndex, RawNode, Snapshot, StorageError},
+    consensus::{LogIndex, RawNode, Snapshot, SnapshotSaver, StorageError},
+    env::sync::Mutex,
     health::{Kind, event, raise},
     request::{
         outcome::{Outcome, RefusalReason},
@@ -28,17 +29,26 @@ const SLOW_COPY: Duration = Duration::from_millis(250);
 
 pub(crate) struct Snapshots {
     pub(crate) compaction: Compaction,
-    pub(super) saver: SharedSaver,
+    saver: SharedSaver,
     pub(super) copies: StreamedSnapshots,
     /// The snapshot that another thread must write next.
     pub(crate) task: Option<Box<SnapshotTask>>,
     /// Whether the node has warned of a [slow copy](SLOW_COPY).
-    pub(super) has_warned: bool,
+    has_warned: bool,
     /// The clients that have asked for a snapshot, each with the entry that it must contain.
     pub(crate) requests: Vec<(LogIndex, Completion<LogIndex>)>,
 }
 
 impl Snapshots {
+    pub(super) fn new(
+        compaction: Compaction,
+        saver: Box<dyn SnapshotSaver>,
+        copies: StreamedSnapshots,
+    ) -> Self {
+        let saver = Arc::new(Mutex::new(saver));
+        Self { compaction, saver, copies, task: None, has_warned: false, requests: Vec::new() }
+    }
+
     /// Handles a snapshot from the leader that is about to be written.
     pub(crate) fn on_received(&mut self, snapshot: &Snapshot, context: &Context) {
         self.compaction.on_snapshot_from_leader(snapshot.last.index);
@@ -59,7 +69,9 @@ impl Snapshots {
             return;
         }
         self.complete_requests();
-        self.compaction.is_urgent |= !self.requests.is_empty();
+        if !self.requests.is_empty() {
+            self.compaction.is_urgent = true;
+        }
         // Changes of membership are applied when their entries are given to the applier. So this is the
         // membership as of entry `last`.
         let last = dispatch.last;
@@ -68,7 +80,8 @@ impl Snapshots {
         let saver = if self.compaction.take_due(last.index, dispatch.applied) {
             debug!(logger, "the log has grown enough -> make a snapshot"; "last" => %last);
             Some(Arc::clone(&self.saver))
-        } else if self.copies.take_wanted() && self.compaction.reserve() {
+        } else if self.copies.take_wanted() {
+            self.compaction.on_begun();
             debug!(logger, "a follower needs a snapshot, and the storage has none -> copy the state"; "last" => %last);
             None
         } else {
@@ -123,7 +136,8 @@ impl Snapshots {
         &mut self,
         made: SnapshotMade,
         raw: &RawNode,
-        (writes, dispatch): (&mut Writes, &Dispatch),
+        writes: &mut Writes,
+        dispatch: &Dispatch,
         context: &mut Context,
     ) {
         let snapshot = match made.result {
@@ -139,10 +153,8 @@ impl Snapshots {
         }
         if !self.compaction.is_newer(last.index) {
             self.compaction.on_ended();
-            return debug!(
-                context.logger(),
-                "the leader's snapshot is newer than snapshot {last} -> drop it"
-            );
+            debug!(context.logger(), "the leader's snapshot is newer than snapshot {last} -> drop it");
+            return;
         }
         self.compaction.snapshot_bytes = bytes;
         let followers = raw.status().progress;

@@ -28,9 +28,10 @@ pub(crate) struct StreamedSnapshots(Arc<Mutex<StreamState>>);
 #[derive(Default)]
 struct StreamState {
     is_wanted: bool,
-    /// The snapshot for the next follower that needs one, and its age in ticks. Boxed, because most nodes
-    /// never have one.
-    ready: Option<Box<(Snapshot, u32)>>,
+    /// The snapshot for the next follower that needs one. Boxed, because most nodes never have one.
+    ready: Option<Box<Snapshot>>,
+    /// The number of ticks since that was made.
+    age_ticks: u32,
 }
 
 impl StreamedSnapshots {
@@ -41,25 +42,29 @@ impl StreamedSnapshots {
 
     pub(crate) fn put(&self, snapshot: Snapshot) {
         // Reset `is_wanted`, because the snapshot may have been asked for again while it was being made.
-        *self.0.lock() = StreamState { is_wanted: false, ready: Some(Box::new((snapshot, 0))) };
+        *self.0.lock() = StreamState { is_wanted: false, ready: Some(Box::new(snapshot)), age_ticks: 0 };
     }
 
     pub(crate) fn on_tick(&self) {
         let mut state = self.0.lock();
-        if let Some(ready) = &mut state.ready {
-            ready.1 += 1;
+        state.age_ticks = state.age_ticks.saturating_add(1);
+        if state.age_ticks > TIMEOUT_TICKS {
+            state.ready = None;
         }
-        state.ready.take_if(|ready| ready.1 > TIMEOUT_TICKS);
     }
 
     /// Takes the copy that replaces the stored snapshot up to `replaced`, for a log that begins at `first`.
     fn fetch(&self, replaced: LogIndex, first: LogIndex) -> Result<Snapshot, StorageError> {
         let mut state = self.0.lock();
-        let ready = state.ready.take().map(|ready| ready.0);
         // The log must contain the entries after the snapshot.
-        let ready = ready.filter(|ready| ready.last.index >= replaced && ready.last.index.next() >= first);
-        state.is_wanted |= ready.is_none();
-        ready.ok_or(StorageError::SnapshotTemporarilyUnavailable)
+        if let Some(ready) = state.ready.take()
+            && ready.last.index >= replaced
+            && ready.last.index.next() >= first
+        {
+            return Ok(*ready);
+        }
+        state.is_wanted = true;
+        Err(StorageError::SnapshotTemporarilyUnavailable)
     }
 }
 
@@ -84,7 +89,21 @@ pub(crate) struct StorageReads {
     pub(crate) fetcher: OnceLock<Arc<Fetcher>>,
 }
 
-impl<S> StreamingStorage<S> {
+impl<S: Storage> StreamingStorage<S> {
+    /// Returns the stored snapshot, and whether it is a checkpoint marker.
+    fn stored_snapshot(&self) -> Result<(Option<Snapshot>, bool), StorageError> {
+        let Some(stored) = self.storage.snapshot()? else { return Ok((None, false)) };
+        match checkpoint_index(&stored) {
+            Ok(checkpoint) => Ok((Some(stored), checkpoint.is_some())),
+            Err(error) => {
+                // This read may be the one that has found damage, which the storage then reports.
+                self.storage.snapshot()?;
+                Err(error.into())
+            }
+        }
+    }
+
+    /// Makes a read, and records a fatal error.
     fn checked<T>(&self, read: impl FnOnce() -> Result<T, StorageError>) -> Result<T, StorageError> {
         let result = Component::Storage.call(read);
         let cause = match &result {
@@ -130,16 +149,7 @@ impl<S: Storage> Storage for StreamingStorage<S> {
     }
 
     fn snapshot(&self) -> Result<Option<Snapshot>, StorageError> {
-        let read = || {
-            self.storage.snapshot().and_then(|stored| {
-                match stored.as_ref().map_or(Ok(None), checkpoint_index) {
-                    Ok(checkpoint) => Ok((stored, checkpoint.is_some())),
-                    // This read may be the one that has found the damage.
-                    Err(error) => self.storage.snapshot().and(Err(error.into())),
-                }
-            })
-        };
-        let replaced = match Component::Storage.call(read) {
+        let replaced = match Component::Storage.call(|| self.stored_snapshot()) {
             Ok((Some(stored), is_marker)) if is_marker || Some(stored.last.index) == self.superseded => {
                 stored.last.index
             }

@@ -136,7 +136,7 @@ fn i1_command_being_applied_is_answered_after_the_leader_steps_down() {
     cluster.node(1).raw.step_down();
     let mut query = cluster.query(1);
     for _ in 0..200 {
-        cluster.node(1).tick(None);
+        cluster.node(1).tick();
         cluster.nodes[0].write(&mut Outgoing::default());
     }
     assert_eq!(command.try_take(), None, "the command still waits for a leader");

@@ -180,7 +180,7 @@ fn j19_slow_restore_under_steady_writes() {
     let (mut snapshots_sent, mut cuts) = (0, 0);
     for _ in 0..ticks {
         cluster.propose(1, "x").on_done(drop);
-        cluster.nodes.iter_mut().for_each(|node| node.driver.tick(None));
+        cluster.nodes.iter_mut().for_each(|node| node.driver.tick());
         let carried = cluster.settle();
         let is_snapshot = |message: &&Envelope| matches!(message.message, Message::SnapshotRequest { .. });
         snapshots_sent += carried.iter().filter(is_snapshot).count();

@@ -10,7 +10,7 @@ use crate::Export;
 impl Cluster {
     fn export(&mut self, id: usize) -> Ticket<Export> {
         let ((waiter, ticket), driver) = (one(), self.node(id));
-        let read = Read { query: None, consistency: Consistency::Linearizable, waiter };
+        let read = Read { kind: ReadKind::Export, consistency: Consistency::Linearizable, waiter };
         driver.reads.admit(read, driver.raw.leader(), &mut driver.context);
         ticket
     }

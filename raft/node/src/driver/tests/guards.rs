@@ -21,7 +21,10 @@ impl Timed {
 
     fn tick(&mut self) {
         self.now += options().tick;
-        self.cluster.nodes.iter_mut().for_each(|node| node.driver.tick(Some(self.now)));
+        for Member { driver, .. } in &mut self.cluster.nodes {
+            driver.guards.renew(&mut driver.raw, driver.context.now(), self.now);
+            driver.tick();
+        }
         self.cluster.settle();
     }
 

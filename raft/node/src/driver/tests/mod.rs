@@ -10,7 +10,11 @@ use bytes::Bytes;
 use crossbeam_channel::unbounded;
 use slog::{Discard, Logger, o};
 
-use super::{proposals::Proposal, reads::Read, *};
+use super::{
+    proposals::Proposal,
+    reads::{Read, ReadKind},
+    *,
+};
 use crate::snapshotter::SnapshotTask;
 use crate::{
     Completion, Consistency, Outcome, RefusalReason, StopReason, Ticket, UnknownReason,
@@ -75,14 +79,27 @@ impl Driver {
 
     fn run(&mut self, outgoing: &mut Outgoing) {
         self.propose();
-        self.reads.ask(&mut self.raw);
-        self.handle_ready().unwrap();
-        self.membership.settle(&self.raw, self.dispatch.applied, self.writes.persisted);
+        self.ask_for_read_index();
+        self.handle_ready();
+        self.complete_membership_changes();
         outgoing.append(&mut self.outbox);
     }
 
+    pub(crate) fn handle_ready(&mut self) {
+        self.check_storage().unwrap();
+        if self.raw.has_ready() {
+            let mut ready = self.raw.ready().unwrap();
+            self.queue_messages(&mut ready.messages);
+            self.record_outcomes(&mut ready);
+            self.pass_to_applier(&mut ready);
+            self.pass_to_writer(&mut ready);
+            self.advance(&ready);
+        }
+        self.release_waiting_work(false);
+    }
+
     fn receive(&mut self, envelope: Envelope) {
-        self.step(envelope, Default::default).unwrap();
+        self.step(envelope, &crate::clock::SystemClock::new()).unwrap();
     }
 
     fn admit(&mut self, commands: &[&str], term: Option<Term>, waiter: Waiter) {
@@ -99,7 +116,7 @@ impl Driver {
 
     fn query(&mut self, consistency: Consistency) -> Ticket<Vec<String>> {
         let (waiter, ticket) = one();
-        let read = Read { query: Some(Box::new(())), consistency, waiter };
+        let read = Read { kind: ReadKind::Query(Box::new(())), consistency, waiter };
         self.reads.admit(read, self.raw.leader(), &mut self.context);
         ticket
     }
@@ -108,10 +125,6 @@ impl Driver {
         let (completion, ticket) = Completion::ticket();
         self.transfers.request(NodeId(to), completion, &mut self.raw, &self.context);
         ticket
-    }
-
-    fn begin_stop(&mut self) {
-        self.transfers.begin_stop(&mut self.raw, &self.contacts, &self.context);
     }
 
     fn take_write_jobs(&mut self) -> Vec<WriteJob> {
@@ -128,7 +141,7 @@ impl Driver {
 
     fn make_snapshot(&mut self, task: SnapshotTask) {
         let made = task.run(Arc::default()).unwrap();
-        self.snapshots.on_made(made, &self.raw, (&mut self.writes, &self.dispatch), &mut self.context);
+        self.on_snapshot_made(made);
     }
 }
 
@@ -250,7 +263,7 @@ impl Cluster {
 
     fn tick(&mut self, count: u32) {
         for _ in 0..count {
-            self.nodes.iter_mut().for_each(|node| node.driver.tick(None));
+            self.nodes.iter_mut().for_each(|node| node.driver.tick());
             self.settle();
         }
     }

@@ -102,7 +102,7 @@ impl Schedule {
             60..75 => slow.write(count, &mut self.network),
             75..84 => slow.apply(count),
             84..86 => slow.make_snapshot(),
-            86..90 => slow.member.driver.tick(None),
+            86..90 => slow.member.driver.tick(),
             90..97 => self.propose(node),
             _ => self.query(node),
         }
@@ -176,7 +176,7 @@ impl Schedule {
                 let to = usize::try_from(envelope.to.0).unwrap() - 1;
                 self.nodes[to].member.driver.receive(envelope);
             }
-            self.nodes.iter_mut().for_each(|slow| slow.member.driver.tick(None));
+            self.nodes.iter_mut().for_each(|slow| slow.member.driver.tick());
             self.hear();
             let first = self.nodes[0].lines();
             let agree = self.nodes.iter().all(|slow| slow.lines() == first);

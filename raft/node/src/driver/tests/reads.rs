@@ -128,3 +128,17 @@ fn j26_read_of_an_index_that_a_snapshot_brings() {
     cluster.settle();
     assert_eq!(read.try_take(), answer(&["x"; 10]));
 }
+
+#[test]
+fn query_and_command_wait_for_a_leader_for_the_leader_timeout() {
+    let mut cluster = Cluster::new(3, &Options { leader_timeout: Some(options().tick * 8), ..options() });
+    cluster.cut_off.insert(3);
+    cluster.tick(30);
+    let mut query = cluster.query(3);
+    let mut command = cluster.propose(3, "a");
+    cluster.tick(7);
+    assert_eq!((query.try_take(), command.try_take()), (None, None));
+    cluster.tick(1);
+    assert_eq!(query.try_take(), Some(Outcome::refused(RefusalReason::NoLeader, None)));
+    assert_eq!(command.try_take(), Some(Outcome::refused(RefusalReason::NoLeader, None)));
+}

@@ -103,7 +103,7 @@ fn stopping_leader_finds_a_successor_at_any_tick_of_check_quorum() {
         let mut cluster = Cluster::new(3, &options());
         cluster.tick(ticks);
         // The followers have not answered the heartbeat of this tick yet.
-        cluster.node(1).tick(None);
+        cluster.node(1).tick();
         cluster.node(1).begin_stop();
         cluster.settle();
         assert_eq!(cluster.node(1).status().core.role, StateRole::Follower, "after {ticks} ticks");

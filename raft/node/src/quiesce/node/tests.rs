@@ -125,11 +125,11 @@ fn campaign_during_tick_catch_up_gets_a_full_election_timeout() {
     };
     let ticks_until_it_stands = |bench: &mut Bench| {
         let driver = &mut bench.node_mut().driver;
-        driver.handle_ready().unwrap();
+        driver.handle_ready();
         driver.outbox.clear();
         (1..100).find(|_| {
             driver.raw.tick();
-            driver.handle_ready().unwrap();
+            driver.handle_ready();
             !driver.outbox.is_empty()
         })
     };

@@ -10,7 +10,7 @@ use crate::{
     },
     env::channel::bounded,
     error::StopReason,
-    main_loop::event::NodeKey,
+    main_loop::event::{Event, LoopSender, NodeKey},
     util::latch::Latch,
     writer::Writer,
 };
@@ -124,8 +124,11 @@ impl Bench {
 
     fn add(&self, disk: Disk) -> (Node, Events) {
         let ((events, receiver), (alive, ended)) = (unbounded(), LatchGuard::new());
-        let task =
-            self.thread.task(Box::new(Writer::new(disk)), LoopSender { node: NodeKey(0), events }, alive);
+        let task = self.thread.task(
+            Box::new(Writer::new(disk)),
+            LoopSender { node: NodeKey(0), events }.reporter(Event::Written),
+            alive,
+        );
         (Node { task, ended }, receiver)
     }
 

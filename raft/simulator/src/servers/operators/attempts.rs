@@ -114,7 +114,7 @@ impl Operators {
         }
         let text = result.as_ref().map_or_else(ToString::to_string, |_| "done".to_owned());
         self.context.note(format!("{:?}: {text}", job.goal));
-        let is_refused = matches!(result, Err(AdminError::Refused(_)));
+        let is_refused = matches!(result, Err(AdminError::Refused { .. }));
         self.refusals += u64::from(is_refused);
         let is_undisturbed = job.undisturbed_since.is_some_and(|since| since >= hosts.last_action);
         let must_be_settled = matches!(job.goal, Goal::Add(_) | Goal::MoveReplica { .. });

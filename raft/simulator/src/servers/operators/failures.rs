@@ -285,7 +285,8 @@ impl FailureOperator {
 
     fn on_operation_ended(&mut self, hosts: &mut Hosts, number: Option<u64>, end: &Result<(), AdminError>) {
         self.context.note(format!("the handling of a failure has ended: {end:?}"));
-        let refusal = if let Err(AdminError::Refused(text)) = end { text.as_str() } else { "" };
+        let refusal =
+            if let Err(AdminError::Refused { message: text, .. }) = end { text.as_str() } else { "" };
         if refusal.contains("only commands can be skipped")
             || (number.is_none() && refusal.contains("has applied"))
         {

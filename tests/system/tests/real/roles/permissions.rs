@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate::{
-    admin::{Admin, AdminError},
+    admin::{Admin, AdminError, RefusalCause},
     client::CallError,
     consensus::LogIndex,
     internals::sessions::{SessionCommand, SessionId},
@@ -259,7 +259,13 @@ fn a_client_is_told_at_once_which_credential_it_needs() {
             admin.backup(data.path().join("backup")).wait(REAL_TIMEOUT).err(),
             client.admin().group("main").transfer("n1").wait(REAL_TIMEOUT).err(),
         ];
-        assert_eq!(errors[..], vec![Some(AdminError::Refused(forbidden.to_string())); 7]);
+        assert_eq!(
+            errors[..],
+            vec![
+                Some(AdminError::Refused { cause: RefusalCause::Forbidden, message: forbidden.to_string() });
+                7
+            ]
+        );
 
         let admin = with(Admin::builder([&address]), credential(Role::Admin)).build();
         assert!(admin.status().unwrap().servers.len() == 1 && !admin.verify().unwrap()[0].differs());

@@ -1,6 +1,9 @@
 //! One suite for all methods of [`Group`]. It runs for local and remote callers, and for the main group and a named one.
 
-use quorate::{Consistency, admin::AdminError};
+use quorate::{
+    Consistency,
+    admin::{AdminError, RefusalCause},
+};
 
 use super::*;
 
@@ -35,7 +38,10 @@ fn run_suite(choose: impl Fn(&[[Group<Words>; 2]; 4], &Client<Words>) -> Group<W
         admin.transfer(&addresses[3]).wait(TIMEOUT).unwrap();
         let core = || groups[3][usize::from(group.name() == "named")].status().unwrap().core;
         wait_until("the last server leads", || core().leader == Some(core().id));
-        assert!(matches!(admin.transfer("nobody:1").wait(TIMEOUT), Err(AdminError::Refused(_))));
+        assert!(matches!(
+            admin.transfer("nobody:1").wait(TIMEOUT),
+            Err(AdminError::Refused { cause: RefusalCause::UnknownServer, .. })
+        ));
         servers[3].stop().unwrap();
         every_method_outlives_a_server(group);
         if group.name() == "named" && client.cluster_id().is_some() {

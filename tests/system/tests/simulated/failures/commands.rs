@@ -19,7 +19,7 @@ fn skip_holds_for_a_fixed_program_and_a_new_server() {
             let Failure { group, method, cause, message, command, .. } = failure_of(server);
             assert_eq!((&group[..], method, cause), ("main", Method::Apply, FailureCause::Panic));
             assert_eq!((&message[..], command.as_deref()), ("an unlucky number", Some(r#"{"Push":666}"#)));
-            assert_eq!(server.server_status().main.applied, index - 1);
+            assert_eq!(server.server_status().main.applied.0, index - 1);
             assert!(server.stop_reason().is_none());
             let is_one = |line: &str| line.starts_with("quorate_groups_failed") && line.ends_with(" 1");
             assert!(server.metrics().render().lines().any(is_one));

@@ -121,5 +121,8 @@ fn poison(group: &Group<List>) -> u64 {
 #[track_caller]
 pub(super) fn assert_refused(mut operation: Operation, reason: &str) {
     let end = operation.wait(TIMEOUT);
-    assert!(matches!(&end, Err(AdminError::Refused(text)) if text.contains(reason)), "{end:?}");
+    assert!(
+        matches!(&end, Err(AdminError::Refused { message: text, .. }) if text.contains(reason)),
+        "{end:?}"
+    );
 }

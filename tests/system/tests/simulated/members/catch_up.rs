@@ -138,6 +138,6 @@ fn promotion_waits_for_a_read_replica_that_is_far_behind() {
         }
         let replica = start_one(server(&addresses[1]).join(&addresses[0]).learner());
         first.admin().promote("n2").wait(2 * TIMEOUT).unwrap();
-        assert!(replica.server_status().main.applied > 300);
+        assert!(replica.server_status().main.applied.0 > 300);
     });
 }

@@ -212,7 +212,7 @@ fn a_cancelled_replacement_leaves_the_old_server_in_the_cluster() {
             end => panic!("{end:?}"),
         });
         servers[0].admin().remove(&addresses[3]).wait(TIMEOUT).unwrap();
-        assert!(matches!(replace.wait(TIMEOUT), Err(AdminError::Refused(_))));
+        assert!(matches!(replace.wait(TIMEOUT), Err(AdminError::Refused { .. })));
         assert_eq!((servers[0].addresses().len(), voter_count(&servers[0])), (3, 3));
     });
 }

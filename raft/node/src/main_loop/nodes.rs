@@ -1,0 +1,143 @@
+//! The nodes of one main loop: which of them are due, and the requests that wait for them. If one node fails,
+//! the others go on.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    mem,
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::Arc,
+    time::Duration,
+};
+
+use super::{
+    event::{NodeKey, Request},
+    running_node::{RunningNode, Tasks},
+};
+use crate::{
+    clock::Clock,
+    error::{Component, StopReason},
+    metrics::node::NodeMetrics,
+};
+
+pub(super) struct Nodes {
+    pub(super) running: BTreeMap<NodeKey, Box<RunningNode>>,
+    /// The requests that were taken from the channel, and wait for their turn. Their number is bounded,
+    /// because senders count them until they are admitted.
+    requests: VecDeque<(NodeKey, Request)>,
+    /// When each node needs its next tick or has to send something. A quiesced node is not in here.
+    timers: BTreeSet<(Duration, NodeKey)>,
+    /// The nodes for which something has happened since their last `Ready`.
+    touched: BTreeSet<NodeKey>,
+    /// The work for the writer and the appliers that this iteration has created.
+    tasks: Tasks,
+    metrics: Arc<NodeMetrics>,
+}
+
+impl Nodes {
+    pub(super) fn new(metrics: Arc<NodeMetrics>) -> Self {
+        Self {
+            running: BTreeMap::new(),
+            requests: VecDeque::new(),
+            timers: BTreeSet::new(),
+            touched: BTreeSet::new(),
+            tasks: Tasks::default(),
+            metrics,
+        }
+    }
+
+    pub(super) fn insert(&mut self, key: NodeKey, node: Box<RunningNode>) {
+        self.running.insert(key, node);
+        self.touched.insert(key);
+    }
+
+    /// Does `work` with a node, unless it has stopped. An error or a panic stops that node.
+    pub(super) fn try_update(
+        &mut self,
+        key: NodeKey,
+        work: impl FnOnce(&mut RunningNode, &mut Tasks) -> Result<(), StopReason>,
+    ) {
+        let Some(node) = self.running.get_mut(&key) else { return };
+        self.touched.insert(key);
+        match catch_unwind(AssertUnwindSafe(|| work(node, &mut self.tasks))) {
+            Ok(Ok(())) => {}
+            Ok(Err(reason)) => self.stop(key, reason),
+            Err(panic) => self.stop(key, StopReason::panicked(Component::Core, &*panic)),
+        }
+    }
+
+    /// Like [`try_update`](Self::try_update), for work that returns no error.
+    pub(super) fn update(&mut self, key: NodeKey, work: impl FnOnce(&mut RunningNode)) {
+        self.try_update(key, |node, _| {
+            work(node);
+            Ok(())
+        });
+    }
+
+    /// Stops a node, unless it has stopped already.
+    pub(super) fn stop(&mut self, key: NodeKey, reason: StopReason) {
+        let Some(mut node) = self.running.remove(&key) else { return };
+        if let Some(due) = node.timer {
+            self.timers.remove(&(due, key));
+        }
+        let _panic = catch_unwind(AssertUnwindSafe(|| {
+            node.close(reason, &mut self.tasks);
+            // Dropping a request refuses it. The node's owner may wait for that, until the node is dropped.
+            self.requests.retain(|(other, _)| *other != key);
+            drop(node);
+        }));
+    }
+
+    pub(super) fn queue_request(&mut self, key: NodeKey, request: Request) {
+        self.requests.push_back((key, request));
+    }
+
+    /// Passes the oldest requests to their nodes, until these stand for `limit` calls of clients.
+    pub(super) fn admit_requests(&mut self, limit: usize, clock: &impl Clock) {
+        let mut calls = 0;
+        while calls < limit
+            && let Some((key, request)) = self.requests.pop_front()
+        {
+            calls += request.calls();
+            self.update(key, |node| node.on_request(request, clock));
+        }
+    }
+
+    /// Returns the nodes for which something has happened, or whose timer is due.
+    pub(super) fn due_at(&mut self, now: Duration) -> Vec<NodeKey> {
+        for (_, key) in self.timers.iter().take_while(|(due, _)| *due <= now) {
+            self.touched.insert(*key);
+        }
+        self.touched.iter().copied().collect()
+    }
+
+    /// Records when the nodes that were `driven` are due again. Returns the tasks of the iteration, which
+    /// `took` this long.
+    pub(super) fn end_iteration(&mut self, driven: &[NodeKey], took: Duration) -> Tasks {
+        self.touched.clear();
+        for key in driven {
+            let Some(node) = self.running.get_mut(key) else { continue };
+            node.update_timer(&mut self.timers);
+            if node.driver.has_work() {
+                self.touched.insert(*key);
+            }
+        }
+        self.metrics.iterations.observe_duration(took);
+        // One warning is enough. Without a leader, nobody waits for heartbeats.
+        let mut nodes = driven.iter().filter_map(|key| self.running.get(key));
+        if let Some(node) = nodes.find(|node| node.driver.raw.leader().is_some()) {
+            node.driver.context.warn_if_slow(took);
+        }
+        mem::take(&mut self.tasks)
+    }
+
+    /// Returns for how long the loop may wait for its next event.
+    pub(super) fn time_to_wait(&self, clock: &impl Clock) -> Duration {
+        if !self.touched.is_empty() || !self.requests.is_empty() {
+            return Duration::ZERO;
+        }
+        match self.timers.first() {
+            Some((due, _)) => due.saturating_sub(clock.now()),
+            None => Duration::MAX,
+        }
+    }
+}
