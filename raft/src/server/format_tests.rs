@@ -252,10 +252,6 @@ fn responses() -> Vec<Response> {
         Response::Entries(vec!["entry".into()]),
         Response::Removed,
         Response::AddressTaken(ServerId(4)),
-        Response::OperationRefused(
-            crate::admin::RefusalCause::UnknownGroup,
-            "there is no group orders".to_owned(),
-        ),
         Response::of(&(BootstrapState::Created(initial_members()), CLOCK_MS)),
         Response::of(&member_info()),
         Response::of(&(ServerId(1), [None, Some(replica_summary())], [ServerId(3)])),
@@ -263,6 +259,10 @@ fn responses() -> Vec<Response> {
         Response::of(&[None, Some(RefusalReason::StateMachineFailed { index: 300 })]),
     ];
     responses.extend(group_responses());
+    responses.push(Response::OperationRefused(
+        crate::admin::RefusalCause::UnknownGroup,
+        "there is no group orders".to_owned(),
+    ));
     responses
 }
 

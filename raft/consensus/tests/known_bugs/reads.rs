@@ -238,6 +238,7 @@ fn leader_is_verified_only_by_a_quorum() {
             cluster.isolate(1);
         }
         let id = cluster.node(1).raw().verify_leader().unwrap();
+        cluster.settle();
         cluster.tick(1, 25);
         assert_eq!(cluster.node(1).verifications, [Verification { id, is_confirmed }]);
         assert_eq!(outcomes(&mut cluster, 1), []);

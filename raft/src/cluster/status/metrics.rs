@@ -29,7 +29,7 @@ impl Reporter {
     fn collect(&self, out: &mut Encoder<'_>) {
         self.replicas.main_status().collect(out);
         self.replicas.main().session_usage().collect(out);
-        self.replicas.collect_shared(out);
+        self.replicas.collect_host(out);
         let mut leading = 0;
         let mut following = 0;
         let mut stopped = 0;
@@ -46,6 +46,7 @@ impl Reporter {
         let help = "Replicas of groups on this server, by what they do; those that have stopped by themselves need an operator";
         let states = [("leading", leading), ("following", following), ("stopped", stopped)];
         out.gauges("quorate_group_replicas", help, "state", states);
+        self.replicas.collect_groups(out);
         let converging = self.metadata.snapshot().groups.converging().count();
         let help = "Groups of the cluster whose replicas are being moved, added or removed";
         out.gauge("quorate_groups_converging", help, converging as u64);

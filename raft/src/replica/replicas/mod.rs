@@ -154,10 +154,14 @@ impl Replicas {
         self.failures.applying.forget(|group| groups.was_removed(group));
     }
 
-    /// Adds the metrics that all replicas share.
-    pub(crate) fn collect_shared(&self, out: &mut Encoder<'_>) {
+    /// Adds the metrics of the threads that all replicas share.
+    pub(crate) fn collect_host(&self, out: &mut Encoder<'_>) {
+        self.main().node.collect_host(out);
+    }
+
+    /// Adds the totals of all groups.
+    pub(crate) fn collect_groups(&self, out: &mut Encoder<'_>) {
         let node = &self.main().node;
-        node.collect_host(out);
         let help = "Log entries that the replicas of groups on this server have applied";
         out.counter("quorate_group_entries_applied", help, node.group_entries_applied());
         let help = "Replicas on this server, including that of the main group, that no longer apply commands because their states have failed";
