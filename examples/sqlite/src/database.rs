@@ -1,22 +1,38 @@
 //! The replicated state: one SQLite database in WAL mode.
+//!
+//! The commands of a batch share a transaction, and each has a savepoint in it. Batches end at different
+//! commands on each server, so two things must not show where:
+//!
+//! - Some errors roll back the whole transaction, such as those of `INSERT OR ROLLBACK`. The earlier commands
+//!   of the batch are then applied again.
+//! - A deferred foreign key is checked only at a commit, where a later command may have repaired it. So while
+//!   there may be such a key, each command has a transaction of its own.
 
 use std::{
     fs::File,
     os::unix::fs::FileExt as _,
     path::{Path, PathBuf},
     sync::{
-        Arc,
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicBool, Ordering},
         mpsc::{Receiver, Sender, channel},
     },
 };
 
-use quorate::state::{Commit, DatabaseError, DatabaseSnapshot, Digest, OnDiskStateMachine, SnapshotFile};
-use rusqlite::{Connection, ErrorCode, OptionalExtension as _};
+use quorate::state::{
+    Commit, DatabaseError, DatabaseSnapshot, Digest, OnDiskStateMachine, SnapshotFile, SyncFn,
+};
+use rusqlite::{Connection, ErrorCode, OptionalExtension as _, config::DbConfig};
 
 use crate::{Command, Reply, Sql, Value, sandbox::Sandbox};
 
 const FILE: &str = "db";
 const WAL: &str = "db-wal";
+
+/// A WAL of this size begins again at its start, even if that makes commands wait for a moment.
+const WAL_BYTES: u64 = 32 << 20;
+
+const CREATE_MIGRATIONS: &str = "CREATE TABLE quorate_migrations (name TEXT PRIMARY KEY)";
 
 /// The database of one server.
 pub struct Database {
@@ -26,6 +42,24 @@ pub struct Database {
     readers: (Sender<Sandbox>, Receiver<Sandbox>),
     /// Each snapshot has a clone. The file stays open, because closing it would release SQLite's locks too.
     file: Arc<File>,
+    checkpointer: Arc<Checkpointer>,
+    /// What has succeeded since the last commit.
+    batch: Vec<Change>,
+    /// Whether the schema may have a deferred foreign key.
+    has_deferred_keys: bool,
+}
+
+enum Change {
+    Command(Command),
+    SecondVersion,
+}
+
+/// Copies the WAL into the database's file on another thread.
+struct Checkpointer {
+    connection: Mutex<Connection>,
+    /// Whether the WAL is large, and only its end is left to copy. Only the writer can finish that, because
+    /// its commits make the WAL longer.
+    is_nearly_done: AtomicBool,
 }
 
 /// A read transaction.
@@ -41,67 +75,157 @@ impl Database {
         // A commit needs no sync, because the log of Raft is durable. A power cut leaves an earlier commit.
         writer.connection.execute_batch(
             "PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; PRAGMA foreign_keys = ON;
-             PRAGMA wal_autocheckpoint = 0; PRAGMA journal_size_limit = 16000000;
+             PRAGMA wal_autocheckpoint = 0; PRAGMA journal_size_limit = 128000000;
              CREATE TABLE IF NOT EXISTS quorate_metadata (key INTEGER PRIMARY KEY, value BLOB)",
         )?;
         let file = Arc::new(File::open(directory.join(FILE))?);
-        Ok(Self { writer, directory: directory.to_owned(), readers: channel(), file })
+        let connection = Connection::open(directory.join(FILE))?;
+        connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
+        let checkpointer = Checkpointer { connection: Mutex::new(connection), is_nearly_done: false.into() };
+        Ok(Self {
+            has_deferred_keys: has_deferred_keys(&writer.connection)?,
+            writer,
+            directory: directory.to_owned(),
+            readers: channel(),
+            file,
+            checkpointer: Arc::new(checkpointer),
+            batch: Vec::new(),
+        })
     }
 
-    /// Returns the connection, in a transaction. An error of a client's SQL may have ended the last one.
-    fn transaction(&self) -> rusqlite::Result<&Connection> {
-        if self.writer.connection.is_autocommit() {
-            self.writer.connection.execute_batch("BEGIN IMMEDIATE")?;
+    /// Runs a statement of the server, which has no parameters.
+    fn execute(&self, statement: &str) -> rusqlite::Result<()> {
+        self.writer.connection.prepare_cached(statement)?.execute([]).map(drop)
+    }
+
+    /// Begins a transaction unless one is open. If an error has rolled back the batch, applies that again.
+    fn begin(&self) -> Result<(), DatabaseError> {
+        if !self.writer.connection.is_autocommit() {
+            return Ok(());
         }
-        Ok(&self.writer.connection)
+        if self.checkpointer.is_nearly_done.swap(false, Ordering::Relaxed) {
+            self.checkpoint()?;
+        }
+        self.execute("BEGIN IMMEDIATE")?;
+        for change in &self.batch {
+            match change {
+                Change::Command(command) => {
+                    self.try_command(command)?
+                        .map_err(|error| format!("a command fails the second time: {error}"))?;
+                }
+                Change::SecondVersion => self.execute(CREATE_MIGRATIONS)?,
+            }
+        }
+        Ok(())
     }
 
-    fn execute(&self, sql: &Sql) -> rusqlite::Result<Reply> {
-        let reply = match self.run(sql) {
-            Err(error) if is_full(&error) && self.is_full_without_disk(sql)? => {
-                Err("a table with AUTOINCREMENT has used up its rowids".to_owned())
-            }
-            result => result?,
+    fn roll_back(&self) -> rusqlite::Result<()> {
+        if self.writer.connection.is_autocommit() { Ok(()) } else { self.execute("ROLLBACK") }
+    }
+
+    /// Runs a command in the open transaction. If the reply is an error, the command has changed nothing, but
+    /// the transaction may have ended.
+    fn try_command(&self, command: &Command) -> rusqlite::Result<Reply> {
+        // A client cannot name this savepoint, because the sandbox refuses the word.
+        self.execute("SAVEPOINT quorate_command")?;
+        let reply = match command {
+            Command::Execute(sql) => self.run(sql)?,
+            Command::Migrate(name, sql) => self.migrate(name, sql)?,
         };
-        if reply.is_err() {
-            self.transaction()?.execute_batch("ROLLBACK")?;
+        if !self.writer.connection.is_autocommit() {
+            if reply.is_err() {
+                self.execute("ROLLBACK TO quorate_command")?;
+            }
+            // This also ends the savepoints that the client has left open.
+            self.execute("RELEASE quorate_command")?;
         }
         Ok(reply)
     }
 
+    fn migrate(&self, name: &str, sql: &Sql) -> rusqlite::Result<Reply> {
+        if name.len() > 200 {
+            return Ok(Err("the name of a migration has at most 200 bytes".to_owned()));
+        }
+        let added =
+            self.writer.connection.execute("INSERT OR IGNORE INTO quorate_migrations VALUES (?)", [name])?;
+        if added == 0 { Ok(Ok(Vec::new())) } else { self.run(sql) }
+    }
+
     fn run(&self, sql: &Sql) -> rusqlite::Result<Reply> {
         // This sets `last_insert_rowid()` and `changes()` to 0, whatever this connection has done before.
-        self.transaction()?.prepare_cached("REPLACE INTO quorate_metadata VALUES (0, NULL)")?.execute([])?;
-        self.transaction()?.prepare_cached("DELETE FROM quorate_metadata WHERE false")?.execute([])?;
+        self.execute("REPLACE INTO quorate_metadata VALUES (0, NULL)")?;
+        self.execute("DELETE FROM quorate_metadata WHERE false")?;
+        // The client's statements are not cached. SQLite would count their steps across commands.
         Ok(self.writer.run(sql)?.unwrap_or(Ok(Vec::new())))
     }
 
-    /// Runs the SQL again without writing to any file, and returns whether SQLite still reports a full disk.
+    /// Runs a command again without writing to any file, and returns whether SQLite still reports a full disk.
     ///
     /// SQLite has the same error for a full disk and for an exhausted `AUTOINCREMENT`. The first happens only
     /// on this server and must stop it, while the second happens on all servers and must be a reply. The
     /// stored counters do not tell them apart, because a statement can exhaust one before it is stored.
-    fn is_full_without_disk(&self, sql: &Sql) -> rusqlite::Result<bool> {
-        self.transaction()?
-            .execute_batch("ROLLBACK; PRAGMA cache_spill = OFF; PRAGMA temp_store = MEMORY")?;
-        let result = self.run(sql);
-        self.transaction()?
-            .execute_batch("ROLLBACK; PRAGMA cache_spill = ON; PRAGMA temp_store = DEFAULT")?;
+    fn is_full_without_disk(&self, command: &Command) -> Result<bool, DatabaseError> {
+        let connection = &self.writer.connection;
+        self.roll_back()?;
+        connection.execute_batch("PRAGMA cache_spill = OFF; PRAGMA temp_store = MEMORY")?;
+        self.begin()?;
+        let result = self.try_command(command);
+        self.roll_back()?;
+        connection.execute_batch("PRAGMA cache_spill = ON; PRAGMA temp_store = DEFAULT")?;
         Ok(result.is_err_and(|error| is_full(&error)))
     }
 
-    /// Copies the WAL into the database's file as far as readers allow, and not at all while a snapshot is
-    /// being sent. Returns the size of the WAL, or 0 if the file contains all of it.
-    fn checkpoint(&self) -> rusqlite::Result<u64> {
-        let (connection, mode) =
-            (&self.writer.connection, if Arc::strong_count(&self.file) == 1 { "PASSIVE" } else { "NOOP" });
-        let (frames, copied): (u32, u32) =
-            connection.query_row(&format!("PRAGMA wal_checkpoint({mode})"), [], |row| {
-                Ok((row.get(1)?, row.get(2)?))
-            })?;
-        let page: u32 = connection.query_row("PRAGMA page_size", [], |row| row.get(0))?;
-        Ok(if copied == frames { 0 } else { 32 + u64::from(frames) * u64::from(24 + page) })
+    fn has_snapshot(&self) -> bool {
+        Arc::strong_count(&self.file) > 1
     }
+
+    /// Makes a checkpoint, unless a snapshot is being sent.
+    fn checkpoint(&self) -> rusqlite::Result<Wal> {
+        checkpoint(&self.writer.connection, if self.has_snapshot() { "NOOP" } else { "PASSIVE" })
+    }
+}
+
+/// The WAL after a checkpoint.
+struct Wal {
+    bytes: u64,
+    /// Whether the database's file contains all of it.
+    is_copied: bool,
+}
+
+/// Copies the WAL into the database's file, as far as readers allow.
+fn checkpoint(connection: &Connection, mode: &str) -> rusqlite::Result<Wal> {
+    let (frames, copied): (u32, u32) =
+        connection
+            .query_row(&format!("PRAGMA wal_checkpoint({mode})"), [], |row| Ok((row.get(1)?, row.get(2)?)))?;
+    let page: u32 = connection.query_row("PRAGMA page_size", [], |row| row.get(0))?;
+    Ok(Wal { bytes: 32 + u64::from(frames) * u64::from(24 + page), is_copied: copied == frames })
+}
+
+impl Checkpointer {
+    /// Makes checkpoints while commands go on. `file` is that of the database.
+    fn run(&self, file: &File) -> Result<(), DatabaseError> {
+        let connection = self.connection.lock().unwrap_or_else(PoisonError::into_inner);
+        // Each one copies what was committed during the one before, and so takes less time.
+        for _ in 0..3 {
+            let wal = checkpoint(&connection, "PASSIVE")?;
+            if wal.bytes < WAL_BYTES {
+                return Ok(());
+            }
+            file.sync_data()?;
+        }
+        self.is_nearly_done.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+}
+
+/// SQL has no other way to declare a deferred foreign key than with this word.
+fn may_defer(sql: &str) -> bool {
+    sql.to_ascii_lowercase().contains("deferred")
+}
+
+fn has_deferred_keys(connection: &Connection) -> rusqlite::Result<bool> {
+    let select = "SELECT 1 FROM sqlite_schema WHERE sql LIKE '%deferred%'";
+    connection.prepare_cached(select)?.exists([])
 }
 
 fn is_full(error: &rusqlite::Error) -> bool {
@@ -114,20 +238,29 @@ impl OnDiskStateMachine for Database {
     type View = View;
 
     const VERSION: u32 = 2;
+    const BATCH_COMMITS: bool = true;
+
+    fn needs_own_commit(&self, command: &Command) -> bool {
+        let (Command::Execute(sql) | Command::Migrate(_, sql)) = command;
+        self.has_deferred_keys || may_defer(&sql.text)
+    }
 
     fn apply(&mut self, command: Command) -> Result<Reply, DatabaseError> {
-        let (Command::Execute(sql) | Command::Migrate(_, sql)) = &command;
-        if let Command::Migrate(name, _) = &command {
-            if name.len() > 200 {
-                return Ok(Err("the name of a migration has at most 200 bytes".to_owned()));
+        self.begin()?;
+        let reply = match self.try_command(&command) {
+            Err(error) if is_full(&error) && self.is_full_without_disk(&command)? => {
+                Err("a table with AUTOINCREMENT has used up its rowids".to_owned())
             }
-            if self.transaction()?.execute("INSERT OR IGNORE INTO quorate_migrations VALUES (?)", [name])?
-                == 0
-            {
-                return Ok(Ok(Vec::new()));
+            result => result?,
+        };
+        if reply.is_ok() {
+            if self.needs_own_commit(&command) {
+                // The commit finds out whether that is true.
+                self.has_deferred_keys = true;
             }
+            self.batch.push(Change::Command(command));
         }
-        Ok(self.execute(sql)?)
+        Ok(reply)
     }
 
     fn introduced_in(command: &Command) -> u32 {
@@ -139,22 +272,32 @@ impl OnDiskStateMachine for Database {
 
     /// All servers call this at the same entry of the log, when the last of them has been updated.
     fn begin_version(&mut self, _version: u32) -> Result<(), DatabaseError> {
-        Ok(self.transaction()?.execute_batch("CREATE TABLE quorate_migrations (name TEXT PRIMARY KEY)")?)
+        self.begin()?;
+        self.batch.push(Change::SecondVersion);
+        Ok(self.execute(CREATE_MIGRATIONS)?)
     }
 
     fn commit(&mut self, key: u32, metadata: &[u8]) -> Result<Commit<Reply>, DatabaseError> {
-        let connection = self.transaction()?;
+        self.begin()?;
+        self.batch.clear();
+        let connection = &self.writer.connection;
         connection
             .prepare_cached("REPLACE INTO quorate_metadata VALUES (? + 1, ?)")?
             .execute((key, metadata))?;
-        match connection.execute_batch("COMMIT") {
+        let commit = match self.execute("COMMIT") {
+            Ok(()) => Commit::Done,
             // A deferred foreign key is checked only now.
             Err(error) if error.sqlite_error_code() == Some(ErrorCode::ConstraintViolation) => {
-                connection.execute_batch("ROLLBACK")?;
-                Ok(Commit::Rejected(Err(error.to_string())))
+                self.roll_back()?;
+                Commit::Rejected(Err(error.to_string()))
             }
-            committed => Ok(committed.map(|()| Commit::Done)?),
+            Err(error) => return Err(error.into()),
+        };
+        if self.has_deferred_keys {
+            // If this fails, the commands only stay slower.
+            self.has_deferred_keys = has_deferred_keys(connection).unwrap_or(true);
         }
+        Ok(commit)
     }
 
     fn metadata(&self, key: u32) -> Result<Option<Vec<u8>>, DatabaseError> {
@@ -166,6 +309,21 @@ impl OnDiskStateMachine for Database {
         // A checkpoint alone would sync nothing while a reader holds it up.
         File::open(self.directory.join(WAL))?.sync_all()?;
         Ok(self.checkpoint().map(drop)?)
+    }
+
+    fn begin_sync(&mut self) -> Result<Option<SyncFn>, DatabaseError> {
+        let wal = File::open(self.directory.join(WAL))?;
+        let file = if self.has_snapshot() { None } else { Some(Arc::clone(&self.file)) };
+        let checkpointer = Arc::clone(&self.checkpointer);
+        // SQLite allows only one checkpoint at a time.
+        checkpointer.is_nearly_done.store(false, Ordering::Relaxed);
+        Ok(Some(Box::new(move || {
+            wal.sync_all()?;
+            match file {
+                Some(file) => checkpointer.run(&file),
+                None => Ok(()),
+            }
+        })))
     }
 
     fn view(&self) -> Result<View, DatabaseError> {
@@ -211,12 +369,12 @@ impl OnDiskStateMachine for Database {
     /// The database's own file, and the WAL if a slow reader has held up the checkpoint. Commits only append
     /// to the WAL, and there is no checkpoint until the snapshot is dropped. So these bytes do not change.
     fn snapshot(&self) -> Result<DatabaseSnapshot, DatabaseError> {
-        let wal_bytes = self.checkpoint()?;
+        let Wal { bytes: wal_bytes, is_copied } = self.checkpoint()?;
         let file = Arc::clone(&self.file);
         let mut files = vec![SnapshotFile::new(FILE, file.metadata()?.len(), move |buffer, at| {
             file.read_exact_at(buffer, at)
         })];
-        if wal_bytes > 0 {
+        if !is_copied {
             let wal = File::open(self.directory.join(WAL))?;
             files.push(SnapshotFile::new(WAL, wal_bytes, move |buffer, at| wal.read_exact_at(buffer, at)));
         }

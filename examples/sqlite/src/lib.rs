@@ -1,4 +1,4 @@
-//! Replicated SQLite. Each command is one transaction, and reads run on other threads meanwhile.
+//! Replicated SQLite. Each command is atomic, and reads run on other threads meanwhile.
 //!
 //! The difficult part is that every server must get the same result from the same SQL: see [`sandbox`].
 

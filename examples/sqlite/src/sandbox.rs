@@ -5,7 +5,7 @@
 //! | `random()`, `randomblob()`, `'now'`, `CURRENT_TIMESTAMP` | They are computed from the command, also in defaults, triggers and views |
 //! | `changes()`, `last_insert_rowid()` | They begin at 0 in each command |
 //! | `total_changes()`, `'localtime'`, `'utc'` | Refused: they depend on the connection or the machine |
-//! | `BEGIN`, `COMMIT`, `ROLLBACK` | Refused: the command is the transaction. Savepoints work |
+//! | `BEGIN`, `COMMIT`, `ROLLBACK` | Refused: the command is atomic by itself. Savepoints work |
 //! | `ATTACH`, temporary and virtual tables, `ANALYZE`, `VACUUM`, most `PRAGMA`s | Refused: they are not part of the replicated rows |
 //! | the tables `sqlite_…` and `quorate_…`, `EXPLAIN`, `PRAGMA integrity_check` | Only in queries, because servers lay out their files differently |
 //! | the greatest possible rowid | Refused: SQLite would choose the next ones at random |

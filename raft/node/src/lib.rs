@@ -17,6 +17,7 @@
 //!   parts of one log, they also share its syncs;
 //! - the **applier** calls the state machine. It applies the entries that wait as one batch, which ends early
 //!   if its time slice is over, and tells the clients the outcomes directly;
+//! - the **syncer** makes the commits of a state on disk durable, if that [allows](StateMachine::begin_sync) it;
 //! - the **fetcher** reads old entries, for a follower or a state machine that is far behind.
 //!
 //! So a leader goes on sending, ticking and receiving while its disk or its state machine is busy. Whatever
@@ -86,7 +87,7 @@ pub use self::{
         outcome::{MembershipError, Outcome, Refusal, RefusalReason, RequestError, UnknownReason},
         ticket::{Completion, StillPending, Ticket, WakeUp},
     },
-    state_machine::{StateMachine, extension},
+    state_machine::{StateMachine, SyncFn, extension},
     status::{
         Counters, MemberStatus, NodeStatus, ReplicaRole,
         failure::{Failure, FailureCause, Method},

@@ -26,7 +26,7 @@ use crate::{
     group::GroupId,
     health::{Conditions, Kind},
     node::{
-        Failure, Method, Options, StartError, StateMachine, UnknownCommand,
+        Failure, Method, Options, StartError, StateMachine, SyncFn, UnknownCommand,
         extension::{Extension, LogClock, Report, Setup},
     },
     sessions::{
@@ -84,6 +84,9 @@ struct Journal {
     /// The commands since the last commit. `None` if no commit has the table to which they were applied.
     commands: Option<Vec<JournalEntry>>,
     is_uncommitted: bool,
+    /// Whether earlier commands of the batch are among what is uncommitted.
+    has_open_batch: bool,
+    /// Whether there may be commits since the last sync that has blocked.
     is_unsynced: bool,
 }
 
@@ -160,17 +163,20 @@ impl ReplicaMachine {
         if !passed.is_zero() {
             self.state.guard.call(Method::AdvanceTime, || self.state.user.advance_time(passed))?;
         }
-        let commits_each = self.state.user.database().is_some_and(|database| database.commits_each());
-        if commits_each && command.payload().is_some() && self.state.guard.has_called() {
-            // The database may roll the command back, but not the time. If the process ends after this
-            // commit, the entry is applied again, and finds that no more time has passed.
+        let payload = command.payload().map(Bytes::as_ref);
+        let has_own_commit = self.state.user.database().is_some_and(|it| it.needs_own_commit(payload));
+        let has_open_batch = self.journal.as_ref().is_some_and(|journal| journal.has_open_batch);
+        if has_own_commit && payload.is_some() && (has_open_batch || self.state.guard.has_called()) {
+            // The database may roll the command back, but not the time or earlier commands. If the process
+            // ends after this commit, the entry is applied again, and finds that no more time has passed.
             self.record((index, stamp(SessionCommand::AdvanceTime.encode(), timestamp), None));
             self.commit()?;
         }
 
         let mut response =
             self.sessions.apply(index, &command, |payload| self.state.apply(index, payload))?;
-        if self.journal.is_some() {
+        if let Some(journal) = &mut self.journal {
+            journal.has_open_batch = true;
             let head = bytes.slice(..bytes.len() - command.payload().map_or(0, Bytes::len));
             let reply =
                 if let SessionResponse::Applied(reply) = &response { Some(reply.clone()) } else { None };
@@ -178,7 +184,7 @@ impl ReplicaMachine {
         }
         self.applied = id;
         // A view of a state on disk shows only what is committed.
-        if (commits_each || self.state.is_digest_due)
+        if (has_own_commit || self.state.is_digest_due)
             && let Some(instead) = self.commit()?
         {
             // The command has had no effect, but its index and its new reply must still be stored.
@@ -230,7 +236,7 @@ impl ReplicaMachine {
         };
         Ok(match self.state.guard.commit(|| database.commit(&codec::encode(&record)))? {
             Commit::Done => {
-                **journal = Journal { commands: Some(Vec::new()), is_uncommitted: false, is_unsynced: true };
+                **journal = Journal { commands: Some(Vec::new()), is_unsynced: true, ..Journal::default() };
                 None
             }
             Commit::Rejected(reply) => Some(reply),
@@ -276,8 +282,8 @@ impl ReplicaMachine {
         let is_unsynced = !records.is_empty();
         self.journal = Some(Box::new(Journal {
             commands: is_unsynced.then(Vec::new),
-            is_uncommitted: false,
             is_unsynced,
+            ..Journal::default()
         }));
         self.state.versions.require(self.state.group, self.state.system.version)?;
         self.state.on_loaded();
@@ -409,6 +415,15 @@ impl StateMachine for ReplicaMachine {
             database.sync()?;
         }
         Ok(())
+    }
+
+    fn begin_sync(&mut self) -> Result<Option<SyncFn>, DatabaseError> {
+        self.commit_rest()?;
+        let is_due = self.failure().is_none() && self.journal.as_ref().is_some_and(|it| it.is_unsynced);
+        match self.state.user.database() {
+            Some(database) if is_due => database.begin_sync(),
+            _ => Ok(None),
+        }
     }
 
     fn extension(&mut self) -> Option<&mut dyn Extension> {

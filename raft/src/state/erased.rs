@@ -18,7 +18,7 @@ use super::{
 use crate::{
     consensus::WriteSnapshotFn,
     node::{
-        UnknownCommand,
+        SyncFn, UnknownCommand,
         internals::{read_state, write_state},
     },
     sessions::Reply,
@@ -120,8 +120,8 @@ pub trait UserState: Send {
 
 /// What only a state on disk does. Each commit stores a record of the library together with the changes.
 pub trait Database {
-    /// Returns whether each command needs a transaction of its own.
-    fn commits_each(&self) -> bool;
+    /// Returns whether the next entry, which has this command or none, needs a transaction of its own.
+    fn needs_own_commit(&mut self, command: Option<&[u8]>) -> bool;
 
     /// Returns whether the record of the next commit replaces all earlier ones. Otherwise it is stored in
     /// addition.
@@ -134,6 +134,8 @@ pub trait Database {
     fn commit(&mut self, record: &[u8]) -> Result<Commit<Reply>, DatabaseError>;
 
     fn sync(&mut self) -> Result<(), DatabaseError>;
+
+    fn begin_sync(&mut self) -> Result<Option<SyncFn>, DatabaseError>;
 }
 
 /// Encodes the reply of a state. The command cannot be undone, so a failure is only reported to its caller.

@@ -19,4 +19,7 @@ pub(crate) use self::{
     state_dir::{StateDir, StateDirs},
 };
 pub(crate) use crate::node::internals::{decode_new_command, encode_to_vec, encode_within, write_and_verify};
-pub use crate::node::typed::{Digest, EncodingError, Replicated, Typed, decode, decode_command, encode};
+pub use crate::node::{
+    SyncFn,
+    typed::{Digest, EncodingError, Replicated, Typed, decode, decode_command, encode},
+};

@@ -8,6 +8,7 @@ use std::{
     collections::BTreeSet,
     fmt,
     io::{self, Read},
+    panic::{AssertUnwindSafe, catch_unwind},
     path::Path,
     sync::Arc,
     time::Duration,
@@ -23,7 +24,9 @@ use super::{
     write_and_verify,
 };
 use crate::{
-    consensus::WriteSnapshotFn, node::UnknownCommand, sessions::Reply,
+    consensus::WriteSnapshotFn,
+    node::{SyncFn, UnknownCommand},
+    sessions::Reply,
     util::resource_errors::wait_for_descriptor,
 };
 
@@ -68,7 +71,8 @@ impl<R> Commit<R> {
 /// 1. [`apply`](Self::apply) changes the database in a transaction, and leaves that open.
 /// 2. [`commit`](Self::commit) adds the library's metadata to the transaction, and commits it **without a
 ///    sync**.
-/// 3. [`sync`](Self::sync) makes the commits durable. This happens about once a second.
+/// 3. [`sync`](Self::sync) makes the commits durable. This happens about once a second. With
+///    [`begin_sync`](Self::begin_sync), commands go on meanwhile.
 ///
 /// After a crash or a power failure, the database must be as it was after **one of its commits**, and not
 /// before the last sync. SQLite promises this with `journal_mode=WAL` and `synchronous=NORMAL`, and redb with
@@ -99,11 +103,14 @@ pub trait OnDiskStateMachine: Send + Sized + 'static {
     /// [`Replicated::VERSION`](super::Replicated::VERSION).
     const VERSION: u32 = 1;
 
-    /// Whether one transaction may contain all commands of a batch, which is faster.
+    /// Whether the commands of a batch share one transaction. Under load, that is several times as fast.
+    ///
+    /// Batches end at different commands on each replica. So `apply` may undo only its own changes, for
+    /// example with a savepoint, and no command may depend on a check that is made at the commit. Name the
+    /// exceptions with [`needs_own_commit`](Self::needs_own_commit).
     ///
     /// By default, each command has a transaction of its own, without any other changes in it. Then `apply`
-    /// may roll the transaction back, as SQLite does for `INSERT OR ROLLBACK`, and `commit` may
-    /// [reject](Commit::Rejected) the command. With batches, neither is allowed.
+    /// may roll the transaction back, and `commit` may [reject](Commit::Rejected) the command.
     const BATCH_COMMITS: bool = false;
 
     /// Whether each backup is restored into a temporary directory while it is written, to verify that
@@ -120,6 +127,12 @@ pub trait OnDiskStateMachine: Send + Sized + 'static {
     /// # Errors
     /// If the database has failed.
     fn apply(&mut self, command: Self::Command) -> Result<Self::Reply, DatabaseError>;
+
+    /// With [`BATCH_COMMITS`](Self::BATCH_COMMITS), returns whether the next command must have a transaction
+    /// of its own after all. This is called before it is applied, and must be fast.
+    fn needs_own_commit(&self, _command: &Self::Command) -> bool {
+        false
+    }
 
     /// Switches to a new version of the state: see
     /// [`Replicated::begin_version`](super::Replicated::begin_version).
@@ -178,12 +191,25 @@ pub trait OnDiskStateMachine: Send + Sized + 'static {
 
     /// Makes all commits durable, also while views are open. Everything is committed when this is called.
     ///
-    /// The library calls this a second after a commit, when the server stops, before
-    /// a snapshot, and before it deletes the commands from its log.
+    /// The library calls this when the server stops, before a snapshot, and after a restore. Unless there is a
+    /// [`begin_sync`](Self::begin_sync), it also calls it a second after a commit, and before it deletes the
+    /// commands from its log. No command is applied meanwhile.
     ///
     /// # Errors
     /// If the database has failed.
     fn sync(&mut self) -> Result<(), DatabaseError>;
+
+    /// Returns a function that makes all commits so far durable. The library calls it on another thread, and
+    /// goes on applying commands. Everything is committed when this is called.
+    ///
+    /// Until the function has returned, the library does not call `begin_sync`, `sync` or `snapshot`, and does
+    /// not drop the state. With `None`, which is the default, it calls [`sync`](Self::sync) instead.
+    ///
+    /// # Errors
+    /// If the database has failed. An error of the function has the same effect.
+    fn begin_sync(&mut self) -> Result<Option<SyncFn>, DatabaseError> {
+        Ok(None)
+    }
 
     /// Returns a view of the last commit, which must not see later ones. Everything is committed when this is
     /// called.
@@ -348,6 +374,8 @@ struct OnDiskAdapter<D> {
     journal: Journal,
     /// Whether the state was created again and not synced since then.
     is_unfinished: bool,
+    /// Whether the entry that is being applied has a transaction of its own.
+    has_own_commit: bool,
     /// Whether the open transaction contains one command and nothing else, so that its commit may be
     /// rejected.
     may_reject: bool,
@@ -357,7 +385,15 @@ impl<D: OnDiskStateMachine> OnDiskAdapter<D> {
     fn open(open: OnDisk<D>, dir: StateDir) -> Result<Self, DatabaseError> {
         dir.enter()?;
         let state = Some(open.open(&dir.path)?);
-        Ok(Self { open, dir, state, journal: Journal::default(), is_unfinished: false, may_reject: false })
+        Ok(Self {
+            open,
+            dir,
+            state,
+            journal: Journal::default(),
+            is_unfinished: false,
+            has_own_commit: false,
+            may_reject: false,
+        })
     }
 
     fn state(&mut self) -> Result<&mut D, DatabaseError> {
@@ -380,8 +416,14 @@ impl<D: OnDiskStateMachine> OnDiskAdapter<D> {
 }
 
 impl<D: OnDiskStateMachine> Database for OnDiskAdapter<D> {
-    fn commits_each(&self) -> bool {
-        !D::BATCH_COMMITS
+    fn needs_own_commit(&mut self, command: Option<&[u8]>) -> bool {
+        let ask = || match (&self.state, command.map(decode_command)) {
+            (Some(state), Some(Ok(command))) => state.needs_own_commit(&command),
+            _ => false,
+        };
+        // A transaction of its own is always safe.
+        self.has_own_commit = !D::BATCH_COMMITS || catch_unwind(AssertUnwindSafe(ask)).unwrap_or(true);
+        self.has_own_commit
     }
 
     fn replaces_records(&self) -> bool {
@@ -402,7 +444,7 @@ impl<D: OnDiskStateMachine> Database for OnDiskAdapter<D> {
         let may_reject = std::mem::take(&mut self.may_reject);
         match self.journal.commit(self.state.as_mut().ok_or(NOT_OPEN)?, record)? {
             Commit::Rejected(_) if !may_reject => Err(
-                "`commit` may return `Rejected` only right after `apply`, and only without `BATCH_COMMITS`"
+                "`commit` may return `Rejected` only right after `apply`, and not in a batch of `BATCH_COMMITS`"
                     .into(),
             ),
             commit @ (Commit::Done | Commit::Rejected(_)) => Ok(commit.map(encode_reply)),
@@ -417,12 +459,25 @@ impl<D: OnDiskStateMachine> Database for OnDiskAdapter<D> {
         }
         Ok(())
     }
+
+    fn begin_sync(&mut self) -> Result<Option<SyncFn>, DatabaseError> {
+        // `restore` may have committed in ways that only `sync` knows.
+        if self.is_unfinished {
+            return Ok(None);
+        }
+        let Some(sync) = self.state()?.begin_sync()? else { return Ok(None) };
+        let dir = self.dir.clone();
+        Ok(Some(Box::new(move || {
+            sync()?;
+            Ok(dir.sync()?)
+        })))
+    }
 }
 
 impl<D: OnDiskStateMachine> UserState for OnDiskAdapter<D> {
     fn apply(&mut self, command: &[u8]) -> Result<Reply, DatabaseError> {
         let command = decode_command(command).map_err(UnknownCommand::new)?;
-        self.may_reject = !D::BATCH_COMMITS;
+        self.may_reject = self.has_own_commit;
         self.state()?.apply(command).map(encode_reply)
     }
 

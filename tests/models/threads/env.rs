@@ -89,5 +89,4 @@ pub(crate) mod thread_role {
             false
         }
     }
-
 }

@@ -24,6 +24,12 @@ use super::{
 /// The client writes at least for this time before the signal, and for twice this time after it.
 const CALM: Duration = Duration::from_millis(500);
 
+/// The old leader may still answer for this time after the signal. A later gap has another cause.
+const SIGNAL_WINDOW: Duration = Duration::from_millis(50);
+
+/// Election timeouts are random, so fewer rounds than this would only show noise.
+pub(super) const ROUNDS_MIN: usize = 10;
+
 /// The interval at which the client of etcd tries again.
 const RETRY: Duration = Duration::from_millis(100);
 
@@ -37,8 +43,8 @@ pub(super) enum Signal {
     Stop,
 }
 
-/// Sends the signal to the leader, and returns the longest time between two writes after that. Then restarts that server.
-pub(super) fn longest_gap(
+/// Sends the signal to the leader, and returns the time between two writes that this causes. Then restarts that server.
+pub(super) fn gap_at_signal(
     cluster: &mut Cluster,
     signal: Signal,
     seed: u64,
@@ -78,8 +84,8 @@ async fn write_until_calm(
     while times.iter().rev().take_while(|time| **time > sent + 2 * CALM).nth(100).is_none() {
         times.push(write(client).await?);
     }
-    let gaps = times.windows(2).filter(|pair| pair[1] > sent).map(|pair| pair[1] - pair[0]);
-    Ok(gaps.max().unwrap_or_default())
+    let at_signal = times.windows(2).filter(|pair| pair[1] > sent && pair[0] < sent + SIGNAL_WINDOW);
+    Ok(at_signal.map(|pair| pair[1] - pair[0]).max().unwrap_or_default())
 }
 
 /// Writes a value, and returns when that was acknowledged.

@@ -40,6 +40,9 @@ pub struct MillionKeys {
     /// Measure only this store.
     #[arg(long, value_parser = ["quorate", "etcd"])]
     store: Option<String>,
+    /// Turn `VERIFY_SNAPSHOTS` off.
+    #[arg(long)]
+    unverified: bool,
 }
 
 impl MillionKeys {
@@ -59,7 +62,11 @@ impl MillionKeys {
         }
         if is_selected("quorate") {
             writeln!(io::stdout(), "quorate")?;
-            self.measure(Cluster::start(&parent, |directory| Quorate::new(directory, Duration::ZERO))?)?;
+            self.measure(Cluster::start(&parent, |directory| {
+                let mut servers = Quorate::new(directory, Duration::ZERO)?;
+                servers.is_unverified = self.unverified;
+                Ok(servers)
+            })?)?;
         }
         Ok(())
     }

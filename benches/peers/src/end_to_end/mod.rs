@@ -97,8 +97,9 @@ pub fn compare(options: &Options) -> Result<Comparison, Failure> {
                 notes.push(format!("{case}: {}", results::note(&costs)));
             }
             Case::Failover(signal) => {
-                let [ours, theirs] = in_turns(&mut clusters, options.rounds, |cluster, seed| {
-                    Ok(failover::longest_gap(cluster, signal, seed)?.as_secs_f64() * 1e3)
+                let rounds = options.rounds.max(failover::ROUNDS_MIN);
+                let [ours, theirs] = in_turns(&mut clusters, rounds, |cluster, seed| {
+                    Ok(failover::gap_at_signal(cluster, signal, seed)?.as_secs_f64() * 1e3)
                 })?;
                 rows.push(Row { case: case.to_string(), unit: "ms", better: Better::Lower, ours, theirs });
             }
@@ -107,7 +108,7 @@ pub fn compare(options: &Options) -> Result<Comparison, Failure> {
     notes.push("in_flight: for each client".to_owned());
     notes.push("rtt: in ms; the processor time of the proxies counts as that of the client".to_owned());
     notes.push("cpu: the processor time of the three servers together, for each operation".to_owned());
-    notes.push("failover: the longest time without a write; the seed of a round is its number".to_owned());
+    notes.push("failover: the time without a write at the signal, in at least ten rounds; the seed of a round is its number".to_owned());
     Ok(Comparison { name: "end_to_end", peer: format!("etcd {version}"), rows, notes })
 }
 

@@ -9,7 +9,11 @@ use std::{
 };
 
 use clap::Args;
-use quorate::{Replicated, Server, admin::Admin, tcp::{Role, Secret}};
+use quorate::{
+    Replicated, Server,
+    admin::Admin,
+    tcp::{Role, Secret},
+};
 use quorate_examples::kv_store;
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Runtime;
@@ -28,6 +32,8 @@ pub(super) struct Quorate {
     directory: PathBuf,
     endpoints: Vec<Endpoint>,
     secret: Secret,
+    /// Whether the servers do not verify their snapshots.
+    pub(super) is_unverified: bool,
 }
 
 /// What this program does when it runs itself: the same as `kv_server` with a secret.
@@ -43,6 +49,8 @@ pub struct ServerProcess {
     advertise: String,
     #[arg(long, value_delimiter = ',')]
     cluster: Vec<String>,
+    #[arg(long)]
+    unverified: bool,
 }
 
 /// The same store, with many commands in one. It shows the most that the library's own batches can achieve.
@@ -62,17 +70,40 @@ impl Replicated for Batches {
     }
 }
 
+/// The same store, without the verification of its snapshots.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Unverified(kv_store::Store);
+
+impl Replicated for Unverified {
+    type Command = kv_store::Command;
+    type Reply = kv_store::Reply;
+
+    const VERIFY_SNAPSHOTS: bool = false;
+
+    fn apply(&mut self, command: Self::Command) -> Self::Reply {
+        self.0.apply(command)
+    }
+
+    fn query(&self, command: &Self::Command) -> Option<Self::Reply> {
+        self.0.query(command)
+    }
+}
+
 impl ServerProcess {
     /// Runs the server until it gets a signal.
     ///
     /// # Errors
     /// Returns the error of the server.
     pub fn run(&self) -> Result<(), Failure> {
+        if self.unverified { self.run_with::<Unverified>() } else { self.run_with::<kv_store::Store>() }
+    }
+
+    fn run_with<R: Replicated + Default>(&self) -> Result<(), Failure> {
         let server = Server::builder(&self.data)
             .listen(&self.listen)
             .advertise(&self.advertise)
             .cluster(&self.cluster);
-        let server = server.secret_file(&self.secret_file)?.start(kv_store::Store::default())?;
+        let server = server.secret_file(&self.secret_file)?.start(R::default())?;
         server.group(Batches::GROUP).start(Batches::default())?;
         Ok(server.run_until_signal()?)
     }
@@ -83,7 +114,13 @@ impl Quorate {
         let secret = Secret::generate()?;
         fs::write(directory.join("secret"), secret.expose())?;
         let endpoints = endpoints(SERVERS, round_trip)?;
-        Ok(Self { program: env::current_exe()?, directory: directory.to_owned(), endpoints, secret })
+        Ok(Self {
+            program: env::current_exe()?,
+            directory: directory.to_owned(),
+            endpoints,
+            secret,
+            is_unverified: false,
+        })
     }
 
     /// Returns the command line of a program whose subcommand `server` has the flags of `kv_server`.
@@ -119,6 +156,9 @@ impl Store for Quorate {
     fn command_line(&self, server: usize) -> Vec<OsString> {
         let mut line = self.command_line_of(&self.program, server);
         line.push(format!("--advertise={}", self.endpoints[server].advertise).into());
+        if self.is_unverified {
+            line.push("--unverified".into());
+        }
         line
     }
 

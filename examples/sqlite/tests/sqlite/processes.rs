@@ -12,7 +12,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use quorate::{Client, admin::Admin, state::{OnDisk, OnDiskStateMachine as _}, tcp::Secret};
+use quorate::{
+    Client,
+    admin::Admin,
+    state::{OnDisk, OnDiskStateMachine as _},
+    tcp::Secret,
+};
 use quorate_simulator::Random;
 use sqlite_example::{Command, Database, Sql, Value};
 
@@ -92,7 +97,7 @@ fn wait_until(what: &str, mut is_done: impl FnMut() -> bool) {
     }
 }
 
-/// Inserts rows until it is stopped, and returns their numbers. Some commands fail at their commit.
+/// Inserts rows until it is stopped, and returns their numbers. Some commands violate a foreign key.
 fn write(addresses: &[String], writer: i64, written: &AtomicU64, is_over: &AtomicBool) -> Vec<i64> {
     let client = Client::<OnDisk<Database>>::builder(addresses).timeout(PATIENCE).build();
     let numbers = (0..).map(|number| 10 * number + writer).take_while(|_| !is_over.load(Ordering::Relaxed));
@@ -155,9 +160,18 @@ fn a_learner_joins_with_the_secret_and_replaces_a_server() {
     assert_eq!(prompt(&["--servers", &new, &secret_flag], "SELECT * FROM t;").unwrap(), "7\n8\n");
 }
 
-/// `QUORATE_ROUNDS` sets the number of kills, and `QUORATE_SEED` which servers they hit.
 #[test]
-fn no_acknowledged_row_is_lost_or_doubled_when_servers_are_killed() {
+fn no_acknowledged_row_of_a_batch_is_lost_or_doubled_when_servers_are_killed() {
+    kill_servers("");
+}
+
+#[test]
+fn no_acknowledged_row_with_a_deferred_key_is_lost_or_doubled_when_servers_are_killed() {
+    kill_servers("DEFERRABLE INITIALLY DEFERRED");
+}
+
+/// `QUORATE_ROUNDS` sets the number of kills, and `QUORATE_SEED` which servers they hit.
+fn kill_servers(key_mode: &str) {
     let number = |name, default| env::var(name).map_or(default, |number| number.parse().unwrap());
     let (rounds, seed) = (number("QUORATE_ROUNDS", 3), number("QUORATE_SEED", 1));
     println!(
@@ -167,17 +181,19 @@ fn no_acknowledged_row_is_lost_or_doubled_when_servers_are_killed() {
         (tempfile::tempdir().unwrap(), addresses(), Random::new(seed, "kills"));
     let mut servers = [0, 1, 2].map(|at| Some(start(data.path(), &addresses, at)));
     let client = Client::<OnDisk<Database>>::builder(&addresses).timeout(PATIENCE).build();
-    let schema = "CREATE TABLE parents (id INTEGER PRIMARY KEY); INSERT INTO parents VALUES (1);
-        CREATE TABLE rows (number, parent REFERENCES parents DEFERRABLE INITIALLY DEFERRED,
+    let schema = format!(
+        "CREATE TABLE parents (id INTEGER PRIMARY KEY); INSERT INTO parents VALUES (1);
+        CREATE TABLE rows (number, parent REFERENCES parents {key_mode},
             at DEFAULT (time('subsec')), filler DEFAULT (randomblob(300)));
-        CREATE INDEX by_filler ON rows (filler)";
+        CREATE INDEX by_filler ON rows (filler)"
+    );
     client.call(Command::Migrate("schema".to_owned(), Sql::new(schema, []))).unwrap().unwrap();
 
     let (written, is_over) = (AtomicU64::new(0), AtomicBool::new(false));
     let acknowledged: BTreeSet<i64> = thread::scope(|scope| {
         let (stop, addresses, written, is_over) = (Stop(&is_over), &addresses, &written, &is_over);
-        let writers =
-            [0, 1, 2, 3].map(|writer| scope.spawn(move || write(addresses, writer, written, is_over)));
+        let writers = [0, 1, 2, 3, 4, 5, 6, 7]
+            .map(|writer| scope.spawn(move || write(addresses, writer, written, is_over)));
         for round in 0..rounds {
             let goal = written.load(Ordering::Relaxed) + 20 + random.below(200);
             wait_until("rows are written", || written.load(Ordering::Relaxed) >= goal);

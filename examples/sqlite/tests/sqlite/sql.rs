@@ -11,13 +11,13 @@ use tempfile::TempDir;
 
 use crate::{execute, sql, text};
 
-struct Replica {
-    database: Database,
-    directory: TempDir,
+pub(crate) struct Replica {
+    pub(crate) database: Database,
+    pub(crate) directory: TempDir,
 }
 
 impl Replica {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let directory = TempDir::new().unwrap();
         let mut database = Database::open(directory.path()).unwrap();
         database.begin_version(2).unwrap();
@@ -25,7 +25,7 @@ impl Replica {
         Self { database, directory }
     }
 
-    fn reopen(self) -> Self {
+    pub(crate) fn reopen(self) -> Self {
         let Self { database, directory } = self;
         drop(database);
         Self { database: Database::open(directory.path()).unwrap(), directory }
@@ -40,7 +40,7 @@ impl Replica {
         text(reply)
     }
 
-    fn run(&mut self, text: &str) -> String {
+    pub(crate) fn run(&mut self, text: &str) -> String {
         self.apply(execute(text))
     }
 
@@ -48,7 +48,7 @@ impl Replica {
         Database::query(&self.database.view().unwrap(), &execute(sql)).unwrap().map(text)
     }
 
-    fn digest(&self) -> Digest {
+    pub(crate) fn digest(&self) -> Digest {
         Database::digest(&self.database.view().unwrap()).unwrap().unwrap()
     }
 }
@@ -172,7 +172,7 @@ fn an_exhausted_autoincrement_is_an_error_of_the_command() {
 }
 
 /// Runs a test in a process whose temporary directory has room for 1 MiB. This needs the namespaces of Linux.
-fn run_on_small_disk(test: &str) {
+pub(crate) fn run_on_small_disk(test: &str) {
     let directory = TempDir::new().unwrap();
     let on_small_disk = || {
         let mut command = process::Command::new("unshare");
@@ -281,6 +281,7 @@ fn the_file_does_not_change_while_a_snapshot_exists() {
     let path = replica.directory.path().join("db");
     let before = fs::read(&path).unwrap();
     replica.run("INSERT INTO t VALUES (1)");
+    replica.database.begin_sync().unwrap().unwrap()().unwrap();
     replica.database.sync().unwrap();
     drop(replica.database.snapshot().unwrap());
     assert!(fs::read(&path).unwrap() == before);

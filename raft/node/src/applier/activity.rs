@@ -7,12 +7,14 @@ use crate::{consensus::LogIndex, env::thread_role::ThreadRole};
 /// The number of bits for the kind of the call.
 const KIND_BITS: u32 = 3;
 
-/// The progress of an applier. Only the applier changes its counters.
+/// The progress of an applier. Each counter is changed by one thread at a time.
 #[derive(Default)]
 pub(crate) struct Activity {
     /// The number of calls so far, followed by the kind of the current one plus 1, or by 0 if there is none.
     calls: AtomicU64,
     last_applied: AtomicU64,
+    /// Counts the beginnings and the ends of syncs on another thread. So it is odd during one.
+    syncs: AtomicU64,
     /// Whether the node waits for the end of the applier. The main loop sets this.
     pub(crate) is_stopping: AtomicBool,
 }
@@ -46,6 +48,20 @@ impl Activity {
     pub(super) fn end(&self) {
         let count = self.calls.load(Ordering::Relaxed) >> KIND_BITS;
         self.calls.store(count << KIND_BITS, Ordering::Relaxed);
+    }
+
+    /// Runs a sync on another thread than the applier's.
+    pub(super) fn during_sync<T>(&self, sync: impl FnOnce() -> T) -> T {
+        self.syncs.fetch_add(1, Ordering::Relaxed);
+        let result = sync();
+        self.syncs.fetch_add(1, Ordering::Relaxed);
+        result
+    }
+
+    /// Returns the number of the sync that runs on another thread, if one does.
+    pub(crate) fn current_sync(&self) -> Option<u64> {
+        let count = self.syncs.load(Ordering::Relaxed);
+        if count.is_multiple_of(2) { None } else { Some(count) }
     }
 
     /// Records that the state machine contains the log up to `index`.

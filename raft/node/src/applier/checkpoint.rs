@@ -5,8 +5,8 @@
 //! the state contains. When the log is compacted, the storage gets a **checkpoint marker** instead of a
 //! snapshot. The checkpoint marker records that the state machine had synced everything up to this entry.
 //!
-//! The state machine commits after each batch, but a crash may undo the commits since its last sync. It
-//! always syncs before the checkpoint marker is written. So even after a crash, the state is never behind the
+//! The state machine commits after each batch, but a crash may undo the commits since its last sync. The
+//! checkpoint marker is written only after a sync has ended that began after its entry. So even after a crash, the state is never behind the
 //! checkpoint marker. If it is, the data were lost or replaced by an older copy, and the node must not start
 //! with them.
 //!
@@ -14,11 +14,14 @@
 //! durable in this node's log. The exception is a log that has lost entries through damage. Such a node skips
 //! these entries when they come again, and makes no copies of its state until then.
 
-use std::io::{self, Read};
+use std::{
+    io::{self, Read},
+    sync::Arc,
+};
 
 use bytes::Buf as _;
 
-use super::Applier;
+use super::{Applier, syncer::SyncEnd};
 use crate::{
     StateError, StateMachine,
     consensus::{EntryId, LogIndex, Snapshot, Storage, StorageError, WriteSnapshotFn},
@@ -29,12 +32,22 @@ use crate::{
 const CHECKPOINT_MARKER: &[u8] = b"quorate: the state machine keeps its state durably by itself";
 
 /// Returns a writer for the checkpoint marker at `last`, for a state machine that has synced up to `seen`.
-pub(super) fn checkpoint_marker(last: LogIndex, seen: LogIndex) -> WriteSnapshotFn {
+/// If that `sync` runs on another thread, the writer waits for it, and fails with it.
+pub(super) fn checkpoint_marker(
+    last: LogIndex,
+    seen: LogIndex,
+    sync: Option<Arc<SyncEnd>>,
+) -> WriteSnapshotFn {
     let mut marker = CHECKPOINT_MARKER.to_vec();
     if seen < last {
         marker.extend(seen.0.to_be_bytes());
     }
-    Box::new(move |output| output.write_all(&marker))
+    Box::new(move |output| {
+        if let Some(sync) = &sync {
+            sync.wait().map_err(io::Error::other)?;
+        }
+        output.write_all(&marker)
+    })
 }
 
 /// If `snapshot` is a checkpoint marker, returns the last entry that the state machine has synced for it.

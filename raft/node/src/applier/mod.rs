@@ -8,6 +8,7 @@
 pub(crate) mod activity;
 pub(crate) mod checkpoint;
 pub(crate) mod pool;
+pub(crate) mod syncer;
 mod time_slice;
 
 use std::{
@@ -22,6 +23,7 @@ use std::{
 use self::{
     activity::{Activity, Call},
     checkpoint::checkpoint_marker,
+    syncer::Syncer,
     time_slice::TimeSlice,
 };
 use crate::{
@@ -57,11 +59,11 @@ pub(crate) enum ApplyJob {
     Export { last: EntryId, membership: Box<Membership>, waiter: Waiter },
     /// Replace the state with a snapshot from the leader, which contains the log up to `last`.
     Restore { last: EntryId, data: SnapshotData },
-    /// Begin a snapshot of the current state.
+    /// Begin a snapshot of the current state. For a checkpoint marker, an earlier `Sync` covers that state.
     BeginSnapshot(Box<SnapshotPlan>),
-    /// Make the commits of a state machine that stores its state itself durable.
+    /// Make the commits of a state machine that stores its state itself durable, if possible on another thread.
     Sync,
-    /// The last `Sync`. Earlier jobs get one more time slice. The rest of their entries stays in the log.
+    /// Sync for the last time. Earlier jobs get one more time slice. The rest of their entries stays in the log.
     Stop,
 }
 
@@ -77,6 +79,8 @@ pub(crate) struct ApplyReport {
     pub(crate) status: Report,
     /// Why the applier is halted, if it is.
     pub(crate) failure: Option<Arc<Failure>>,
+    /// Whether a `Sync` has ended. If it runs on another thread, the [`Syncer`] reports that instead.
+    pub(crate) has_synced: bool,
     pub(crate) entries: u64,
     pub(crate) batches: u64,
     pub(crate) restored: u64,
@@ -103,6 +107,8 @@ pub(crate) struct Waiters {
 
 /// Owns the state machine, and executes the jobs of its node. It may be called on any thread.
 pub(crate) struct Applier<S: StateMachine> {
+    /// Without it, each sync blocks. It is dropped before the state machine, which its sync may use.
+    pub(crate) syncer: Option<Syncer>,
     state_machine: S,
     pub(super) waiters: Arc<Mutex<Waiters>>,
     /// The entries for which there was no time yet.
@@ -161,6 +167,7 @@ impl<S: StateMachine> AnyApplier for Applier<S> {
 impl<S: StateMachine> Applier<S> {
     pub(crate) fn new(state_machine: S, epoch: u64) -> Self {
         Self {
+            syncer: None,
             state_machine,
             waiters: Arc::default(),
             backlog: VecDeque::new(),
@@ -192,6 +199,25 @@ impl<S: StateMachine> Applier<S> {
 
     fn sync(&mut self) -> Result<(), StateError> {
         if self.is_durable { self.state_machine.sync().map_err(StateError::new) } else { Ok(()) }
+    }
+
+    /// Waits for the sync that runs on another thread, if one does. Fails if that has failed.
+    fn wait_for_sync(&self) -> Result<(), StopReason> {
+        self.syncer.as_ref().map_or(Ok(()), Syncer::wait)
+    }
+
+    /// Begins a sync on another thread. If that is not possible, syncs on this one.
+    fn begin_sync(&mut self, report: &mut ApplyReport) -> Result<(), StopReason> {
+        self.wait_for_sync()?;
+        if let Some(syncer) = &mut self.syncer
+            && let Some(sync) = self.state_machine.begin_sync().map_err(StateError::new)?
+            && syncer.begin(sync, Arc::clone(&self.activity)).is_ok()
+        {
+            return Ok(());
+        }
+        self.sync()?;
+        report.has_synced = true;
+        Ok(())
     }
 
     fn restore(&mut self, last: EntryId, data: &SnapshotData) -> Result<(), StartError> {
@@ -273,6 +299,7 @@ impl<S: StateMachine> Applier<S> {
             }
             ApplyJob::Restore { last, data } => {
                 self.begin(Call::Restore, report)?;
+                self.wait_for_sync()?;
                 // If the log has lost entries, the state may be newer than the snapshot. It must not go back.
                 if last >= self.applied_id {
                     self.restore(last, &data)?;
@@ -288,8 +315,13 @@ impl<S: StateMachine> Applier<S> {
                 report.copy_time = begin.elapsed();
                 report.snapshot_task = Some(SnapshotTask { plan: *plan, write });
             }
-            ApplyJob::Sync | ApplyJob::Stop => {
+            ApplyJob::Sync => {
                 self.begin(Call::Sync, report)?;
+                self.begin_sync(report)?;
+            }
+            ApplyJob::Stop => {
+                self.begin(Call::Sync, report)?;
+                self.wait_for_sync()?;
                 self.sync()?;
             }
         }
@@ -322,8 +354,8 @@ impl<S: StateMachine> Applier<S> {
             return Ok(Box::new(|_| Err(io::Error::other("the state machine has failed"))));
         }
         if self.is_durable && plan.saver.is_some() {
-            self.sync()?;
-            return Ok(checkpoint_marker(plan.last.index, self.last_seen));
+            let sync = self.syncer.as_ref().and_then(|syncer| syncer.latest.clone());
+            return Ok(checkpoint_marker(plan.last.index, self.last_seen, sync));
         }
         self.copy(plan.last, false)
     }
@@ -335,6 +367,7 @@ impl<S: StateMachine> Applier<S> {
             // The log has lost entries, and has not received them again yet.
             return Ok(Box::new(|_| Err(io::Error::other("the state is ahead of the log"))));
         }
+        self.wait_for_sync()?;
         self.sync()?;
         if is_export && let Some(write) = self.state_machine.extension().and_then(|it| it.export()) {
             return Ok(write);

@@ -30,11 +30,15 @@ pub(crate) struct Dispatch {
     pub(super) is_durable: bool,
     /// If it does: the number of ticks since it got the first entries that it has not been told to sync.
     unsynced_ticks: Option<u32>,
+    /// Whether it was told to sync, and has not finished that.
+    pub(crate) is_syncing: bool,
+    /// For how many ticks that sync has been running on another thread.
+    sync_ticks: u64,
     pub(crate) activity: Arc<Activity>,
     /// The call that the state machine was in at the last tick, with its progress.
-    pub(super) call: Option<(Call, u64)>,
+    call: Option<(Call, u64)>,
     /// For how many ticks that has not changed.
-    pub(super) stalled_ticks: u64,
+    stalled_ticks: u64,
     /// While the applier cannot take all committed entries: about how many bytes the log has after `last`.
     pub(super) backlog_bytes: u64,
 }
@@ -51,6 +55,8 @@ impl Dispatch {
             is_durable,
             // The previous process may have ended between a commit and its sync.
             unsynced_ticks: if is_durable { Some(0) } else { None },
+            is_syncing: false,
+            sync_ticks: 0,
             activity: Arc::clone(&applier.activity),
             call: None,
             stalled_ticks: 0,
@@ -84,16 +90,22 @@ impl Dispatch {
         self.jobs.push(ApplyJob::Restore { last, data });
     }
 
-    /// Has a state machine that stores its state itself make its commits durable, if it has new ones.
+    /// Has a state machine that stores its state itself make its commits durable, if it has new ones. Does
+    /// nothing while an earlier sync is in progress.
     pub(crate) fn sync(&mut self) {
-        if self.unsynced_ticks.is_some() {
+        if self.unsynced_ticks.is_some() && !self.is_syncing {
             self.unsynced_ticks = None;
+            self.is_syncing = true;
+            self.sync_ticks = 0;
             self.jobs.push(ApplyJob::Sync);
         }
     }
 
     pub(super) fn on_applied(&mut self, report: ApplyReport) {
         self.failure = report.failure;
+        if report.has_synced {
+            self.is_syncing = false;
+        }
         if let Some(index) = report.applied {
             debug_assert!(index >= self.applied, "the applied index never decreases");
             debug_assert!(index <= self.last.index, "the applier reports only entries that it was given");
@@ -116,16 +128,24 @@ impl Dispatch {
         self.backlog_bytes > context.max_backlog_bytes
     }
 
-    /// Returns `true` once for each `ticks` in which the state machine has work and makes no progress.
-    pub(super) const fn has_stalled_for_another(&self, ticks: u64) -> bool {
-        self.stalled_ticks > 0 && self.stalled_ticks.is_multiple_of(ticks)
+    /// Returns for how many ticks the state machine has been stuck: in a call, or in a sync on another thread.
+    pub(super) fn stuck_ticks(&self) -> u64 {
+        if self.is_syncing { self.stalled_ticks.max(self.sync_ticks) } else { self.stalled_ticks }
+    }
+
+    /// Returns `true` once for each `ticks` in which the state machine is stuck in something else than a
+    /// command.
+    pub(super) fn is_stuck_beside_commands(&self, ticks: u64) -> bool {
+        let is_in_other_call = !matches!(self.call, Some((Call::Apply, _)));
+        (is_in_other_call && is_another(self.stalled_ticks, ticks))
+            || (self.is_syncing && is_another(self.sync_ticks, ticks))
     }
 
     /// Returns whether the requests that wait for the state machine time out in this tick. On a server that
     /// leads, they do not: its clients have their own timeouts, and would only send them here again.
     pub(crate) fn has_timed_out(&self, role: StateRole, context: &Context) -> bool {
         let is_leading_server = role == StateRole::Leader && context.is_on_server();
-        !is_leading_server && self.has_stalled_for_another(context.request_timeout())
+        !is_leading_server && is_another(self.stalled_ticks, context.request_timeout())
     }
 
     pub(super) fn on_tick(&mut self, context: &Context) {
@@ -139,22 +159,31 @@ impl Dispatch {
         let is_stalled = call.is_some() && call == self.call;
         self.stalled_ticks = if is_stalled { self.stalled_ticks + 1 } else { 0 };
         self.call = call;
+        if self.activity.current_sync().is_some() {
+            self.sync_ticks += 1;
+        }
         // A server has a watchdog for this, which also sees quiesced replicas.
         if context.is_on_server() {
             return;
         }
-        if let Some((call, _)) = self.call
-            && self.stalled_ticks >= context.request_timeout()
-        {
+        if self.stuck_ticks() >= context.request_timeout() {
+            let call = match self.call {
+                Some((call, _)) if self.stalled_ticks >= context.request_timeout() => call,
+                Some(_) | None => Call::Sync,
+            };
             raise!(
                 context.conditions,
                 Kind::ReplicaStalled,
-                "the state machine does not return from `{}`, so requests time out: look for an endless loop, \
-                 a lock or a slow disk",
+                "the state machine does not return from `{}`: look for an endless loop, a lock or a slow disk",
                 call.name()
             );
         } else {
             context.conditions.clear(Kind::ReplicaStalled);
         }
     }
+}
+
+/// Returns whether another `interval` has just ended after so many `ticks`.
+const fn is_another(ticks: u64, interval: u64) -> bool {
+    ticks > 0 && ticks.is_multiple_of(interval)
 }

@@ -204,7 +204,7 @@ impl Driver {
     /// applied, so that its leader prefers another successor.
     pub(super) fn queue_messages(&mut self, messages: &mut Vec<Envelope>) {
         self.outbox.append(messages);
-        let is_stuck = self.dispatch.stalled_ticks >= self.context.stall_ticks();
+        let is_stuck = self.dispatch.stuck_ticks() >= self.context.stall_ticks();
         if is_stuck
             || self.dispatch.failure.is_some()
             || self.writes.is_full()

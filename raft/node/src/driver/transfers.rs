@@ -5,7 +5,6 @@ use slog::{debug, info, warn};
 
 use super::{contacts::Contacts, context::Context, dispatch::Dispatch};
 use crate::{
-    applier::activity::Call,
     consensus::{
         LogIndex, NodeId, RawNode, Read, ReadId, ReadOutcome, StateRole, Transfer, TransferError,
         TransferOutcome,
@@ -134,10 +133,10 @@ impl Transfers {
         let Some((_, theirs)) = contacts.successor(None, raw, context) else { return };
         let (index, since) = lag.unwrap_or((theirs, context.now()));
         let is_behind = context.now() >= since + context.stall_ticks() && theirs >= index;
-        // Without commands, nobody gets ahead of a leader that hangs in a query.
-        let is_stuck = dispatch.has_stalled_for_another(context.stall_ticks())
-            && !matches!(dispatch.call, Some((Call::Apply, _)))
-            && theirs >= raw.hard_state().commit;
+        // Without commands, nobody gets ahead of a leader that hangs in a query. Nor of one whose sync hangs
+        // on another thread.
+        let is_stuck =
+            dispatch.is_stuck_beside_commands(context.stall_ticks()) && theirs >= raw.hard_state().commit;
         if is_behind || is_stuck {
             self.hand_over(HandOver::Slow, raw, contacts, context);
         } else {

@@ -368,6 +368,11 @@ impl<S> Handle<S> {
         self.shared.activity.current()
     }
 
+    /// Returns the number of the sync that runs on another thread, if one does.
+    pub fn current_sync(&self) -> Option<u64> {
+        self.shared.activity.current_sync()
+    }
+
     /// Returns whether this thread is inside a call of this node's state machine, or inside a callback that
     /// its applier or a main loop makes. If it waited for the node, it would wait for itself.
     pub fn would_deadlock(&self) -> bool {

@@ -74,6 +74,8 @@ pub(crate) enum Control {
     Campaign,
     SnapshotMade(Box<SnapshotMade>),
     Fetched(FetchReport),
+    /// The state machine has synced on another thread.
+    Synced,
     /// The shared log has to keep old files only because of this node.
     CompactionNeeded,
     /// See [`Handle::discard_log`](crate::Handle::discard_log).

@@ -12,7 +12,10 @@ use std::{
 use slog::{Logger, o};
 
 use crate::{
-    applier::pool::{ApplierPool, ApplyTask},
+    applier::{
+        pool::{ApplierPool, ApplyTask},
+        syncer::Syncer,
+    },
     clock::{Clock as _, SystemClock, Ticker},
     consensus::{Config, Storage as _, StorageWriter, Term},
     driver::{Driver, memory_budget::MemoryBudget},
@@ -103,6 +106,8 @@ struct Inner {
     snapshots: Arc<BlockingPool>,
     /// The threads that read stored entries.
     readers: Arc<BlockingPool>,
+    /// The threads on which states on disk sync.
+    syncers: Arc<BlockingPool>,
     /// The number of nodes that were started.
     started: AtomicU64,
     clock: SystemClock,
@@ -112,7 +117,7 @@ struct Inner {
 
 /// The limit for the uncommitted commands of all nodes together, in bytes.
 const MAX_UNCOMMITTED_BYTES: usize = 512 << 20;
-/// How many snapshots are made at the same time unless they are slow, and how many reads.
+/// How many snapshots are made at the same time unless they are slow, and how many reads and syncs.
 const POOL_THREADS: usize = 4;
 
 impl Host {
@@ -132,13 +137,14 @@ impl Host {
         let clock = SystemClock::new();
         let snapshots = BlockingPool::elastic(format!("{name}-snapshot"), POOL_THREADS);
         let readers = BlockingPool::elastic(format!("{name}-reader"), POOL_THREADS);
+        let syncers = BlockingPool::elastic(format!("{name}-sync"), POOL_THREADS);
         let writer =
             WriterThread::start(format!("{name}-writer"), Arc::clone(&snapshots), Arc::clone(&metrics))?;
         let appliers = Arc::new(ApplierPool::start(format!("{name}-applier"))?);
         let budget = MemoryBudget::of(MAX_UNCOMMITTED_BYTES);
         let started = AtomicU64::new(0);
         let mut inner =
-            Inner { loops: Vec::new(), writer, snapshots, readers, started, clock, metrics, budget };
+            Inner { loops: Vec::new(), writer, snapshots, readers, syncers, started, clock, metrics, budget };
         for _ in 0..loops.max(1) {
             let (sender, events) = unbounded();
             let main_loop =
@@ -233,7 +239,7 @@ impl Host {
         // The ids of forwarded commands and of reads come from the seed. With that of an earlier run, the
         // node would take late answers for current ones.
         config.seed = crate::env::random_u64();
-        let (mut driver, applier) = Driver::open(config, options, state_machine, &storage, conditions)?;
+        let (mut driver, mut applier) = Driver::open(config, options, state_machine, &storage, conditions)?;
         crate::env::observe(transport.group().0, &mut driver.raw);
         let inner = &self.inner;
         let to_loop = self.next_sender();
@@ -247,6 +253,8 @@ impl Host {
             fetcher.prefetch(driver.dispatch.last.index.next(), driver.raw.hard_state().commit)?;
             driver.storage_reads.fetcher.get_or_init(|| fetcher);
         }
+        let report_sync = to_loop.reporter(|()| Event::Control(Control::Synced));
+        applier.syncer = Some(Syncer::new(Arc::clone(&inner.syncers), report_sync));
         let metrics = Arc::clone(&inner.metrics);
         let applier =
             ApplyTask::new(applier, shared.applier_reporter(), metrics, transport.group(), applying.0);

@@ -34,7 +34,8 @@ use crate::{
 /// - `quorate-n1-writer`, which writes the log if the storage [waits for a
 ///   device](StorageWriter::waits_for_device);
 /// - `quorate-n1-applier`, which calls the state machine;
-/// - `quorate-n1-snapshot`, which exists only while a snapshot is made.
+/// - `quorate-n1-snapshot`, which exists only while a snapshot is made;
+/// - `quorate-n1-sync`, which exists only while a state on disk [syncs](StateMachine::begin_sync).
 ///
 /// If one of the parts panics, the node stops, and the reason names that part. Other nodes are not affected.
 pub struct Node<S> {

@@ -12,6 +12,9 @@ use crate::{
     error::{BoxError, UnknownCommand},
 };
 
+/// Makes commits durable on another thread: see [`StateMachine::begin_sync`].
+pub type SyncFn = Box<dyn FnOnce() -> Result<(), BoxError> + Send>;
+
 /// A replicated state machine. Every node applies the same commands in the same order to its own copy.
 ///
 /// It must be **deterministic**: the same commands in the same order must lead to the same state and the same
@@ -34,7 +37,8 @@ use crate::{
 ///
 /// - [`end_batch`](Self::end_batch) commits the changes, **in one transaction with the id** that `apply` or
 ///   `restore` has got last. A crash may undo this commit.
-/// - [`sync`](Self::sync) makes the commits durable.
+/// - [`sync`](Self::sync) makes the commits durable. With [`begin_sync`](Self::begin_sync) too, commands
+///   need not wait for that.
 /// - [`recover`](Self::recover) returns the stored id at the start. The node applies only later commands.
 ///
 /// The node then compacts its log after a `sync`, and asks for a snapshot only for a follower or an export.
@@ -160,6 +164,19 @@ pub trait StateMachine: Send + 'static {
     /// An error stops the node. That is the default, because a missing sync could lose commands.
     fn sync(&mut self) -> Result<(), BoxError> {
         Err("it implements `recover`, so it must implement `sync` too".into())
+    }
+
+    /// Returns a function that makes all batches so far durable. The node calls it on another thread, and goes
+    /// on applying commands. It removes commands from its log only when that function has succeeded.
+    ///
+    /// Until it has returned, the node does not call `begin_sync`, `sync`, `snapshot` or `restore`, and does
+    /// not drop the state machine. It still calls [`sync`](Self::sync) before a snapshot and when it stops,
+    /// and whenever this method returns `None`, which is the default.
+    ///
+    /// # Errors
+    /// An error stops the node, and so does an error of the function.
+    fn begin_sync(&mut self) -> Result<Option<SyncFn>, BoxError> {
+        Ok(None)
     }
 
     /// Returns what a `Server` and [`Typed`](crate::typed::Typed) need in addition. Implement this only to

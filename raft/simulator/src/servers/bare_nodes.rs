@@ -114,6 +114,10 @@ impl StateMachine for Ledger {
         self.database.as_mut().ok_or("a state in memory was told to sync")?.sync()?;
         Ok(os::file_system().sync_directory(Path::new("/"))?)
     }
+
+    fn begin_sync(&mut self) -> Result<Option<state::SyncFn>, BoxError> {
+        self.database.as_mut().ok_or("a state in memory was told to sync")?.begin_sync()
+    }
 }
 
 /// The log, with a compaction that can fail halfway. Like a user's own storage, it does not remember the

@@ -2,10 +2,11 @@
 //!
 //! A commit appends a record to the file, and does not sync it. A power failure may lose or damage any of
 //! these records, and the database then continues from the commit before the first one that is missing. A
-//! sync replaces the file with one record that has everything.
+//! sync that blocks replaces the file with one record that has everything. Most others run on another thread,
+//! take a while, and then sync the file.
 //!
-//! The program for version 1 commits batches. The latest program commits each command, and rejects some
-//! commits.
+//! The program for version 1 commits batches, except for some commands. The latest program commits each
+//! command. Both reject some commits.
 
 use std::{
     collections::BTreeMap,
@@ -13,13 +14,17 @@ use std::{
     io::{self, Read},
     mem,
     path::{Path, PathBuf},
+    sync::Arc,
     time::Duration,
 };
 
 use bytes::{Buf as _, Bytes};
 use quorate::{
+    internals::env,
     log::{File, OpenMode},
-    state::{self, Commit, DatabaseError, DatabaseSnapshot, Digest, OnDiskStateMachine, SnapshotFile},
+    state::{
+        self, Commit, DatabaseError, DatabaseSnapshot, Digest, OnDiskStateMachine, SnapshotFile, SyncFn,
+    },
 };
 use serde::{Deserialize, Serialize};
 
@@ -27,7 +32,10 @@ use super::{
     ledger::{Command, Contents, Known, View, introduced_in},
     load::{self, Blob},
 };
-use crate::os;
+use crate::{
+    os::{self, Process},
+    simulation::fail,
+};
 
 const FILE_NAME: &str = "ledger";
 
@@ -38,6 +46,11 @@ pub(super) struct Database<const VERSION: u32> {
     /// The changes since the last commit, if there are any.
     transaction: Option<Transaction>,
     is_synced: bool,
+    /// Whether this process has written the whole file. After a failed sync, the pages of an earlier one may
+    /// never reach the disk.
+    has_written_file: bool,
+    /// A sync on another thread holds a clone.
+    sync_token: Arc<()>,
     path: PathBuf,
     log: Log,
 }
@@ -118,7 +131,16 @@ impl<const VERSION: u32> Database<VERSION> {
             contents.blob = record.blob.unwrap_or(before.blob);
             metadata.append(&mut record.metadata);
         }
-        Ok(Self { contents, metadata, transaction: None, is_synced: false, path, log })
+        Ok(Self {
+            contents,
+            metadata,
+            transaction: None,
+            is_synced: false,
+            has_written_file: false,
+            sync_token: Arc::default(),
+            path,
+            log,
+        })
     }
 
     /// Commits contents to which a bare node has applied commands by itself.
@@ -128,6 +150,17 @@ impl<const VERSION: u32> Database<VERSION> {
         self.transaction = Some(Transaction { positions, ..Transaction::default() });
         self.contents = contents.clone();
         self.commit(0, metadata).map(drop)
+    }
+
+    fn has_own_commit(command: &Command) -> bool {
+        !Self::BATCH_COMMITS || command.number().is_some_and(|number| number.is_multiple_of(3))
+    }
+
+    /// Fails the simulation if `call` has come during a sync on another thread.
+    fn require_no_sync(&self, call: &str) {
+        if Arc::strong_count(&self.sync_token) > 1 && Process::current().is_alive() {
+            fail(&format!("`{call}` was called while a sync runs on another thread"));
+        }
     }
 
     /// Returns a copy of the contents. It shows a broken rule if `call` has come before the commit.
@@ -149,7 +182,8 @@ impl<const VERSION: u32> OnDiskStateMachine for Database<VERSION> {
     const BATCH_COMMITS: bool = VERSION == 1;
 
     fn apply(&mut self, Known(command): Known<VERSION>) -> Result<View, DatabaseError> {
-        if !Self::BATCH_COMMITS && self.transaction.is_some() {
+        let has_own_commit = Self::has_own_commit(&command);
+        if has_own_commit && self.transaction.is_some() {
             self.contents.view.broken_rule = Some(format!("{command:?} has no transaction of its own"));
         }
         let (mut reply, transaction) =
@@ -159,7 +193,7 @@ impl<const VERSION: u32> OnDiskStateMachine for Database<VERSION> {
         if let Command::Store(_, blob) = command {
             transaction.blob = Some(blob);
         }
-        if !Self::BATCH_COMMITS && number.is_multiple_of(5) {
+        if has_own_commit && number.is_multiple_of(5) {
             // The history needs every command to take effect, so only the reply is replaced, and the changes
             // stay for the next commit. The library cannot tell the difference.
             transaction.rejection = Some(reply.clone());
@@ -167,6 +201,10 @@ impl<const VERSION: u32> OnDiskStateMachine for Database<VERSION> {
                 Some("a client has got the reply that a rejected commit has replaced".to_owned());
         }
         Ok(reply)
+    }
+
+    fn needs_own_commit(&self, Known(command): &Known<VERSION>) -> bool {
+        Self::has_own_commit(command)
     }
 
     fn digest(view: &Contents) -> Result<Option<Digest>, DatabaseError> {
@@ -217,6 +255,7 @@ impl<const VERSION: u32> OnDiskStateMachine for Database<VERSION> {
     }
 
     fn sync(&mut self) -> Result<(), DatabaseError> {
+        self.require_no_sync("sync");
         let (files, new) = (os::file_system(), self.path.with_extension("new"));
         // A crash may have left it behind.
         let _unused = files.remove(&new);
@@ -227,8 +266,26 @@ impl<const VERSION: u32> OnDiskStateMachine for Database<VERSION> {
         log.file.sync_all()?;
         // The library makes the new name durable.
         files.rename(&new, &self.path)?;
-        (self.log, self.is_synced) = (log, true);
+        (self.log, self.is_synced, self.has_written_file) = (log, true, true);
         Ok(())
+    }
+
+    fn begin_sync(&mut self) -> Result<Option<SyncFn>, DatabaseError> {
+        self.require_no_sync("begin_sync");
+        let random = env::random_u64();
+        if !self.has_written_file || random.is_multiple_of(8) {
+            return Ok(None);
+        }
+        // Up to a second, but usually much less.
+        let delay = Duration::from_millis(1 << (random / 8 % 11));
+        let file = os::file_system().open(&self.path, OpenMode::ReadWrite)?;
+        let token = Arc::clone(&self.sync_token);
+        Ok(Some(Box::new(move || {
+            env::thread::sleep(delay);
+            let synced = file.sync_all();
+            drop(token);
+            Ok(synced?)
+        })))
     }
 
     fn view(&self) -> Result<Contents, DatabaseError> {
@@ -241,6 +298,7 @@ impl<const VERSION: u32> OnDiskStateMachine for Database<VERSION> {
 
     /// Returns the file. If the ledger has a blob, returns a stream that is large and slow instead.
     fn snapshot(&self) -> Result<DatabaseSnapshot, DatabaseError> {
+        self.require_no_sync("snapshot");
         if self.transaction.is_some() || !(self.is_synced || self.metadata.is_empty()) {
             return Err("`snapshot` was called before a sync".into());
         }
@@ -260,5 +318,11 @@ impl<const VERSION: u32> OnDiskStateMachine for Database<VERSION> {
         let (positions, blob) = (self.contents.positions.clone(), Some(self.contents.blob.clone()));
         self.transaction = Some(Transaction { positions, blob, rejection: None });
         Ok(())
+    }
+}
+
+impl<const VERSION: u32> Drop for Database<VERSION> {
+    fn drop(&mut self) {
+        self.require_no_sync("drop");
     }
 }

@@ -22,6 +22,8 @@ pub(crate) trait AnyDatabase: Send {
     fn commit(&mut self, key: u32, metadata: &[u8]) -> Result<Option<Bytes>, DatabaseError>;
     fn metadata(&self, key: u32) -> Result<Option<Vec<u8>>, DatabaseError>;
     fn sync(&mut self) -> Result<(), DatabaseError>;
+    /// Calls `begin_sync`, and at once the function that it returns.
+    fn sync_in_two_steps(&mut self) -> Result<(), DatabaseError>;
     fn view(&self) -> Result<Box<dyn AnyView>, DatabaseError>;
     fn snapshot(&self) -> Result<DatabaseSnapshot, DatabaseError>;
     fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), DatabaseError>;
@@ -35,60 +37,73 @@ pub(crate) trait AnyView: Send {
 }
 
 pub(super) fn erase<D: OnDiskStateMachine>(state: OnDisk<D>) -> OpenDatabase {
-    Arc::new(move |directory| Ok(Box::new(Database(state.open(directory)?))))
+    Arc::new(move |directory| Ok(Box::new(Database { state: state.open(directory)?, may_reject: false })))
 }
 
-struct Database<D>(D);
+struct Database<D> {
+    state: D,
+    /// Whether a server would give the last command a transaction of its own.
+    may_reject: bool,
+}
 
 impl<D: OnDiskStateMachine> AnyDatabase for Database<D> {
     fn apply(&mut self, command: &Bytes) -> Result<Bytes, DatabaseError> {
-        Ok(encoded(&self.0.apply(decoded(command))?))
+        let command = decoded(command);
+        self.may_reject = !D::BATCH_COMMITS || self.state.needs_own_commit(&command);
+        Ok(encoded(&self.state.apply(command)?))
     }
 
     fn begin_version(&mut self, version: u32) -> Result<(), DatabaseError> {
-        self.0.begin_version(version)
+        self.state.begin_version(version)
     }
 
     fn advance_time(&mut self, passed: Duration) -> Result<(), DatabaseError> {
-        self.0.advance_time(passed)
+        self.state.advance_time(passed)
     }
 
     fn next_deadline(&self) -> Option<Duration> {
-        self.0.next_deadline()
+        self.state.next_deadline()
     }
 
     fn set_epoch(&mut self, epoch: u64) {
-        self.0.set_epoch(epoch);
+        self.state.set_epoch(epoch);
     }
 
     fn commit(&mut self, key: u32, metadata: &[u8]) -> Result<Option<Bytes>, DatabaseError> {
-        match self.0.commit(key, metadata)? {
+        match self.state.commit(key, metadata)? {
             Commit::Done => Ok(None),
-            Commit::Rejected(_) if D::BATCH_COMMITS => {
-                Err("a state with `BATCH_COMMITS` must not reject a commit".into())
+            Commit::Rejected(_) if !self.may_reject => {
+                Err("a state with `BATCH_COMMITS` may reject a commit only if it `needs_own_commit`".into())
             }
             Commit::Rejected(reply) => Ok(Some(encoded(&reply))),
         }
     }
 
     fn metadata(&self, key: u32) -> Result<Option<Vec<u8>>, DatabaseError> {
-        self.0.metadata(key)
+        self.state.metadata(key)
     }
 
     fn sync(&mut self) -> Result<(), DatabaseError> {
-        self.0.sync()
+        self.state.sync()
+    }
+
+    fn sync_in_two_steps(&mut self) -> Result<(), DatabaseError> {
+        match self.state.begin_sync()? {
+            Some(sync) => sync(),
+            None => Ok(()),
+        }
     }
 
     fn view(&self) -> Result<Box<dyn AnyView>, DatabaseError> {
-        Ok(Box::new(View::<D>(self.0.view()?)))
+        Ok(Box::new(View::<D>(self.state.view()?)))
     }
 
     fn snapshot(&self) -> Result<DatabaseSnapshot, DatabaseError> {
-        self.0.snapshot()
+        self.state.snapshot()
     }
 
     fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), DatabaseError> {
-        self.0.restore(snapshot)
+        self.state.restore(snapshot)
     }
 }
 

@@ -329,6 +329,8 @@ struct ReplicaMonitor {
     /// Whether the last check has found nothing wrong with it or its followers.
     is_healthy: bool,
     calls: StallTimer,
+    /// For syncs of a state on disk that run on another thread.
+    syncs: StallTimer,
     ticks: StallTimer,
     applied: LagTimer,
     /// The term to which `followers` belong.
@@ -349,9 +351,11 @@ impl Check<'_> {
     fn replica(&mut self, name: &str, replica: &Replica, monitor: &mut ReplicaMonitor) -> bool {
         let call = replica.node.current_call();
         let in_call = monitor.calls.observe(call.map(|(_, progress)| progress), self.time);
+        let in_sync = monitor.syncs.observe(replica.node.current_sync(), self.time);
         // A server may have thousands of quiesced replicas, so do not even copy their statuses.
         if monitor.is_healthy
             && call.is_none()
+            && in_sync.is_none()
             && monitor.node == Some(replica.id())
             && replica.node.is_idle()
         {
@@ -367,9 +371,10 @@ impl Check<'_> {
         }
         let without_tick =
             monitor.ticks.observe((!status.is_quiesced).then_some(status.counters.ticks), self.time);
-        let stall = match in_call {
-            Some(lasted) => Some((call.map(|(call, _)| call), lasted)),
-            None => without_tick.map(|lasted| (None, lasted)),
+        let stall = match (in_call, in_sync) {
+            (_, Some(lasted)) => Some((Some(Call::Sync), lasted)),
+            (Some(lasted), None) => Some((call.map(|(call, _)| call), lasted)),
+            (None, None) => without_tick.map(|lasted| (None, lasted)),
         };
         // The status of a replica that does not run says nothing about its followers.
         let is_running = self.is_running(name, &status, stall, replica.node.last_applied().0);

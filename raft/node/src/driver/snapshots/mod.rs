@@ -72,6 +72,10 @@ impl Snapshots {
         if !self.requests.is_empty() {
             self.compaction.is_urgent = true;
         }
+        // A checkpoint marker needs a sync that begins after its entry, and only one runs at a time.
+        if dispatch.is_syncing {
+            return;
+        }
         // Changes of membership are applied when their entries are given to the applier. So this is the
         // membership as of entry `last`.
         let last = dispatch.last;
@@ -79,6 +83,7 @@ impl Snapshots {
         let logger = context.logger();
         let saver = if self.compaction.take_due(last.index, dispatch.applied) {
             debug!(logger, "the log has grown enough -> make a snapshot"; "last" => %last);
+            dispatch.sync();
             Some(Arc::clone(&self.saver))
         } else if self.copies.take_wanted() {
             self.compaction.on_begun();

@@ -168,6 +168,13 @@ impl<const VERSION: u32> OnDiskStateMachine for UserDatabase<VERSION> {
         self.mirror.sync()
     }
 
+    /// The user's code calls the real operating system, so nothing could happen during its sync anyway. The
+    /// server then calls `sync`, which writes the image.
+    fn begin_sync(&mut self) -> Result<Option<state::SyncFn>, DatabaseError> {
+        self.user()?.sync_in_two_steps()?;
+        Ok(None)
+    }
+
     fn view(&self) -> Result<Contents, DatabaseError> {
         let mut contents = self.record.contents.clone();
         contents.user_view = Some(Arc::new(Mutex::new(self.user.view()?)));

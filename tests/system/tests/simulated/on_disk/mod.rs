@@ -1,5 +1,6 @@
 //! Servers and groups whose states are durable by themselves.
 
+mod background_sync;
 mod reads;
 
 use std::{
@@ -98,6 +99,8 @@ pub(super) enum Step {
     Open,
     Restore,
     Apply,
+    /// Only on another thread.
+    Sync,
     Drop,
 }
 

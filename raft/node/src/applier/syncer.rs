@@ -1,0 +1,79 @@
+//! Makes the commits of a state machine durable on another thread, while it goes on applying commands.
+
+use std::{
+    io,
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use super::activity::Activity;
+use crate::{
+    StateError, SyncFn,
+    env::thread_role::THREAD_ROLE,
+    error::{Component, StopReason},
+    report::Reporter,
+    util::{
+        blocking_pool::BlockingPool,
+        latch::{Latch, LatchGuard},
+    },
+};
+
+/// Runs the syncs of one state machine on the threads of a pool. Dropping it waits for the last one.
+pub(crate) struct Syncer {
+    pool: Arc<BlockingPool>,
+    report: Reporter<()>,
+    pub(super) latest: Option<Arc<SyncEnd>>,
+}
+
+/// Lets threads wait for the end of a sync.
+pub(super) struct SyncEnd {
+    ended: Latch,
+    failure: OnceLock<StopReason>,
+}
+
+impl Syncer {
+    pub(crate) fn new(pool: Arc<BlockingPool>, report: Reporter<()>) -> Self {
+        Self { pool, report, latest: None }
+    }
+
+    /// Begins a sync. The previous one has ended. Fails if no thread can be started.
+    pub(super) fn begin(&mut self, sync: SyncFn, activity: Arc<Activity>) -> io::Result<()> {
+        let (running, ended) = LatchGuard::new();
+        let end = Arc::new(SyncEnd { ended, failure: OnceLock::new() });
+        self.latest = Some(Arc::clone(&end));
+        let report = Arc::clone(&self.report);
+        self.pool.run(Box::new(move || {
+            // The applier may wait for this thread, which therefore must not wait for the node.
+            THREAD_ROLE.set(activity.role());
+            let result = match activity.during_sync(|| catch_unwind(AssertUnwindSafe(sync))) {
+                Ok(result) => result.map_err(|error| StateError::new(error).into()),
+                Err(panic) => Err(StopReason::panicked(Component::StateMachine, &*panic)),
+            };
+            if let Err(reason) = &result {
+                end.failure.get_or_init(|| reason.clone());
+            }
+            drop(running);
+            report(result);
+        }))?;
+        Ok(())
+    }
+
+    /// Waits for the latest sync, and returns its result.
+    pub(super) fn wait(&self) -> Result<(), StopReason> {
+        self.latest.as_deref().map_or(Ok(()), SyncEnd::wait)
+    }
+}
+
+impl Drop for Syncer {
+    fn drop(&mut self) {
+        let _reported = self.wait();
+    }
+}
+
+impl SyncEnd {
+    pub(super) fn wait(&self) -> Result<(), StopReason> {
+        self.ended.wait(Duration::MAX);
+        self.failure.get().cloned().map_or(Ok(()), Err)
+    }
+}

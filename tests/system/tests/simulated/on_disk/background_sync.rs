@@ -1,0 +1,154 @@
+//! States on disk that sync on another thread.
+
+use quorate::{
+    node::{ConditionKind, StopReason},
+    state::SyncFn,
+};
+
+use super::*;
+
+/// A [`Book`] whose syncs write the state as it was when they began.
+struct Background(Book);
+
+impl OnDiskStateMachine for Background {
+    type Command = Command;
+    type Reply = u64;
+    type View = Words;
+
+    fn apply(&mut self, command: Command) -> Result<u64, DatabaseError> {
+        self.0.apply(command)
+    }
+
+    fn commit(&mut self, key: u32, metadata: &[u8]) -> Result<Commit<u64>, DatabaseError> {
+        self.0.commit(key, metadata)
+    }
+
+    fn metadata(&self, key: u32) -> Result<Option<Vec<u8>>, DatabaseError> {
+        self.0.metadata(key)
+    }
+
+    fn sync(&mut self) -> Result<(), DatabaseError> {
+        self.0.sync()
+    }
+
+    fn begin_sync(&mut self) -> Result<Option<SyncFn>, DatabaseError> {
+        let path = self.0.path.clone();
+        let bytes = state::encode(&(self.0.words.clone(), self.0.metadata.clone()))?;
+        let fails = self.0.words.counts.contains_key("unsyncable");
+        Ok(Some(Box::new(move || {
+            Step::Sync.wait(&path);
+            if fails {
+                return Err("the disk is broken".into());
+            }
+            files::write(&path, &bytes);
+            Ok(())
+        })))
+    }
+
+    fn view(&self) -> Result<Words, DatabaseError> {
+        self.0.view()
+    }
+
+    fn snapshot(&self) -> Result<DatabaseSnapshot, DatabaseError> {
+        self.0.snapshot()
+    }
+
+    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), DatabaseError> {
+        self.0.restore(snapshot)
+    }
+}
+
+const ADDRESS: &str = "127.0.0.1:7000";
+
+type Durable = OnDisk<Background>;
+
+fn state() -> Durable {
+    OnDisk::new(|directory: &Path| Book::open(directory).map(Background))
+}
+
+fn builder(address: &str) -> ServerBuilder<Durable> {
+    server(address).configure(|config| config.node.compact_after_bytes = 2_000)
+}
+
+/// Starts a server whose first sync, which always blocks, is over.
+fn start_alone() -> Server<Durable> {
+    let server = builder(ADDRESS).start(state()).unwrap();
+    server.call(add("first")).unwrap();
+    sleep(2 * SECOND);
+    server
+}
+
+fn snapshots(server: &Server<Durable>) -> u64 {
+    server.status().unwrap().counters.snapshots_made
+}
+
+#[test]
+fn commands_go_on_during_a_sync_and_the_log_stays_until_it_has_ended() {
+    simulate(|| {
+        let server = start_alone();
+        let hold = Step::Sync.hold(&directory(ADDRESS));
+        for count in 1..=200 {
+            assert_eq!(server.call(add("a")), Ok(count));
+            sleep(20 * MILLISECOND);
+        }
+        assert_eq!((hold.calls(), snapshots(&server)), (1, 0));
+        drop(hold);
+        eventually("the log is compacted", || (snapshots(&server) > 0).then_some(()));
+    });
+}
+
+#[test]
+fn a_stop_and_a_backup_wait_for_a_sync() {
+    simulate(|| {
+        let server = start_alone();
+        let hold = Step::Sync.hold(&directory(ADDRESS));
+        server.call(add("a")).unwrap();
+        sleep(2 * SECOND);
+        server.call(add("a")).unwrap();
+        let mut backup = server.admin().backup("/backup");
+        assert!(backup.wait(SECOND).is_err());
+        drop(hold);
+        backup.wait(TIMEOUT).unwrap();
+
+        let hold = Step::Sync.hold(&directory(ADDRESS));
+        server.call(add("a")).unwrap();
+        sleep(2 * SECOND);
+        assert_eq!(hold.calls(), 1);
+        assert!(matches!(server.stop(), Err(StopReason::Hung(_))));
+    });
+}
+
+#[test]
+fn a_sync_that_fails_stops_the_server_and_loses_nothing() {
+    simulate(|| {
+        let server = start_alone();
+        server.call(add("unsyncable")).unwrap();
+        let reason = eventually("the server stops", || server.status()?.stopped);
+        assert_contains(&reason, "the disk is broken");
+        drop(server);
+        let server = start(super::builder(ADDRESS));
+        assert_eq!(server.query(count("unsyncable")), Ok(1));
+    });
+}
+
+#[test]
+fn a_leader_whose_sync_hangs_hands_over_and_says_why() {
+    simulate(|| {
+        let addresses = addresses::<3>();
+        let servers = addresses.each_ref().map(|it| (builder(it).cluster(&addresses), state()));
+        let servers = start_with(servers).map(Result::unwrap);
+        servers[0].call(add("first")).unwrap();
+        sleep(2 * SECOND);
+        let leader = servers.iter().position(leads).unwrap();
+        let hold = Step::Sync.hold(&directory(&addresses[leader]));
+        servers[leader].call(add("a")).unwrap();
+        eventually("it hands over", || (!leads(&servers[leader])).then_some(()));
+        let stalled = || {
+            let conditions = servers[leader].server_status().conditions;
+            conditions.into_iter().find(|it| it.kind == ConditionKind::ReplicaStalled)
+        };
+        assert_contains(&eventually("it raises the condition", stalled).message, "stuck in `sync`");
+        drop(hold);
+        eventually("the condition ends", || stalled().is_none().then_some(()));
+    });
+}
