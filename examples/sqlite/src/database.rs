@@ -192,7 +192,7 @@ struct Wal {
     is_copied: bool,
 }
 
-/// Copies the WAL into the database's file, as far as readers allow.
+/// Copies the WAL into the database's file, as far as readers allow. In the mode `NOOP`, only measures it.
 fn checkpoint(connection: &Connection, mode: &str) -> rusqlite::Result<Wal> {
     let (frames, copied): (u32, u32) =
         connection
@@ -202,15 +202,15 @@ fn checkpoint(connection: &Connection, mode: &str) -> rusqlite::Result<Wal> {
 }
 
 impl Checkpointer {
-    /// Makes checkpoints while commands go on. `file` is that of the database.
+    /// Makes checkpoints if the WAL is large, while commands go on. `file` is that of the database.
     fn run(&self, file: &File) -> Result<(), DatabaseError> {
         let connection = self.connection.lock().unwrap_or_else(PoisonError::into_inner);
+        if checkpoint(&connection, "NOOP")?.bytes < WAL_BYTES {
+            return Ok(());
+        }
         // Each one copies what was committed during the one before, and so takes less time.
         for _ in 0..3 {
-            let wal = checkpoint(&connection, "PASSIVE")?;
-            if wal.bytes < WAL_BYTES {
-                return Ok(());
-            }
+            checkpoint(&connection, "PASSIVE")?;
             file.sync_data()?;
         }
         self.is_nearly_done.store(true, Ordering::Relaxed);

@@ -7,11 +7,18 @@
 mod input;
 mod prompt;
 
-use std::{error::Error, panic::resume_unwind, path::PathBuf, process::ExitCode, thread};
+use std::{
+    error::Error,
+    panic::resume_unwind,
+    path::{Path, PathBuf},
+    process::ExitCode,
+    thread,
+    time::Duration,
+};
 
 use clap::{Args, Parser, Subcommand};
 use quorate::{
-    Client, Server,
+    Client, Server, ServerBuilder,
     logging::{self, Level},
     state::OnDisk,
 };
@@ -90,7 +97,7 @@ fn run_all() -> Result<(), Box<dyn Error>> {
     let mut starting = Vec::new();
     for (number, address) in (1..).zip(CLUSTER) {
         starting.push(thread::spawn(move || {
-            let builder = Server::builder(format!("store/sqlite/{number}")).listen(address).cluster(CLUSTER);
+            let builder = server_in(format!("store/sqlite/{number}")).listen(address).cluster(CLUSTER);
             builder.start(OnDisk::new(Database::open))
         }));
     }
@@ -105,9 +112,14 @@ fn run_all() -> Result<(), Box<dyn Error>> {
     result
 }
 
+fn server_in(data: impl AsRef<Path>) -> ServerBuilder<OnDisk<Database>> {
+    // Small syncs of the WAL hardly delay those of the log.
+    Server::builder(data).configure(|config| config.node.sync_state_after = Duration::from_millis(50))
+}
+
 fn run_server(arguments: ServerArguments) -> Result<(), Box<dyn Error>> {
     let mut builder =
-        Server::builder(arguments.data).listen(arguments.listen).logger(logging::to_stderr(Level::Info));
+        server_in(arguments.data).listen(arguments.listen).logger(logging::to_stderr(Level::Info));
     if !arguments.cluster.is_empty() {
         builder = builder.cluster(arguments.cluster);
     }

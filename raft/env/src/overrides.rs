@@ -21,9 +21,6 @@ pub struct Overrides {
     /// After a large snapshot, the next one waits until the applied entries are this many times as large
     /// (thesis §5.1.3).
     pub snapshot_expansion_factor: u32,
-    /// The time after a commit at which a state on disk is made durable. Nothing that was acknowledged
-    /// depends on this, because the log has the commands.
-    pub sync_state_after: Duration,
     /// Replaces the limits of a server for the sessions of a group, and for the bytes of their replies.
     pub session_limits: Option<(usize, u64)>,
     /// Whether a node stores each new commit index at once, and not some time later. A server sets this for
@@ -64,7 +61,6 @@ impl Default for Overrides {
             max_events_per_iteration: 1_024,
             stop_timeout: Duration::from_secs(10),
             snapshot_expansion_factor: 2,
-            sync_state_after: Duration::from_secs(1),
             session_limits: None,
             syncs_commit_index: false,
             supervision: Supervision::None,

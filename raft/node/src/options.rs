@@ -94,6 +94,13 @@ pub struct Options {
     /// groups. While a follower catches up, these files stay too, up to this size.
     pub catch_up_log_bytes: u64,
 
+    /// The time after a commit at which a state on disk is told to sync, rounded up to whole ticks. Nothing
+    /// that was acknowledged depends on this, because the log has the commands. Default: 1 s.
+    ///
+    /// If this is too small, the disk gets many small syncs, for each group that has commands. If it is too
+    /// large, each sync has much to write, and the syncs of the log wait behind it on the same disk.
+    pub sync_state_after: Duration,
+
     /// The minimum [epoch](crate::leadership::FencingToken::epoch) of fencing tokens. Default: 0.
     ///
     /// A cluster that is set up again, for example from an [export](crate::Export::import), repeats terms of
@@ -115,6 +122,7 @@ impl Default for Options {
             stop_transfer_ticks: 20,
             compact_after_bytes: 64 << 20,
             catch_up_log_bytes: 1 << 30,
+            sync_state_after: Duration::from_secs(1),
             epoch: 0,
             overrides: Overrides::default(),
         }

@@ -71,8 +71,8 @@ impl<R> Commit<R> {
 /// 1. [`apply`](Self::apply) changes the database in a transaction, and leaves that open.
 /// 2. [`commit`](Self::commit) adds the library's metadata to the transaction, and commits it **without a
 ///    sync**.
-/// 3. [`sync`](Self::sync) makes the commits durable. This happens about once a second. With
-///    [`begin_sync`](Self::begin_sync), commands go on meanwhile.
+/// 3. [`sync`](Self::sync) makes the commits durable. This happens about once a second
+///    ([`sync_state_after`](crate::node::Options::sync_state_after)). With [`begin_sync`](Self::begin_sync), commands go on meanwhile.
 ///
 /// After a crash or a power failure, the database must be as it was after **one of its commits**, and not
 /// before the last sync. SQLite promises this with `journal_mode=WAL` and `synchronous=NORMAL`, and redb with

@@ -151,7 +151,7 @@ impl Dispatch {
     pub(super) fn on_tick(&mut self, context: &Context) {
         if let Some(ticks) = &mut self.unsynced_ticks {
             *ticks = ticks.saturating_add(1);
-            if context.options.tick.saturating_mul(*ticks) >= context.options.overrides.sync_state_after {
+            if context.options.tick.saturating_mul(*ticks) >= context.options.sync_state_after {
                 self.sync();
             }
         }

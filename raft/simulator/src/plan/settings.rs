@@ -122,6 +122,8 @@ settings! {
         stop_transfer_ticks: u32,
         compact_after_bytes: usize,
         catch_up_log_bytes: u64,
+        #[serde(with = "serde_micros")]
+        sync_state_after: Duration,
         epoch: u64,
     }
     ConfigOverrides {
@@ -136,8 +138,6 @@ settings! {
         #[serde(with = "serde_micros")]
         stop_timeout: Duration = Duration::from_secs(10),
         snapshot_expansion_factor: u32 = 2,
-        #[serde(with = "serde_micros")]
-        sync_state_after: Duration = Duration::from_secs(1),
     }
 }
 

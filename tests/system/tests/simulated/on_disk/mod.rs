@@ -325,7 +325,7 @@ fn a_state_on_disk_is_synced_a_second_after_a_command_but_not_a_read() {
 }
 
 fn never_syncing(builder: ServerBuilder<OnDisk<Book>>) -> ServerBuilder<OnDisk<Book>> {
-    builder.configure(|config| config.node.overrides.sync_state_after = Duration::MAX)
+    builder.configure(|config| config.node.sync_state_after = Duration::MAX)
 }
 
 #[test]
