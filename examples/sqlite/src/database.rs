@@ -1,12 +1,14 @@
 //! The replicated state: one SQLite database in WAL mode.
 //!
 //! The commands of a batch share a transaction, and each has a savepoint in it. Batches end at different
-//! commands on each server, so two things must not show where:
+//! commands on each server, so three things must not show where:
 //!
 //! - Some errors roll back the whole transaction, such as those of `INSERT OR ROLLBACK`. The earlier commands
 //!   of the batch are then applied again.
 //! - A deferred foreign key is checked only at a commit, where a later command may have repaired it. So while
 //!   there may be such a key, each command has a transaction of its own.
+//! - A client's `ROLLBACK TO` takes more steps if the transaction has changed the schema, and steps are
+//!   limited. So a command with a savepoint has a transaction of its own too.
 
 use std::{
     fs::File,
@@ -218,9 +220,10 @@ impl Checkpointer {
     }
 }
 
-/// SQL has no other way to declare a deferred foreign key than with this word.
-fn may_defer(sql: &str) -> bool {
-    sql.to_ascii_lowercase().contains("deferred")
+/// Returns whether the command's SQL contains a keyword. SQL has no other way to spell one.
+fn mentions(command: &Command, keyword: &str) -> bool {
+    let (Command::Execute(sql) | Command::Migrate(_, sql)) = command;
+    sql.text.to_ascii_lowercase().contains(keyword)
 }
 
 fn has_deferred_keys(connection: &Connection) -> rusqlite::Result<bool> {
@@ -241,8 +244,7 @@ impl OnDiskStateMachine for Database {
     const BATCH_COMMITS: bool = true;
 
     fn needs_own_commit(&self, command: &Command) -> bool {
-        let (Command::Execute(sql) | Command::Migrate(_, sql)) = command;
-        self.has_deferred_keys || may_defer(&sql.text)
+        self.has_deferred_keys || mentions(command, "deferred") || mentions(command, "savepoint")
     }
 
     fn apply(&mut self, command: Command) -> Result<Reply, DatabaseError> {
@@ -254,7 +256,7 @@ impl OnDiskStateMachine for Database {
             result => result?,
         };
         if reply.is_ok() {
-            if self.needs_own_commit(&command) {
+            if mentions(&command, "deferred") {
                 // The commit finds out whether that is true.
                 self.has_deferred_keys = true;
             }

@@ -5,6 +5,7 @@
 //! | `random()`, `randomblob()`, `'now'`, `CURRENT_TIMESTAMP` | They are computed from the command, also in defaults, triggers and views |
 //! | `changes()`, `last_insert_rowid()` | They begin at 0 in each command |
 //! | `total_changes()`, `'localtime'`, `'utc'` | Refused: they depend on the connection or the machine |
+//! | `fts3_tokenizer()` | Refused: it reads and sets addresses in the server's memory |
 //! | `BEGIN`, `COMMIT`, `ROLLBACK` | Refused: the command is atomic by itself. Savepoints work |
 //! | `ATTACH`, temporary and virtual tables, `ANALYZE`, `VACUUM`, most `PRAGMA`s | Refused: they are not part of the replicated rows |
 //! | the tables `sqlite_…` and `quorate_…`, `EXPLAIN`, `PRAGMA integrity_check` | Only in queries, because servers lay out their files differently |
@@ -42,7 +43,7 @@ const QUERY_STEPS: u32 = 1_000_000;
 const BYTES: usize = 4 << 20;
 
 /// A command may not contain these words. SQL has no other way to spell a name.
-const RESERVED: [&str; 3] = ["sqlite_", "quorate_", "dbstat"];
+const RESERVED: [&str; 4] = ["sqlite_", "quorate_", "dbstat", "quick_check"];
 const QUERY_PRAGMAS: [&str; 5] =
     ["integrity_check", "table_info", "table_list", "index_list", "foreign_key_list"];
 
@@ -213,6 +214,11 @@ fn replace_functions(connection: &Connection, running: &Shared) -> Result<()> {
     connection.create_scalar_function("total_changes", 0, flags, |_| {
         Err::<i64, _>(error("use changes() instead"))
     })?;
+    for arguments in [1, 2] {
+        connection.create_scalar_function("fts3_tokenizer", arguments, flags, |_| {
+            Err::<i64, _>(error("virtual tables are not supported"))
+        })?;
+    }
     // SQLite's own functions still do the work, on a connection without tables.
     let calendar = Arc::new(Mutex::new(Connection::open_in_memory()?));
     let plain = ["date", "time", "datetime", "julianday", "unixepoch", "strftime", "timediff"]

@@ -143,6 +143,19 @@ fn other_errors_undo_only_their_command() {
 }
 
 #[test]
+fn an_earlier_change_of_the_schema_costs_a_command_no_steps() {
+    let schema: String = (0..300).map(|table| format!("CREATE TABLE t{table} (x);")).collect();
+    // After such a change, each rollback would read the whole schema again.
+    let rollbacks = "ROLLBACK TO s; DELETE FROM t1;".repeat(20);
+    let nearly_all_steps = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 624375)
+                            INSERT INTO t0 SELECT count(*) FROM n";
+    check(
+        &schema,
+        &[("CREATE TABLE other (x)", ""), (&format!("SAVEPOINT s; {rollbacks} {nearly_all_steps}"), "")],
+    );
+}
+
+#[test]
 fn a_client_reaches_only_its_own_savepoints() {
     check(
         TABLE,
