@@ -128,7 +128,7 @@ pub use {quorate_consensus as consensus, quorate_log as log, quorate_node as nod
 
 pub use self::{
     admin::Admin,
-    client::{Client, Group, Pending},
+    client::{Client, Group, GroupApi, Pending},
     consensus::NodeId,
     node::{
         Consistency, GroupId, Replicated,

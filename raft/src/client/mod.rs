@@ -3,6 +3,7 @@
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "all unexpected responses are treated alike")]
 
+mod api;
 mod builder;
 mod connection;
 mod error;
@@ -19,7 +20,8 @@ mod watermark;
 use std::{fmt, ops::Deref, sync::Arc, time::Duration};
 
 pub use self::{
-    builder::ClientBuilder, error::CallError, group::Group, leadership::GroupLeadership, pending::Pending,
+    api::GroupApi, builder::ClientBuilder, error::CallError, group::Group, leadership::GroupLeadership,
+    pending::Pending,
 };
 pub(crate) use self::{
     connection::{
