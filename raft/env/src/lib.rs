@@ -43,9 +43,6 @@ pub mod group;
 pub mod health;
 #[cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 pub mod logging;
-#[cfg(feature = "observed")]
-#[allow(clippy::disallowed_types, clippy::panic, clippy::unwrap_used, reason = "only tests use it")]
-pub mod observed;
 pub mod overrides;
 pub mod thread_role;
 #[cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]

@@ -260,7 +260,7 @@ mod tests {
     fn lack_of_memory_is_not_taken_for_an_empty_file() {
         let directory = tempfile::tempdir().unwrap();
         run(directory.path(), Some(7));
-        let files = env::observed::Observed::default();
+        let files = observed_files::Observed::default();
         files.fail_reads(&[io::ErrorKind::OutOfMemory]);
         assert!(ApplyingFile::open(Arc::new(files), directory.path().join("applying")).is_err());
     }
@@ -297,7 +297,7 @@ mod tests {
     fn the_end_of_a_marked_call_is_synced_also_in_a_group_without_suspects() {
         let directory = tempfile::tempdir().unwrap();
         run(directory.path(), Some(7));
-        let files = env::observed::Observed::default();
+        let files = observed_files::Observed::default();
         let applying = ApplyingFile::open(Arc::new(files.clone()), directory.path().join("applying"));
         let mut detector = Arc::new(applying.unwrap()).detector(GroupId::MAIN, 10);
         assert!(detector.begin(Call { index: 1, method: Method::Apply }));

@@ -164,7 +164,7 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::env::observed::Observed;
+    use observed_files::Observed;
 
     /// An earlier process may have created the directory, and crashed before it was durable.
     #[test]

@@ -4,6 +4,15 @@
 //! difference, and on a busy disk they would spend most of their time waiting for flushes. The tests in
 //! `raft/simulator/tests/durability` simulate power failures.
 
+#![allow(
+    missing_docs,
+    missing_debug_implementations,
+    clippy::panic,
+    clippy::pedantic,
+    clippy::unwrap_used,
+    reason = "only tests use it"
+)]
+
 use std::{
     ffi::{OsStr, OsString},
     io,
@@ -12,8 +21,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-
-use crate::{File, FileSystem, LocalFileSystem, OpenMode};
+use quorate_env::{File, FileSystem, LocalFileSystem, OpenMode};
 
 /// Clones share their records.
 #[derive(Clone, Default)]

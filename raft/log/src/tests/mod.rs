@@ -33,7 +33,7 @@ use crate::{
     group::GroupId,
     overrides::Overrides,
 };
-pub(crate) use quorate_env::observed::Observed;
+pub(crate) use observed_files::Observed;
 
 fn logger() -> Logger {
     Logger::root(Discard, o!())

@@ -8,13 +8,14 @@ use std::{cell::Cell, collections::BTreeMap, ffi::OsString, fs, io, path::Path, 
 
 use tempfile::TempDir;
 
+use observed_files::Observed;
+
 use super::{Peers, RepairState, Repairer, Summaries};
 use crate::{
     consensus::{
         Entries, Entry, EntryId, HardState, LogIndex, Membership, NodeId, Ready, Snapshot, Storage as _,
         StorageWriter as _,
     },
-    env::observed::Observed,
     group::GroupId,
     health::Conditions,
     log::{
