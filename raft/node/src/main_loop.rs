@@ -8,13 +8,17 @@
 //!  applier ──reports───► └──────┘
 //! ```
 //!
+//! A [`MainLoop`] has [`RunningNode`]s. Each has its threads, its transport and a [`Driver`], which does no
+//! I/O: it has the `RawNode` in its field `raw`, and the clients that wait for it.
+//!
 //! A command takes three iterations of its leader's loop:
 //!
-//! 1. It arrives in [`Event::Commands`], and is [proposed](Driver::propose). The next `Ready` has the appends
-//!    for the followers, and its entry [for the writer](Driver::pass_to_writer).
-//! 2. The writer's [report](Driver::on_written) and the followers' [answers](Driver::step) arrive, and commit
-//!    the entry. The next `Ready` has it [for the applier](Driver::pass_to_applier), which answers the client.
-//! 3. The applier's [report](Driver::on_applied) arrives.
+//! - It arrives in [`Event::Commands`], and is [proposed](Driver::propose). The next `Ready` has the appends
+//!   for the followers, and its entry [for the writer](Driver::pass_to_writer).
+//! - The writer's [report](Driver::on_written) and the followers' [answers](Driver::step) arrive, and commit
+//!   the entry. The next `Ready` has it [for the applier](Driver::pass_to_applier), which completes the
+//!   client's [`Ticket`](crate::Ticket) with the response.
+//! - The applier's [report](Driver::on_applied) arrives.
 //!
 //! Whatever arrives during an iteration is handled together in the next one, for all nodes. So batches grow
 //! with the load: one write to each peer and one sync serve all groups.
@@ -44,7 +48,8 @@ use crate::{
 };
 
 impl<C: Clock> MainLoop<C> {
-    /// Runs one iteration, which waits for its first event for at most `timeout`.
+    /// Runs one iteration, which waits for its first event for at most `timeout`. Returns the writers and
+    /// appliers that have got jobs, so that [`run`](Self::run) wakes their threads.
     fn iterate(&mut self, timeout: Duration) -> Tasks {
         let nodes = &mut self.nodes;
         let clock = &self.clock;
@@ -60,6 +65,7 @@ impl<C: Clock> MainLoop<C> {
             }
             match event {
                 Event::Message(envelope) => nodes.try_update(key, |node, _| node.step(envelope, clock)),
+                // Clients add their commands to this batch until the loop takes it.
                 Event::Commands(commands) => {
                     if let Some(proposal) = commands.lock().take() {
                         nodes.queue_request(key, Request::ProposeEach(proposal));
@@ -76,6 +82,7 @@ impl<C: Clock> MainLoop<C> {
             }
             next = if handled < self.limit { self.events.try_recv().ok() } else { None };
         }
+        // Give the drivers as many of the queued requests as one iteration may handle.
         nodes.admit_requests(self.limit, clock);
 
         // Read the clock only after the events. A lease must be checked at a time after its query has
@@ -84,6 +91,7 @@ impl<C: Clock> MainLoop<C> {
         let now = clock.now();
         let due = nodes.due_at(now);
         for key in &due {
+            // Steps 2 to 5.
             nodes.try_update(*key, |node, tasks| node.drive(now, tasks));
         }
         // The transport has only queued the messages so far, so that those of all nodes leave together.
@@ -97,7 +105,7 @@ impl<C: Clock> MainLoop<C> {
 impl RunningNode {
     /// The rest of an iteration, for a node that has got an event or whose tick is due.
     fn drive(&mut self, now: Duration, tasks: &mut Tasks) -> Result<(), StopReason> {
-        // Still 1. Propose the commands that have arrived.
+        // The end of step 1: propose the commands that were admitted.
         self.driver.advance_log_clock(now);
         self.driver.propose();
 
@@ -110,7 +118,8 @@ impl RunningNode {
         self.driver.ask_for_read_index();
 
         // 3. Take the `Ready`, and turn it into messages and jobs. A leader's appends need not wait for its
-        //    own write (thesis §10.2.1). Committed entries are durable already, so they need not wait either.
+        //    own write (thesis §10.2.1). Neither need committed entries: the core returns only those that
+        //    this node has persisted.
         let driver = &mut self.driver;
         driver.check_storage()?;
         if driver.raw.has_ready() {
@@ -123,7 +132,9 @@ impl RunningNode {
             // 4. Advance, without waiting for the writer or the applier. They report in later iterations.
             driver.advance(&ready);
         }
-        driver.release_waiting_work(is_tick);
+        driver.begin_queries_and_snapshots(is_tick);
+
+        // The driver has only collected jobs and messages. Hand them to the writer, transport and applier.
         self.schedule_writes(tasks)?;
         self.hold_back_commit_notices(now);
         self.send_messages()?;
@@ -139,7 +150,7 @@ impl RunningNode {
     }
 }
 
-/// The calls of the `RawNode` in these steps. A [`Driver`] has the `RawNode`, and the clients that wait for it.
+/// The calls of the `RawNode` in these steps.
 impl Driver {
     /// Steps a message from a peer. An invalid message is counted and otherwise ignored.
     pub(crate) fn step(&mut self, mut envelope: Envelope, clock: &impl Clock) -> Result<(), StopReason> {
@@ -163,7 +174,8 @@ impl Driver {
         Ok(())
     }
 
-    /// Proposes the commands that have arrived. Their clients then wait for the entries that they have got.
+    /// Proposes the commands that have arrived. The `waiter` of a proposal stands for its clients, and is
+    /// kept with the indexes of its entries.
     pub(crate) fn propose(&mut self) {
         self.proposals.check_pause(&self.raw, self.context.now());
         while let Some(mut proposal) = self.proposals.next(&self.raw, &mut self.context) {
@@ -214,7 +226,8 @@ impl Driver {
         self.context.counters.readys += 1;
         self.raw.advance_append_async(ready);
         // The writer does not report a `Ready` without a write. That is done when the earlier ones are.
-        self.on_persisted(self.writes.persisted);
+        let last_reported = self.writes.persisted;
+        self.on_persisted(last_reported);
     }
 
     /// Processes a report of the writer.

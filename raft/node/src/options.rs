@@ -43,7 +43,8 @@ pub struct Options {
     pub request_timeout: Option<Duration>,
 
     /// How long a command or a query waits for a leader if none is known. After that, it is refused with
-    /// [`NoLeader`](crate::RefusalReason::NoLeader). Set this if your clients cannot ask another node.
+    /// [`NoLeader`](crate::RefusalReason::NoLeader). Set this if your clients cannot ask another node. A query
+    /// never waits longer than its [`request_timeout`](Self::request_timeout).
     ///
     /// With the default `None`, a query waits for the whole [`request_timeout`](Self::request_timeout). A
     /// command waits for a fifth of it if that is set, and is otherwise refused at once.

@@ -322,8 +322,11 @@ fn unexpected<T>(response: Response) -> Result<T, AdminError> {
 
 /// Returns the error for servers of which none has answered.
 fn error_of(answers: &BTreeMap<Option<String>, Result<ServerStatus, RpcError>>) -> AdminError {
-    let errors =
-        || answers.iter().filter_map(|(address, answer)| Some((address.as_ref()?, answer.as_ref().err()?)));
+    let errors = || {
+        answers.iter().filter_map(|(address, answer)| {
+            Some((address.as_deref().unwrap_or("this server"), answer.as_ref().err()?))
+        })
+    };
     let text = errors().map(|(address, error)| format!("{address}: {error}")).collect::<Vec<_>>().join("; ");
     match errors().find(|(_, error)| matches!(error, RpcError::Forbidden(_))) {
         Some((_, forbidden)) => {

@@ -129,7 +129,8 @@ pub trait OnDiskStateMachine: Send + Sized + 'static {
     fn apply(&mut self, command: Self::Command) -> Result<Self::Reply, DatabaseError>;
 
     /// With [`BATCH_COMMITS`](Self::BATCH_COMMITS), returns whether the next command must have a transaction
-    /// of its own after all. This is called before it is applied, and must be fast.
+    /// of its own after all. This is called before it is applied. It must be deterministic, whatever the
+    /// open transaction contains. And it must be fast: an operator cannot skip a command that hangs here.
     fn needs_own_commit(&self, _command: &Self::Command) -> bool {
         false
     }

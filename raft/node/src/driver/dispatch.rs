@@ -141,19 +141,27 @@ impl Dispatch {
             || (self.is_syncing && is_another(self.sync_ticks, ticks))
     }
 
-    /// Returns whether the requests that wait for the state machine time out in this tick. On a server that
-    /// leads, they do not: its clients have their own timeouts, and would only send them here again.
+    /// Returns whether the requests that wait for the state machine time out in this tick.
     pub(crate) fn has_timed_out(&self, role: StateRole, context: &Context) -> bool {
-        let is_leading_server = role == StateRole::Leader && context.is_on_server();
-        !is_leading_server && is_another(self.stalled_ticks, context.request_timeout())
+        is_timeout(self.stalled_ticks, role, context)
+    }
+
+    /// Returns the same for the requests that also wait for a sync on another thread: those for snapshots.
+    pub(crate) fn has_sync_timed_out(&self, role: StateRole, context: &Context) -> bool {
+        is_timeout(self.stuck_ticks(), role, context)
+    }
+
+    /// Begins a sync if the oldest commit without one has waited long enough.
+    pub(super) fn sync_if_due(&mut self, context: &Context) {
+        let Some(ticks) = self.unsynced_ticks else { return };
+        if context.options.tick.saturating_mul(ticks) >= context.options.sync_state_after {
+            self.sync();
+        }
     }
 
     pub(super) fn on_tick(&mut self, context: &Context) {
         if let Some(ticks) = &mut self.unsynced_ticks {
             *ticks = ticks.saturating_add(1);
-            if context.options.tick.saturating_mul(*ticks) >= context.options.sync_state_after {
-                self.sync();
-            }
         }
         let call = self.activity.current();
         let is_stalled = call.is_some() && call == self.call;
@@ -181,6 +189,13 @@ impl Dispatch {
             context.conditions.clear(Kind::ReplicaStalled);
         }
     }
+}
+
+/// Returns whether requests time out after the state machine has been stuck for `ticks`. On a server that
+/// leads, they do not: its clients have their own timeouts, and would only send them here again.
+fn is_timeout(ticks: u64, role: StateRole, context: &Context) -> bool {
+    let is_leading_server = role == StateRole::Leader && context.is_on_server();
+    !is_leading_server && is_another(ticks, context.request_timeout())
 }
 
 /// Returns whether another `interval` has just ended after so many `ticks`.

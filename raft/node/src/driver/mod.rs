@@ -251,12 +251,16 @@ impl Driver {
         }
     }
 
-    /// Creates the jobs that had to wait for those of the last `Ready`: queries, and a snapshot that is due.
+    /// Creates the jobs that had to wait for those of the last `Ready`: queries, a snapshot, and a sync.
     /// Releases what was held back or kept for that `Ready`.
-    pub(super) fn release_waiting_work(&mut self, is_tick: bool) {
+    pub(super) fn begin_queries_and_snapshots(&mut self, is_tick: bool) {
         let awaits_restore = self.snapshots.compaction.awaits_restore(self.dispatch.last.index);
         self.reads.dispatch(&mut self.dispatch, &self.raw, awaits_restore);
         self.snapshots.begin_if_due(&self.raw, &mut self.dispatch, &self.context);
+        // Only now, because a snapshot cannot begin during a sync, and slow syncs may follow each other.
+        if is_tick {
+            self.dispatch.sync_if_due(&self.context);
+        }
         self.proposals.check_pause(&self.raw, self.context.now());
         if let Some(fetcher) = self.storage_reads.fetcher.get() {
             fetcher.release(is_tick);

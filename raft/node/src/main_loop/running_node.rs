@@ -188,10 +188,12 @@ impl RunningNode {
     /// Ends the requests that the applier has, whenever it has made no progress for another request timeout.
     fn expire_stalled_requests(&mut self) {
         let Driver { raw, context, dispatch, proposals, reads, snapshots, .. } = &mut self.driver;
+        if dispatch.has_sync_timed_out(raw.role(), context) {
+            snapshots.refuse_requests();
+        }
         if !dispatch.has_timed_out(raw.role(), context) {
             return;
         }
-        snapshots.refuse_requests();
         let waiters = self.applier.take_waiters();
         for (_, waiter) in waiters.commands {
             proposals.dispatched -= waiter.count();

@@ -103,8 +103,9 @@ impl Quiescence {
             registration.ask(|group, detector| detector.wake_up(group));
         }
         self.quiet_ticks += u64::from(is_tick);
-        // A leader whose state machine hangs in a query needs ticks, to transfer its leadership.
-        let is_idle = || is_idle() && driver.reads.len() == 0;
+        // A leader whose state machine hangs in a query needs ticks, to transfer its leadership. And the
+        // commits since the beginning of a sync need another one, which nothing would start.
+        let is_idle = || is_idle() && driver.reads.len() == 0 && !driver.dispatch.is_syncing;
         let action = if raw.role() == StateRole::Leader {
             let is_due = is_tick && self.quiet_ticks > driver.context.election_ticks && is_idle();
             (is_due && may_leader_quiesce(registration, driver, term, last)).then_some(SilenceAction::Quiesce)

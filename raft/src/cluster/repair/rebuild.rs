@@ -46,6 +46,15 @@ pub(super) enum RebuildError {
     NoSnapshot,
 }
 
+impl RebuildError {
+    const fn cause(&self) -> RefusalCause {
+        match self {
+            Self::NotRunning(_) | Self::NoMajority | Self::Behind => RefusalCause::Unhealthy,
+            Self::NoReplica(_) | Self::StateFailed(_) | Self::NoSnapshot => RefusalCause::NotPossible,
+        }
+    }
+}
+
 /// Rebuilds replicas.
 pub(crate) struct Rebuilder {
     metadata: Arc<MetadataStore>,
@@ -121,13 +130,14 @@ impl Rebuilder {
     ) -> Result<(), AdminError> {
         let server = self.metadata.server;
         let what = self.metadata.describe(group);
-        let failed = |reason: &str| {
+        let refusal = |cause, reason: &str| {
             let message = format!("the replica of {what} on {server} was not rebuilt: {reason}");
-            AdminError::Refused { cause: RefusalCause::NotPossible, message }
+            AdminError::Refused { cause, message }
         };
+        let failed = |reason: &str| refusal(RefusalCause::NotPossible, reason);
         let replica = if group == GroupId::METADATA { None } else { self.replicas.running(group) };
         let replica = replica.ok_or_else(|| failed("it does not run there"))?;
-        self.check_rebuild(&replica, from).map_err(|reason| failed(&reason.to_string()))?;
+        self.check_rebuild(&replica, from).map_err(|error| refusal(error.cause(), &error.to_string()))?;
         blocked_on.set(format!("{server} receives the state of {from}"));
         let not_running = || failed("it does not run there, or does not start again: see the log");
         let suspended = self.replicas.suspend(group).ok_or_else(not_running)?;

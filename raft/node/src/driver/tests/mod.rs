@@ -95,7 +95,7 @@ impl Driver {
             self.pass_to_writer(&mut ready);
             self.advance(&ready);
         }
-        self.release_waiting_work(false);
+        self.begin_queries_and_snapshots(false);
     }
 
     fn receive(&mut self, envelope: Envelope) {

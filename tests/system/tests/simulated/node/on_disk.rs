@@ -1,12 +1,12 @@
 //! What a bare node demands of a state on disk. The simulator's profile `nodes` adds files and power cuts.
 
-use std::{io::Read, sync::Arc};
+use std::{io::Read, sync::Arc, time::Duration};
 
 use quorate::{
     consensus::{Bytes, EntryId, WriteSnapshotFn},
     internals::env::sync::Mutex,
     logging,
-    node::{BoxError, StartError, StateMachine},
+    node::{BoxError, StartError, StateMachine, SyncFn},
 };
 
 use super::*;
@@ -24,6 +24,8 @@ struct Counter {
     committed: Row,
     synced: Arc<Mutex<Row>>,
     is_broken: bool,
+    /// How long a sync takes on another thread. Without this, syncs block.
+    sync_time: Option<Duration>,
 }
 
 impl StateMachine for Counter {
@@ -67,6 +69,16 @@ impl StateMachine for Counter {
     fn sync(&mut self) -> Result<(), BoxError> {
         *self.synced.lock() = self.committed;
         Ok(())
+    }
+
+    fn begin_sync(&mut self) -> Result<Option<SyncFn>, BoxError> {
+        let Some(time) = self.sync_time else { return Ok(None) };
+        let (row, synced) = (self.committed, Arc::clone(&self.synced));
+        Ok(Some(Box::new(move || {
+            sleep(time);
+            *synced.lock() = row;
+            Ok(())
+        })))
     }
 }
 
@@ -130,5 +142,18 @@ fn new_node_gets_a_copy_of_the_state_and_syncs_it() {
         leader.handle().add_learner(N3, TIMEOUT).into_result().unwrap();
         wait_until("it is restored", || learner.handle().status().counters.snapshots_restored == 1);
         assert_eq!(counter.synced.lock().count, 1);
+    });
+}
+
+#[test]
+fn snapshot_on_demand_is_refused_while_a_sync_hangs() {
+    simulate(|| {
+        let nodes = Nodes::new(1);
+        let node = start(&nodes, &Counter { sync_time: Some(100 * SECOND), ..Counter::default() });
+        sleep(2 * SECOND);
+        assert_eq!(outcome(node.handle().propose("x")), Outcome::Applied(1));
+        let refused = outcome(node.handle().snapshot());
+        assert_eq!(refusal_reason(&refused), Some(RefusalReason::SnapshotFailed));
+        assert_eq!(outcome(node.handle().propose("x")), Outcome::Applied(2));
     });
 }

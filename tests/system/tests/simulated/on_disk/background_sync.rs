@@ -98,6 +98,21 @@ fn commands_go_on_during_a_sync_and_the_log_stays_until_it_has_ended() {
 }
 
 #[test]
+fn a_replica_does_not_quiesce_while_its_commits_wait_for_the_next_sync() {
+    simulate(|| {
+        let server = start_alone();
+        let hold = Step::Sync.hold(&directory(ADDRESS));
+        server.call(add("a")).unwrap();
+        sleep(2 * SECOND);
+        server.call(add("a")).unwrap();
+        sleep(3 * SECOND);
+        assert!(!server.status().unwrap().is_quiesced);
+        drop(hold);
+        eventually("it quiesces", || server.status()?.is_quiesced.then_some(()));
+    });
+}
+
+#[test]
 fn a_stop_and_a_backup_wait_for_a_sync() {
     simulate(|| {
         let server = start_alone();
