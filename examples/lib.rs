@@ -2,5 +2,4 @@
 
 pub mod kv_store;
 pub mod load;
-pub mod replay;
 pub mod three_servers;

@@ -11,16 +11,16 @@ pub(crate) const ACCOUNTS: usize = 5;
 /// A bank. To move money, a client writes a cheque on one account, and cashes it to another.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Bank {
-    pub(crate) accounts: [u64; ACCOUNTS],
+    accounts: [u64; ACCOUNTS],
     /// The cheques that nobody has cashed yet.
     pub(crate) cheques: BTreeSet<Cheque>,
-    last_number: u64,
+    pub(crate) last_number: u64,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(crate) struct Cheque {
     number: u64,
-    pub(crate) amount: u64,
+    amount: u64,
 }
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -29,6 +29,14 @@ pub(crate) enum Command {
     Write { account: usize, amount: u64 },
     /// Pays a cheque into an account, but only once.
     Cash { cheque: Cheque, account: usize },
+    /// Finds the oldest cheque that nobody has cashed. It changes nothing.
+    Oldest,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) enum Reply {
+    Cheque(Cheque),
+    Nothing,
 }
 
 impl Bank {
@@ -40,29 +48,45 @@ impl Bank {
     pub(crate) fn total(&self) -> u64 {
         self.accounts.iter().chain(self.cheques.iter().map(|cheque| &cheque.amount)).sum()
     }
+
+    fn oldest(&self) -> Reply {
+        self.cheques.first().copied().map_or(Reply::Nothing, Reply::Cheque)
+    }
 }
 
 impl Replicated for Bank {
     type Command = Command;
-    type Reply = Option<Cheque>;
+    type Reply = Reply;
 
-    fn apply(&mut self, command: Command) -> Option<Cheque> {
+    fn apply(&mut self, command: Command) -> Reply {
         match command {
             Command::Write { account, amount } => {
-                let balance = self.accounts.get_mut(account)?;
-                *balance = balance.checked_sub(amount)?;
+                let Some(balance) = self.accounts.get_mut(account).filter(|balance| **balance >= amount)
+                else {
+                    return Reply::Nothing;
+                };
+                *balance -= amount;
                 self.last_number += 1;
                 let cheque = Cheque { number: self.last_number, amount };
                 self.cheques.insert(cheque);
-                Some(cheque)
+                Reply::Cheque(cheque)
             }
             Command::Cash { cheque, account } => {
-                let balance = self.accounts.get_mut(account)?;
-                if self.cheques.remove(&cheque) {
+                if let Some(balance) = self.accounts.get_mut(account)
+                    && self.cheques.remove(&cheque)
+                {
                     *balance += cheque.amount;
                 }
-                None
+                Reply::Nothing
             }
+            Command::Oldest => self.oldest(),
+        }
+    }
+
+    fn query(&self, command: &Command) -> Option<Reply> {
+        match command {
+            Command::Oldest => Some(self.oldest()),
+            Command::Write { .. } | Command::Cash { .. } => None,
         }
     }
 }

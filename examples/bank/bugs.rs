@@ -1,57 +1,71 @@
-//! Bugs that only have an effect when a server or a request fails.
+//! Typical bugs of a replicated state.
 
-use std::borrow::Borrow;
+use std::{
+    borrow::Borrow,
+    collections::HashSet,
+    time::{SystemTime, UNIX_EPOCH},
+};
 
 use quorate::Replicated;
 use serde::{Deserialize, Serialize};
 
-use crate::bank::{Bank, Cheque, Command};
+use crate::bank::{Bank, Cheque, Command, Reply};
 
 /// A bug that the simulator must find.
-#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, clap::ValueEnum)]
 pub(crate) enum Bug {
-    /// Snapshots do not contain the cheques, so the money is missing after a server starts from a snapshot.
+    /// A cheque can be cashed twice, by two clients or by one that tries again.
+    Twice,
+    /// The bank knows which cheques were cashed, but its snapshots do not.
     Snapshot,
-    /// A cheque can be cashed twice, for example when a client retries.
-    Retry,
+    /// Which cheque a query finds depends on the order of a `HashSet`.
+    Order,
+    /// The number of a cheque comes from the server's clock.
+    Clock,
 }
 
 /// A bank with a bug.
 #[derive(Clone, Serialize, Deserialize)]
-#[serde(into = "(Bank, Bug)", from = "(Bank, Bug)")]
 pub(crate) struct Flawed {
-    pub(crate) bank: Bank,
-    pub(crate) bug: Bug,
+    bank: Bank,
+    bug: Bug,
+    #[serde(skip)]
+    cashed: HashSet<Cheque>,
+}
+
+impl Flawed {
+    pub(crate) fn new(bug: Bug) -> Self {
+        Self { bank: Bank::new(), bug, cashed: HashSet::new() }
+    }
 }
 
 impl Replicated for Flawed {
     type Command = Command;
-    type Reply = Option<Cheque>;
+    type Reply = Reply;
 
-    fn apply(&mut self, command: Command) -> Option<Cheque> {
-        if let Command::Cash { cheque, account } = command
-            && self.bug == Bug::Retry
-            && !self.bank.cheques.contains(&cheque)
-        {
-            self.bank.accounts[account] += cheque.amount;
+    fn apply(&mut self, command: Command) -> Reply {
+        match (self.bug, command) {
+            (Bug::Twice, Command::Cash { cheque, .. }) => {
+                self.bank.cheques.insert(cheque);
+            }
+            (Bug::Snapshot, Command::Cash { cheque, .. }) if self.cashed.insert(cheque) => {
+                self.bank.cheques.insert(cheque);
+            }
+            (Bug::Clock, Command::Write { .. }) => {
+                let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+                self.bank.last_number = now.subsec_nanos().into();
+            }
+            _ => {}
         }
         self.bank.apply(command)
     }
-}
 
-/// The contents of a snapshot.
-impl From<Flawed> for (Bank, Bug) {
-    fn from(Flawed { mut bank, bug }: Flawed) -> Self {
-        if bug == Bug::Snapshot {
-            bank.cheques.clear();
+    fn query(&self, command: &Command) -> Option<Reply> {
+        if self.bug != Bug::Order {
+            return self.bank.query(command);
         }
-        (bank, bug)
-    }
-}
-
-impl From<(Bank, Bug)> for Flawed {
-    fn from((bank, bug): (Bank, Bug)) -> Self {
-        Self { bank, bug }
+        let cheques: HashSet<Cheque> = self.bank.cheques.iter().copied().collect();
+        Some(cheques.into_iter().next().map_or(Reply::Nothing, Reply::Cheque))
     }
 }
 

@@ -1,54 +1,52 @@
-//! The simulated clients of the bank, and the invariant that the simulator checks.
+//! What the customers of the bank do, and the invariant that the simulator checks.
 
-use std::{borrow::Borrow, collections::BTreeMap, time::Duration};
+use std::borrow::Borrow;
 
-use quorate::Replicated;
+use quorate::{GroupApi, Replicated, client::CallError};
 use quorate_simulator::{
     Random,
-    typed::{Done, Step, TypedWorkload},
+    typed::{SimulatedClient, TypedWorkload},
 };
 
-use crate::bank::{ACCOUNTS, Bank, Cheque, Command};
+use crate::bank::{ACCOUNTS, Bank, Command, Reply};
 
-/// Clients that move money between accounts. `B` is the bank, or a bank with a bug.
-pub(crate) struct Clients<B> {
-    bank: B,
-    /// The cheque that each client holds, if it has one.
-    cheques: BTreeMap<usize, Cheque>,
+/// The bank, or a bank with a bug.
+pub(crate) trait AnyBank: Replicated<Command = Command, Reply = Reply> + Borrow<Bank> {}
+
+impl<B: Replicated<Command = Command, Reply = Reply> + Borrow<Bank>> AnyBank for B {}
+
+/// Moves money from one account to another. A real program would pass its `Client` to this function.
+fn pay<B: AnyBank>(bank: &impl GroupApi<B>, from: usize, to: usize, amount: u64) -> Result<(), CallError> {
+    let Reply::Cheque(cheque) = bank.call(Command::Write { account: from, amount })? else { return Ok(()) };
+    // After an error, the cheque may have been cashed. Then the next attempt must have no effect.
+    while bank.call(Command::Cash { cheque, account: to }).is_err() {}
+    Ok(())
 }
 
-impl<B> Clients<B> {
-    pub(crate) fn of(bank: B) -> Self {
-        Self { bank, cheques: BTreeMap::new() }
+/// Cashes a cheque that nobody has cashed yet, such as one whose reply was lost.
+fn collect<B: AnyBank>(bank: &impl GroupApi<B>, account: usize) -> Result<(), CallError> {
+    if let Reply::Cheque(cheque) = bank.query(Command::Oldest)? {
+        bank.call(Command::Cash { cheque, account })?;
     }
+    Ok(())
 }
 
-impl<B: Replicated<Command = Command, Reply = Option<Cheque>> + Borrow<Bank>> TypedWorkload for Clients<B> {
+/// The customers of a bank.
+pub(crate) struct Customers<B>(pub(crate) B);
+
+impl<B: AnyBank> TypedWorkload for Customers<B> {
     type State = B;
 
     fn state(&self) -> B {
-        self.bank.clone()
+        self.0.clone()
     }
 
-    fn next(&mut self, client: usize, _now: Duration, random: &mut Random) -> Step<Command> {
+    fn run_client(&self, bank: &SimulatedClient<B>, random: &mut Random) -> Result<(), CallError> {
         let account = random.index(ACCOUNTS);
-        Step::Call(match self.cheques.get(&client) {
-            Some(cheque) => Command::Cash { cheque: *cheque, account },
-            None => Command::Write { account, amount: 1 + random.below(50) },
-        })
-    }
-
-    fn on_done(&mut self, done: Done<B>) {
-        match done.result {
-            Ok(Some(cheque)) => {
-                self.cheques.insert(done.client, cheque);
-            }
-            Ok(None) => {
-                self.cheques.remove(&done.client);
-            }
-            // The client does not know whether the cheque was cashed. It tries again, which must have no
-            // effect if it was.
-            Err(_) => {}
+        if random.per_mille(200) {
+            collect(bank, account)
+        } else {
+            pay(bank, account, random.index(ACCOUNTS), 1 + random.below(50))
         }
     }
 

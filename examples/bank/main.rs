@@ -2,8 +2,7 @@
 //!
 //! Run it with `cargo run --release --example bank --features simulation`: this simulates many clusters with
 //! crashes, network partitions and disk errors. The result is the same in every run. With `-- --bug`, the
-//! bank has a bug that only has an effect after a fault. The program then prints the shortest sequence of
-//! events that it has found, and a command that repeats it.
+//! bank has a bug. The program then prints the shortest story that it has found, and a command that repeats it.
 #![expect(clippy::print_stdout, reason = "it is there to be watched")]
 
 mod bank;
@@ -22,7 +21,7 @@ use quorate_simulator::{
 
 use bank::Bank;
 use bugs::{Bug, Flawed};
-use clients::Clients;
+use clients::Customers;
 
 /// Tests a replicated bank in simulated clusters.
 #[derive(Parser)]
@@ -30,8 +29,8 @@ struct Arguments {
     /// The number of simulated clusters.
     #[arg(long, default_value_t = 100)]
     seeds: u64,
-    /// Adds a bug: snapshots without the cheques, or cheques that can be cashed twice.
-    #[arg(long, value_enum, num_args = 0..=1, default_missing_value = "snapshot")]
+    /// Adds a bug.
+    #[arg(long, value_enum, num_args = 0..=1, default_missing_value = "twice")]
     bug: Option<Bug>,
     /// Writes an HTML page to this file, which shows everything that happens in the first cluster.
     #[arg(long)]
@@ -68,8 +67,8 @@ fn main() -> ExitCode {
 /// A bank with its clients.
 fn workload(bug: Option<Bug>) -> Typed {
     match bug {
-        None => typed(Clients::of(Bank::new())),
-        Some(bug) => typed(Clients::of(Flawed { bank: Bank::new(), bug })),
+        None => typed(Customers(Bank::new())),
+        Some(bug) => typed(Customers(Flawed::new(bug))),
     }
 }
 

@@ -1,6 +1,6 @@
 //! Tests that the bank does not lose money, and that the simulator finds each bug.
 
-use quorate_simulator::Simulation;
+use quorate_simulator::{Faults, Simulation};
 
 use crate::{Bug, check, page_of, small, workload};
 
@@ -22,23 +22,49 @@ fn total_balance_is_preserved_with_restores_and_extreme_arguments() {
 
 #[test]
 fn a_planted_bug_is_found_and_explained() {
-    let failure = check(50, Some(Bug::Retry)).expect_err("it is wrong");
+    let failure = check(50, Some(Bug::Twice)).expect_err("it is wrong");
     assert_eq!(failure.violation.guarantee, "the workload's invariant", "{failure}");
     assert!(failure.violation.message.contains("there was 500"), "{failure}");
-    // The simulator must have reduced the plan to a few actions.
-    assert!(failure.plan.actions.len() <= 5, "{failure}");
-    assert!(failure.to_string().contains("QUORATE_SEED="), "{failure}");
+    for words in [r#"calls {"Cash""#, "the failing step", "before:", "no fault is needed", "QUORATE_SEED="] {
+        assert!(failure.to_string().contains(words), "{words} is missing: {failure}");
+    }
     let directory = failure.directory.expect("the build directory can be written");
     for name in ["plan.json", "original.json", "trace.html", "trace.txt"] {
         assert!(directory.join(name).exists(), "{name} is missing");
     }
 }
 
+/// The first line of the report of each bug. A `…` stands for what depends on the run.
+const REPORTS: [(Bug, &str); 4] = [
+    (Bug::Twice, "the workload's invariant is violated at … s: there is … in all, and there was 500 (on n…)"),
+    (
+        Bug::Snapshot,
+        "completeness of snapshots is violated at … s: after the command {\"Cash\":…}, `state.bank.accounts[…]` is … on \
+         n…, but … after a restore from a snapshot: something is missing from snapshots, such as a field with \
+         `#[serde(skip)]`",
+    ),
+    (
+        Bug::Order,
+        "determinism is violated at … s: the reply to the query \"Oldest\" is … on n…, but … in an equal state: it \
+         must depend only on the state and the command, and not on the order of a `HashMap`, a clock or random numbers",
+    ),
+    // This clock shows nanoseconds. One that shows seconds would hardly ever tick between two replicas.
+    (
+        Bug::Clock,
+        "determinism is violated at … s: the reply to the command {\"Write\":…} is … on n…, but … a clock …",
+    ),
+];
+
 #[test]
-fn planted_snapshot_bug_is_found() {
-    let bank = || workload(Some(Bug::Snapshot));
-    let (_, violation) = Simulation::first_violation(1..=50, small, bank).expect("it is wrong");
-    assert!(violation.message.contains("there was 500"), "{violation}");
+fn each_planted_bug_is_found_in_the_first_seeds_without_a_fault() {
+    for (bug, expected) in REPORTS {
+        let no_faults = |simulation| small(simulation).faults(Faults::none());
+        let (_, violation) =
+            Simulation::first_violation(1..=2, no_faults, || workload(Some(bug))).expect(expected);
+        let line = violation.to_string();
+        let rest = expected.split('…').try_fold(line.as_str(), |rest, part| Some(rest.split_once(part)?.1));
+        assert!(rest.is_some(), "{bug:?}: {line}");
+    }
 }
 
 #[test]

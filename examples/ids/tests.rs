@@ -1,12 +1,21 @@
 //! Tests that all ids are unique, even if the clocks of workers jump, and if workers crash and restart at
 //! once.
 
-use std::{cell::Cell, collections::BTreeSet, ops::Range, rc::Rc, time::Duration};
+use std::{
+    cell::RefCell,
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 
-use quorate::Replicated;
+use quorate::{Replicated, client::CallError};
 use quorate_simulator::{
     Faults, Random, Simulation,
-    typed::{Done, Step, Typed, TypedWorkload, typed},
+    typed::{SimulatedClient, Typed, TypedWorkload, typed},
 };
 use serde::{Deserialize, Serialize};
 
@@ -39,65 +48,66 @@ impl Making for Generator {
     }
 }
 
-struct Worker<G> {
-    making: Option<G>,
+/// The clock of a worker, which shows the time since it asked for its lease.
+struct Clock {
     since: Duration,
     /// How far the clock is ahead, and how far it is behind.
     ahead: Duration,
     behind: Duration,
 }
 
-impl<G> Worker<G> {
-    fn new() -> Self {
-        Self { making: None, since: Duration::ZERO, ahead: Duration::ZERO, behind: Duration::ZERO }
-    }
-}
-
 struct Workers<S, G> {
     state: S,
-    workers: Vec<Worker<G>>,
-    ids: BTreeSet<u64>,
     /// Whether the ids must be in order, because the cluster always has a leader.
     checks_order: bool,
+    made: RefCell<Made<G>>,
+    total: Arc<AtomicU64>,
+}
+
+struct Made<G> {
+    /// The workers that have a lease, by the numbers of their clients. They outlive a restore.
+    workers: BTreeMap<usize, (G, Clock)>,
+    ids: BTreeSet<u64>,
     /// The ids that were generated with correct clocks, and when.
     in_time: Vec<(Duration, u64)>,
     numbers: Vec<Range<u64>>,
-    wrong: Option<String>,
-    total: Rc<Cell<usize>>,
 }
 
 impl<S, G: Making> Workers<S, G> {
-    fn new(state: S, total: &Rc<Cell<usize>>) -> Self {
-        Self {
-            state,
-            workers: Vec::new(),
-            ids: BTreeSet::new(),
-            checks_order: false,
-            in_time: Vec::new(),
-            numbers: Vec::new(),
-            wrong: None,
-            total: Rc::clone(total),
+    fn new(state: S, total: &Arc<AtomicU64>) -> Self {
+        let made =
+            Made { workers: BTreeMap::new(), ids: BTreeSet::new(), in_time: Vec::new(), numbers: Vec::new() };
+        Self { state, checks_order: false, made: RefCell::new(made), total: Arc::clone(total) }
+    }
+
+    /// Sometimes crashes a worker, or makes its clock jump.
+    fn disturb(&self, client: usize, random: &mut Random) {
+        let workers = &mut self.made.borrow_mut().workers;
+        if random.per_mille(CRASHES) {
+            workers.remove(&client);
+        }
+        if random.per_mille(JUMPS)
+            && let Some((_, clock)) = workers.get_mut(&client)
+        {
+            clock.ahead = random.duration(Duration::ZERO, JUMP);
+            clock.behind = random.duration(Duration::ZERO, JUMP);
         }
     }
 
     /// The worker generates an id, if its lease allows it.
-    fn make(&mut self, client: usize, now: Duration) -> bool {
-        let worker = &mut self.workers[client];
-        let elapsed = (now + worker.ahead).saturating_sub(worker.since + worker.behind);
-        let Some(id) = worker.making.as_mut().and_then(|making| making.next(elapsed)) else { return false };
-        if !self.ids.insert(id) {
-            self.wrong = Some(format!("the id {id} was made twice"));
-        }
-        if self.checks_order && worker.ahead == worker.behind {
-            let earlier = self.in_time.iter().take_while(|(made, _)| *made + ORDER < now);
-            if let Some((made, greater)) =
-                earlier.max_by_key(|(_, id)| *id).filter(|(_, earlier)| *earlier > id)
-            {
-                self.wrong = Some(format!("{id} was made at {now:?}, and {greater} at {made:?}"));
+    fn make(&self, client: usize, now: Duration) -> bool {
+        let made = &mut *self.made.borrow_mut();
+        let Some((making, clock)) = made.workers.get_mut(&client) else { return false };
+        let elapsed = (now + clock.ahead).saturating_sub(clock.since + clock.behind);
+        let Some(id) = making.next(elapsed) else { return false };
+        assert!(made.ids.insert(id), "the id {id} was made twice");
+        if self.checks_order && clock.ahead == clock.behind {
+            for (time, earlier) in made.in_time.iter().take_while(|(time, _)| *time + ORDER < now) {
+                assert!(*earlier < id, "{id} was made at {now:?}, and {earlier} at {time:?}");
             }
-            self.in_time.push((now, id));
+            made.in_time.push((now, id));
         }
-        self.total.update(|total| total + 1);
+        self.total.fetch_add(1, Ordering::Relaxed);
         true
     }
 }
@@ -113,54 +123,37 @@ where
         self.state.clone()
     }
 
-    fn next(&mut self, client: usize, now: Duration, random: &mut Random) -> Step<Command> {
-        while self.workers.len() <= client {
-            self.workers.push(Worker::new());
-        }
-        let worker = &mut self.workers[client];
-        if random.per_mille(CRASHES) {
-            *worker = Worker::new();
-        }
-        if random.per_mille(JUMPS) {
-            worker.ahead = random.duration(Duration::ZERO, JUMP);
-            worker.behind = random.duration(Duration::ZERO, JUMP);
-        }
-        if random.per_mille(50) {
-            return Step::Call(Command::Numbers(random.below(5).try_into().unwrap()));
-        }
-        // Several at the same moment.
-        for _ in 0..random.below(5) {
-            if !self.make(client, now) {
-                return Step::Call(Command::Lease);
+    fn run_client(&self, client: &SimulatedClient<S>, random: &mut Random) -> Result<(), CallError> {
+        let (number, now) = (client.number(), client.now());
+        self.disturb(number, random);
+        let command = if random.per_mille(50) {
+            Command::Numbers(random.below(5).try_into().unwrap())
+        } else if (0..random.below(5)).all(|_| self.make(number, now)) {
+            // It has made several ids at the same moment.
+            return Ok(());
+        } else {
+            Command::Lease
+        };
+        match client.call(command)? {
+            Reply::Lease(Some(lease)) => {
+                let clock = Clock { since: now, ahead: Duration::ZERO, behind: Duration::ZERO };
+                self.made.borrow_mut().workers.insert(number, (G::begin(lease), clock));
             }
+            Reply::Numbers(numbers) => self.made.borrow_mut().numbers.push(numbers),
+            Reply::Lease(None) => {}
         }
-        Step::Pause
-    }
-
-    fn on_done(&mut self, done: Done<S>) {
-        match done.result {
-            Ok(Reply::Lease(Some(lease))) => {
-                let worker = &mut self.workers[done.client];
-                // From now on, only the time that passes on the clock matters.
-                *worker = Worker { making: Some(G::begin(lease)), since: done.began, ..Worker::new() };
-            }
-            Ok(Reply::Numbers(numbers)) => self.numbers.push(numbers),
-            Ok(Reply::Lease(None)) | Err(_) => {}
-        }
+        Ok(())
     }
 
     /// The workers go on with their leases.
-    fn on_restore(&mut self, _taken: Duration) {
-        self.numbers.clear();
+    fn on_restore(&self, _taken: Duration) {
+        self.made.borrow_mut().numbers.clear();
     }
 
-    fn check(&self, _state: &S) -> Result<(), String> {
-        self.wrong.clone().map_or(Ok(()), Err)
-    }
-
-    fn check_end(&mut self, _state: &S) -> Result<(), String> {
-        self.numbers.sort_by_key(|numbers| (numbers.start, numbers.end));
-        let overlap = self.numbers.windows(2).find(|pair| pair[0].end > pair[1].start);
+    fn check_end(&self, _state: &S) -> Result<(), String> {
+        let numbers = &mut self.made.borrow_mut().numbers;
+        numbers.sort_by_key(|numbers| (numbers.start, numbers.end));
+        let overlap = numbers.windows(2).find(|pair| pair[0].end > pair[1].start);
         overlap.map_or(Ok(()), |pair| Err(format!("{pair:?} were given out")))
     }
 }
@@ -171,12 +164,13 @@ fn short(simulation: Simulation) -> Simulation {
 
 #[test]
 fn no_id_is_made_twice_although_clocks_jump_and_workers_crash() {
-    let total = Rc::default();
+    let total = Arc::default();
     let workload = || typed(Workers::<_, Generator>::new(Ids::new(LEASE), &total));
     let checked = Simulation::check(1..=4, short, workload);
-    println!("{} ids\n{checked}", total.get());
+    let total = total.load(Ordering::Relaxed);
+    println!("{total} ids\n{checked}");
     // The simulations must have caused enough faults and requests.
-    assert!(checked.counts.faults() > 3 && total.get() > 500, "{checked}");
+    assert!(checked.counts.faults() > 3 && total > 500, "{checked}");
 }
 
 /// With a restore, the clocks of the servers must be right.
@@ -187,13 +181,13 @@ fn restoring(simulation: Simulation) -> Simulation {
 #[test]
 fn no_id_is_made_again_after_a_restore() {
     Simulation::check(1..=2, restoring, || {
-        typed(Workers::<_, Generator>::new(Ids::new(LEASE), &Rc::default()))
+        typed(Workers::<_, Generator>::new(Ids::new(LEASE), &Arc::default()))
     });
 }
 
 #[test]
 fn ids_are_roughly_ordered_by_time_while_there_is_a_leader() {
-    let workers = || Workers::<_, Generator>::new(Ids::new(LEASE), &Rc::default());
+    let workers = || Workers::<_, Generator>::new(Ids::new(LEASE), &Arc::default());
     let no_faults = |simulation| short(simulation).faults(Faults::none());
     Simulation::check(1..=2, no_faults, || typed(Workers { checks_order: true, ..workers() }));
 }
@@ -262,16 +256,16 @@ impl Replicated for IgnoresEpochs {
 
 #[test]
 fn planted_bugs_are_found() {
-    let find = |what: &str, workload: &dyn Fn() -> Typed| {
+    let find = |what: &str, workload: &(dyn Fn() -> Typed + Sync)| {
         let (seed, violation) = Simulation::first_violation(1..=200, restoring, workload).expect(what);
         println!("{what}: seed {seed}: {violation}");
         assert!(violation.message.contains("was made twice"), "{violation}");
     };
-    let usual = || typed(Workers::<_, Usual>::new(Ids::new(LEASE), &Rc::default()));
+    let usual = || typed(Workers::<_, Usual>::new(Ids::new(LEASE), &Arc::default()));
     find("ids begin anew when the clock goes back", &usual);
     let hasty =
-        || typed(Workers::<_, Generator>::new(Hasty(Ids::new(LEASE), Duration::ZERO), &Rc::default()));
+        || typed(Workers::<_, Generator>::new(Hasty(Ids::new(LEASE), Duration::ZERO), &Arc::default()));
     find("a number is given away at once", &hasty);
-    let ignores = || typed(Workers::<_, Generator>::new(IgnoresEpochs(Ids::new(LEASE)), &Rc::default()));
+    let ignores = || typed(Workers::<_, Generator>::new(IgnoresEpochs(Ids::new(LEASE)), &Arc::default()));
     find("the time goes back with a restore", &ignores);
 }

@@ -1,12 +1,15 @@
 //! Tests the ledger in simulated clusters, with power failures, restores of backups, and the greatest
 //! amounts.
 
-use std::time::Duration;
+use std::{
+    cell::{Cell, RefCell},
+    time::Duration,
+};
 
-use quorate::state::OnDisk;
+use quorate::{client::CallError, state::OnDisk};
 use quorate_simulator::{
     Count, Random, Simulation,
-    typed::{Done, Step, TypedWorkload, on_disk},
+    typed::{SimulatedClient, TypedWorkload, on_disk},
 };
 
 use crate::ledger::{Command, Ledger, LedgerView, Posting};
@@ -14,9 +17,9 @@ use crate::ledger::{Command, Ledger, LedgerView, Posting};
 /// Most clients pay 1 to Ada, so her balance counts their postings. Others pay extreme amounts to Bob.
 #[derive(Default)]
 struct Payments {
-    sent: i64,
+    sent: Cell<i64>,
     /// When each payment to Ada was acknowledged.
-    acknowledged: Vec<Duration>,
+    acknowledged: RefCell<Vec<Duration>>,
 }
 
 impl TypedWorkload for Payments {
@@ -26,30 +29,38 @@ impl TypedWorkload for Payments {
         OnDisk::new(Ledger::open)
     }
 
-    fn next(&mut self, _client: usize, _now: Duration, random: &mut Random) -> Step<Command> {
-        let (account, amount) = match random.below(20) {
-            0 => ("bob", i64::MAX),
-            1 => ("bob", i64::MIN),
-            2..6 => ("ada", 1),
-            _ => return Step::Pause,
+    fn run_client(
+        &self,
+        client: &SimulatedClient<OnDisk<Ledger>>,
+        random: &mut Random,
+    ) -> Result<(), CallError> {
+        let post = |account: &str, amount| {
+            client.call(Command::Post(Posting {
+                account: account.to_owned(),
+                amount,
+                purpose: String::new(),
+            }))
         };
-        self.sent += i64::from(account == "ada");
-        Step::Call(Command::Post(Posting { account: account.to_owned(), amount, purpose: String::new() }))
-    }
-
-    fn on_done(&mut self, done: Done<OnDisk<Ledger>>) {
-        if done.result.is_ok() && matches!(done.command, Command::Post(posting) if posting.account == "ada") {
-            self.acknowledged.push(done.ended);
+        match random.below(20) {
+            0 => drop(post("bob", i64::MAX)?),
+            1 => drop(post("bob", i64::MIN)?),
+            2..6 => {
+                self.sent.update(|sent| sent + 1);
+                let _reply = post("ada", 1)?;
+                self.acknowledged.borrow_mut().push(client.now());
+            }
+            _ => {}
         }
+        Ok(())
     }
 
-    fn on_restore(&mut self, taken: Duration) {
-        self.acknowledged.retain(|acknowledged| *acknowledged < taken);
+    fn on_restore(&self, taken: Duration) {
+        self.acknowledged.borrow_mut().retain(|acknowledged| *acknowledged < taken);
     }
 
-    fn check_end(&mut self, ledger: &LedgerView) -> Result<(), String> {
+    fn check_end(&self, ledger: &LedgerView) -> Result<(), String> {
         let balance = ledger.balance("ada").map_err(|error| error.to_string())?;
-        let possible = i64::try_from(self.acknowledged.len()).unwrap()..=self.sent;
+        let possible = i64::try_from(self.acknowledged.borrow().len()).unwrap()..=self.sent.get();
         if possible.contains(&balance) {
             Ok(())
         } else {

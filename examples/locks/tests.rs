@@ -1,12 +1,20 @@
 //! Tests that no change of the protected file is lost, even if holders of the lock are suspended, crash and
 //! restart, or outlive their cluster.
 
-use std::{cell::Cell, rc::Rc, time::Duration};
+use std::{
+    cell::RefCell,
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 
-use quorate::{Consistency, Replicated};
+use quorate::{Replicated, client::CallError};
 use quorate_simulator::{
     Random, Simulation,
-    typed::{Done, Step, TypedWorkload, typed},
+    typed::{SimulatedClient, TypedWorkload, typed},
 };
 use serde::{Deserialize, Serialize};
 
@@ -53,57 +61,55 @@ impl File {
     }
 }
 
-/// A process that acquires the lock again and again.
-#[derive(Clone, Default)]
-struct Process {
-    place: Option<Token>,
-    /// Whether the process believes that it holds the lock. This can be outdated.
-    has_lock: bool,
-    /// The number that the process has read from the file.
-    read: Option<u64>,
-    paused_until: Duration,
-    /// The greatest token that the file had seen when the process entered the queue.
-    greatest_before: Token,
-}
-
 /// What has happened in all simulations.
 #[derive(Default)]
 struct Totals {
-    writes: Cell<u64>,
-    refused: Cell<u64>,
+    writes: AtomicU64,
+    refused: AtomicU64,
 }
 
+/// Processes that acquire the lock again and again.
 struct Processes<S> {
-    file: File,
-    processes: Vec<Process>,
-    totals: Rc<Totals>,
+    file: RefCell<File>,
+    totals: Arc<Totals>,
     state: S,
-}
-
-impl<S> Processes<S> {
-    /// The holder reads the file, or writes the next number to it. It does not contact the cluster for that.
-    fn work(&mut self, client: usize, token: Token) {
-        let process = &mut self.processes[client];
-        let is_admitted = match process.read.take() {
-            None => {
-                process.read = self.file.read(token);
-                process.read.is_some()
-            }
-            Some(number) => {
-                let is_admitted = self.file.write(token, number + 1);
-                self.totals.writes.update(|writes| writes + u64::from(is_admitted));
-                is_admitted
-            }
-        };
-        if !is_admitted {
-            self.totals.refused.update(|refused| refused + 1);
-            *process = Process::default();
-        }
-    }
+    /// The token of each process that has read the file, and the number that it will write. They outlive a
+    /// restore, because the process need not notice that.
+    unwritten: RefCell<BTreeMap<usize, (Token, u64)>>,
 }
 
 fn lock() -> String {
     "file".to_owned()
+}
+
+impl<S: Replicated<Command = Command, Reply = Option<Token>>> Processes<S> {
+    /// The holder reads the file, and writes the next number to it. It does not contact the cluster for that.
+    /// Returns whether the file has admitted it.
+    fn increment(&self, client: &SimulatedClient<S>, token: Token, random: &mut Random) -> bool {
+        let Some(number) = self.file.borrow_mut().read(token) else {
+            self.totals.refused.fetch_add(1, Ordering::Relaxed);
+            return false;
+        };
+        self.unwritten.borrow_mut().insert(client.number(), (token, number + 1));
+        pause(client, PAUSES_AFTER_READ, random);
+        self.write(client.number())
+    }
+
+    /// Returns false if the process had something to write, and the file has refused it.
+    fn write(&self, process: usize) -> bool {
+        let Some((token, number)) = self.unwritten.borrow_mut().remove(&process) else { return true };
+        let is_admitted = self.file.borrow_mut().write(token, number);
+        let total = if is_admitted { &self.totals.writes } else { &self.totals.refused };
+        total.fetch_add(1, Ordering::Relaxed);
+        is_admitted
+    }
+}
+
+/// Sleeps for a moment, or with these chances in a thousand for about as long as a lease or longer.
+fn pause<S: Replicated>(client: &SimulatedClient<S>, chances: u32, random: &mut Random) {
+    let (least, most) =
+        if random.per_mille(chances) { (LEASE / 2, 3 * LEASE) } else { (LEASE / 100, LEASE / 10) };
+    client.sleep(random.duration(least, most));
 }
 
 impl<S: Replicated<Command = Command, Reply = Option<Token>>> TypedWorkload for Processes<S> {
@@ -113,62 +119,40 @@ impl<S: Replicated<Command = Command, Reply = Option<Token>>> TypedWorkload for 
         self.state.clone()
     }
 
-    fn next(&mut self, client: usize, now: Duration, random: &mut Random) -> Step<Command> {
-        if self.processes.len() <= client {
-            self.processes.resize(client + 1, Process::default());
-        }
-        let process = &mut self.processes[client];
-        if now < process.paused_until {
-            return Step::Pause;
-        }
-        if random.per_mille(CRASHES) {
-            *process = Process::default();
-        }
-        if random.per_mille(if process.read.is_some() { PAUSES_AFTER_READ } else { PAUSES }) {
-            process.paused_until = now + random.duration(LEASE / 2, 3 * LEASE);
-            return Step::Pause;
-        }
-        let Some(token) = process.place else {
-            process.greatest_before = self.file.greatest;
-            return Step::Call(Command::Queue { lock: lock(), lease: LEASE });
-        };
-        match random.below(8) {
-            0 => Step::Call(Command::Renew { lock: lock(), token }),
-            1 if process.has_lock && process.read.is_none() => {
-                *process = Process::default();
-                Step::Call(Command::Leave { lock: lock(), token })
+    fn run_client(&self, client: &SimulatedClient<S>, random: &mut Random) -> Result<(), CallError> {
+        self.write(client.number());
+        let before = self.file.borrow().greatest;
+        let token = client.call(Command::Queue { lock: lock(), lease: LEASE })?.expect("it gets a place");
+        assert!(token > before, "the new token {token:?} is not greater than {before:?}");
+        // What the process believes can be outdated.
+        let mut has_lock = false;
+        while !random.per_mille(CRASHES) {
+            pause(client, PAUSES, random);
+            let goes_on = match random.below(8) {
+                0 => client.call(Command::Renew { lock: lock(), token })?.is_some(),
+                1 if has_lock => return client.call(Command::Leave { lock: lock(), token }).map(drop),
+                _ if has_lock => self.increment(client, token, random),
+                _ => {
+                    has_lock = client.query(Command::Holder { lock: lock() })? == Some(token);
+                    true
+                }
+            };
+            if !goes_on {
+                break;
             }
-            _ if process.has_lock => {
-                self.work(client, token);
-                Step::Pause
-            }
-            _ => Step::Query(Command::Holder { lock: lock() }, Consistency::Linearizable),
         }
-    }
-
-    fn on_done(&mut self, done: Done<S>) {
-        let process = &mut self.processes[done.client];
-        match (done.command, done.result) {
-            (Command::Queue { .. }, Ok(token)) => {
-                let before = process.greatest_before;
-                assert!(token > Some(before), "the new token {token:?} is not greater than {before:?}");
-                process.place = token;
-            }
-            (Command::Holder { .. }, Ok(holder)) => process.has_lock = holder == process.place,
-            (Command::Renew { .. }, Ok(None)) => *process = Process::default(),
-            _ => {}
-        }
+        Ok(())
     }
 
     fn check(&self, _state: &S) -> Result<(), String> {
-        let File { number, writes, .. } = self.file;
+        let File { number, writes, .. } = *self.file.borrow();
         if number == writes { Ok(()) } else { Err(format!("{writes} writes have counted to {number}")) }
     }
 }
 
-fn processes<S>(state: S, fencing: Fencing, totals: &Rc<Totals>) -> Processes<S> {
+fn processes<S>(state: S, fencing: Fencing, totals: &Arc<Totals>) -> Processes<S> {
     let file = File { fence: Fence::default(), fencing, greatest: Token::default(), number: 0, writes: 0 };
-    Processes { file, processes: Vec::new(), totals: Rc::clone(totals), state }
+    Processes { file: RefCell::new(file), totals: Arc::clone(totals), state, unwritten: RefCell::default() }
 }
 
 fn short(simulation: Simulation) -> Simulation {
@@ -177,16 +161,16 @@ fn short(simulation: Simulation) -> Simulation {
 
 #[test]
 fn no_change_is_lost_although_holders_pause_and_crash() {
-    let totals = Rc::default();
+    let totals = Arc::default();
     let checked = Simulation::check(
         1..=6,
         |simulation| short(simulation).restores().extreme_arguments(),
         || typed(processes(Locks::default(), Fencing::Always, &totals)),
     );
     // The simulations must have caused enough faults and requests.
-    let Totals { writes, refused } = &*totals;
-    println!("{} writes, {} refused accesses\n{checked}", writes.get(), refused.get());
-    assert!(checked.counts.faults() > 3 && writes.get() > 10 && refused.get() > 0, "{checked}");
+    let [writes, refused] = [&totals.writes, &totals.refused].map(|total| total.load(Ordering::Relaxed));
+    println!("{writes} writes, {refused} refused accesses\n{checked}");
+    assert!(checked.counts.faults() > 3 && writes > 10 && refused > 0, "{checked}");
 }
 
 /// A bug of the state.
@@ -238,7 +222,7 @@ impl Replicated for Flawed {
 #[test]
 fn incomplete_fencing_is_detected() {
     for fencing in [Fencing::Never, Fencing::OnlyForWrites] {
-        let workload = || typed(processes(Locks::default(), fencing, &Rc::default()));
+        let workload = || typed(processes(Locks::default(), fencing, &Arc::default()));
         let (seed, violation) = Simulation::first_violation(1..=200, short, workload).unwrap();
         assert!(violation.message.contains("writes have counted to"), "seed {seed}: {violation}");
     }
@@ -247,7 +231,7 @@ fn incomplete_fencing_is_detected() {
 #[test]
 fn planted_bugs_are_found() {
     let find = |bug, settings: fn(Simulation) -> Simulation, message| {
-        let workload = || typed(processes(Flawed(Locks::default(), bug), Fencing::Always, &Rc::default()));
+        let workload = || typed(processes(Flawed(Locks::default(), bug), Fencing::Always, &Arc::default()));
         let (seed, violation) =
             Simulation::first_violation(1..=200, |plain| settings(short(plain)), workload).unwrap();
         assert!(violation.message.contains(message), "seed {seed}: {violation}");

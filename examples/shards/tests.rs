@@ -1,24 +1,25 @@
 //! Tests the store in simulated clusters. Programs use keys and move slots, each with a possibly outdated map
 //! of the slots, and crash between any two steps.
 //!
-//! They run the code of the example itself, with [`replay`].
+//! They run the `Router` of the example itself.
 
 use std::{
     cell::{Cell, RefCell},
     collections::BTreeMap,
     rc::Rc,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
 use linearizability::{Model, Operation, by_key, check};
 use quorate::{Replicated, client::CallError};
-use quorate_examples::{
-    kv_store::{Command, Reply, Store},
-    replay::replay,
-};
+use quorate_examples::kv_store::{Command, Reply, Store};
 use quorate_simulator::{
     Random, Simulation,
-    typed::{Done, Step, Typed, TypedWorkload, typed},
+    typed::{SimulatedClient, Typed, TypedWorkload, typed},
 };
 use serde::{Deserialize, Serialize};
 
@@ -27,8 +28,6 @@ use crate::shards::{Request, Router, SLOTS, Slot, Slots};
 /// The number of groups in addition to the first one.
 const SHARDS: usize = 2;
 const KEYS: [&str; 2] = ["a", "b"];
-/// The number of programs that run at the same time.
-const PROGRAMS: usize = 10;
 /// How many of a thousand calls are the last one before the program crashes. Half of these calls are still
 /// sent.
 const CRASHES: u32 = 40;
@@ -37,56 +36,11 @@ const CALLS_MAX: usize = 200;
 
 type Answer = (Option<Reply>, Slot);
 
-/// The task of a program.
-enum Task {
-    Use(Action),
-    /// Moves a slot to a group.
-    Move(usize, usize),
-}
-
 /// A write, or a read with its result.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 enum Action {
     Put(&'static str, String),
     Get(&'static str, Option<String>),
-}
-
-struct Program {
-    task: Task,
-    began: Duration,
-    /// The groups in which the program first looks for each slot.
-    groups: [usize; SLOTS],
-    answers: Vec<Result<Answer, CallError>>,
-    /// The next request and its group. `None` while the program waits for the answer.
-    question: Option<(usize, Request)>,
-}
-
-impl Program {
-    /// Runs the program up to its next question, or to its end. Returns the result at the end.
-    fn go_on(&mut self) -> Option<Result<Option<Reply>, CallError>> {
-        assert!(self.answers.len() < CALLS_MAX, "a program gets nowhere");
-        let mut groups = self.groups;
-        let end = replay(&self.answers, |ask| {
-            let ask = |group, request| ask((group, request));
-            let mut router = Router { ask, patience: Duration::ZERO, groups };
-            let result = match &self.task {
-                Task::Use(action) => router.call(action.key(), &action.command()).map(Some),
-                Task::Move(slot, group) => router.move_to(*slot, *group).map(|_| None),
-            };
-            groups = router.groups;
-            result
-        });
-        match end {
-            Ok(result) => {
-                self.groups = groups;
-                Some(result)
-            }
-            Err(question) => {
-                self.question = Some(question);
-                None
-            }
-        }
-    }
 }
 
 impl Action {
@@ -127,137 +81,116 @@ impl Model for Register {
     }
 }
 
-/// All programs of a simulation.
+/// What the programs of a simulation have seen.
 #[derive(Default)]
-struct Programs {
-    running: BTreeMap<usize, Program>,
+struct Seen {
     /// The number of programs that were started.
     started: usize,
     /// The maps of programs that have ended. New programs start with one of them.
     maps: Vec<[usize; SLOTS]>,
-    history: Vec<Operation<Action>>,
+    /// The operations by the numbers of their programs. A write is pending until it is answered.
+    history: BTreeMap<usize, Operation<Action>>,
+}
+
+/// The programs. Each client runs one after another, and uses all groups.
+#[derive(Clone)]
+struct Programs {
+    seen: Rc<RefCell<Seen>>,
+    bug: Option<Bug>,
+    /// How often a group has refused a key that it does not have.
+    refusals: Arc<AtomicU64>,
 }
 
 impl Programs {
-    fn start(&mut self, now: Duration, random: &mut Random) {
-        self.started += 1;
-        let key = KEYS[random.index(KEYS.len())];
-        let task = match random.below(5) {
-            0 => Task::Move(usize::from(key.as_bytes()[0]) % SLOTS, random.index(SHARDS + 1)),
-            1 | 2 => Task::Use(Action::Put(key, self.started.to_string())),
-            _ => Task::Use(Action::Get(key, None)),
+    /// Sends a request of a program, which may crash instead or meanwhile.
+    fn ask(
+        &self,
+        group: &SimulatedClient<Planted>,
+        request: &Request,
+        random: &mut Random,
+    ) -> Result<Answer, CallError> {
+        if random.per_mille(CRASHES) {
+            if random.per_mille(500) {
+                group.call(request)?;
+            }
+            return Err(CallError::TimedOut);
+        }
+        let answer = group.call(request)?;
+        if let (Request::Use(..), (None, _)) = (request, &answer) {
+            self.refusals.fetch_add(1, Ordering::Relaxed);
+        }
+        Ok(answer)
+    }
+
+    /// Reads or writes a key, and adds that to the history.
+    fn use_key(
+        &self,
+        client: &SimulatedClient<Planted>,
+        number: usize,
+        action: Action,
+        call: impl FnOnce(&str, &Command) -> Result<Reply, CallError>,
+    ) -> Result<(), CallError> {
+        let began = client.now();
+        if !Register::is_read(&action) {
+            self.seen.borrow_mut().history.insert(number, Operation::pending(number, began, action.clone()));
+        }
+        let action = match (call(action.key(), &action.command())?, action) {
+            (Reply::Value(seen), Action::Get(key, _)) => Action::Get(key, seen),
+            (_, action) => action,
         };
-        let groups = random.pick(&self.maps).copied().unwrap_or([0; SLOTS]);
-        let mut program = Program { task, began: now, groups, answers: Vec::new(), question: None };
-        program.go_on();
-        self.running.insert(self.started, program);
-    }
-
-    fn end_all(&mut self) {
-        let running: Vec<_> = self.running.keys().copied().collect();
-        running.into_iter().for_each(|number| self.end(number, Duration::ZERO, Err(CallError::TimedOut)));
-    }
-
-    /// A backup from the time `taken` is restored. It may lack the writes that had not ended then.
-    fn restore(&mut self, taken: Duration) {
-        self.end_all();
-        for operation in &mut self.history {
-            operation.answer = operation.answer.filter(|answered| *answered < taken);
-        }
-        self.history.retain(|operation| operation.answer.is_some() || !Register::is_read(&operation.action));
-    }
-
-    /// A program has ended, or crashed.
-    fn end(&mut self, number: usize, now: Duration, result: Result<Option<Reply>, CallError>) {
-        let Some(program) = self.running.remove(&number) else { return };
-        self.maps.push(program.groups);
-        let (began, Task::Use(action)) = (program.began, program.task) else { return };
-        match (action, result) {
-            (Action::Get(key, _), Ok(Some(Reply::Value(seen)))) => {
-                self.history.push(Operation::answered(number, began, now, Action::Get(key, seen)));
-            }
-            (action @ Action::Put(..), Ok(_)) => {
-                self.history.push(Operation::answered(number, began, now, action));
-            }
-            // It may still take effect.
-            (action @ Action::Put(..), Err(_)) => {
-                self.history.push(Operation::pending(number, began, action));
-            }
-            (Action::Get(..), _) => {}
-        }
+        self.seen
+            .borrow_mut()
+            .history
+            .insert(number, Operation::answered(number, began, client.now(), action));
+        Ok(())
     }
 }
 
-/// The clients of one group. Each sends a question of a program to the group, and returns the answer to the
-/// program.
-struct Couriers {
-    group: usize,
-    programs: Rc<RefCell<Programs>>,
-    /// The program for which each client works.
-    running: BTreeMap<usize, usize>,
-    bug: Option<Bug>,
-    /// How often a group has refused a key that it does not have.
-    refusals: Rc<Cell<usize>>,
-}
-
-impl TypedWorkload for Couriers {
+impl TypedWorkload for Programs {
     type State = Planted;
 
     fn state(&self) -> Planted {
         Planted { slots: Slots::default(), bug: self.bug, old: BTreeMap::new() }
     }
 
-    fn for_another_group(&self, group: usize) -> Option<Typed> {
-        let (programs, refusals) = (Rc::clone(&self.programs), Rc::clone(&self.refusals));
-        Some(typed(Self { group, programs, running: BTreeMap::new(), bug: self.bug, refusals }))
+    fn for_another_group(&self, _group: usize) -> Option<Typed> {
+        Some(typed(self.clone()))
     }
 
-    fn next(&mut self, client: usize, now: Duration, random: &mut Random) -> Step<Request> {
-        let mut programs = self.programs.borrow_mut();
-        while programs.running.len() < PROGRAMS {
-            programs.start(now, random);
-        }
-        let is_for_us = |(_, program): &(&usize, &mut Program)| {
-            program.question.as_ref().is_some_and(|(group, _)| *group == self.group)
+    fn run_client(&self, client: &SimulatedClient<Planted>, random: &mut Random) -> Result<(), CallError> {
+        self.seen.borrow_mut().started += 1;
+        let number = self.seen.borrow().started;
+        let groups = random.pick(&self.seen.borrow().maps).copied().unwrap_or([0; SLOTS]);
+        let (calls, crashes) = (Cell::new(0), RefCell::new(Random::new(random.number(), "crashes")));
+        let ask = |group, request| {
+            assert!(calls.replace(calls.get() + 1) < CALLS_MAX, "a program gets nowhere");
+            self.ask(&client.group(group), &request, &mut crashes.borrow_mut())
         };
-        let Some((&number, program)) = programs.running.iter_mut().find(is_for_us) else {
-            return Step::Pause;
-        };
-        let question = program.question.take();
-        if random.per_mille(CRASHES) {
-            programs.end(number, now, Err(CallError::TimedOut));
-            if random.per_mille(500) {
-                return Step::Pause;
+        // Without patience, the router does not call the sleep of `std` for any time.
+        let mut router = Router { ask, patience: Duration::ZERO, groups };
+        let key = KEYS[random.index(KEYS.len())];
+        let result = match random.below(5) {
+            0 => router.move_to(usize::from(key.as_bytes()[0]) % SLOTS, random.index(SHARDS + 1)).map(drop),
+            kind => {
+                let action =
+                    if kind <= 2 { Action::Put(key, number.to_string()) } else { Action::Get(key, None) };
+                self.use_key(client, number, action, |key, command| router.call(key, command))
             }
-        }
-        self.running.insert(client, number);
-        question.map_or(Step::Pause, |(_, request)| Step::Call(request))
+        };
+        self.seen.borrow_mut().maps.push(router.groups);
+        result
     }
 
-    fn on_done(&mut self, done: Done<Planted>) {
-        let mut programs = self.programs.borrow_mut();
-        if let (Request::Use(..), Ok((None, _))) = (&done.command, &done.result) {
-            self.refusals.update(|refusals| refusals + 1);
-        }
-        let Some(number) = self.running.remove(&done.client) else { return };
-        let Some(program) = programs.running.get_mut(&number) else { return };
-        program.answers.push(done.result);
-        if let Some(result) = program.go_on() {
-            programs.end(number, done.ended, result);
-        }
+    /// The backup may lack the writes that had not ended when it was taken.
+    fn on_restore(&self, taken: Duration) {
+        self.seen.borrow_mut().history.retain(|_, operation| {
+            operation.answer = operation.answer.filter(|answered| *answered < taken);
+            operation.answer.is_some() || !Register::is_read(&operation.action)
+        });
     }
 
-    fn on_restore(&mut self, taken: Duration) {
-        self.running.clear();
-        if self.group == 0 {
-            self.programs.borrow_mut().restore(taken);
-        }
-    }
-
-    fn check_end(&mut self, _state: &Planted) -> Result<(), String> {
-        let mut programs = self.programs.borrow_mut();
-        programs.end_all();
-        for (key, history) in by_key(programs.history.iter().cloned(), Action::key) {
+    fn check_end(&self, _state: &Planted) -> Result<(), String> {
+        for (key, history) in by_key(self.seen.borrow().history.values().cloned(), Action::key) {
             check::<Register>(&history, &None).map_err(|error| format!("key {key}: {error}"))?;
         }
         Ok(())
@@ -308,24 +241,23 @@ impl Replicated for Planted {
 }
 
 fn short(simulation: Simulation) -> Simulation {
-    simulation.nodes(3).groups(SHARDS).fault_phase(Duration::from_secs(3)).clients(4)
+    simulation.nodes(3).groups(SHARDS).fault_phase(Duration::from_secs(3)).clients(3)
 }
 
 /// Programs that use all shards. `refusals` counts how often a program looked for a key in the wrong group.
-fn programs(bug: Option<Bug>, refusals: &Rc<Cell<usize>>) -> Typed {
-    let (programs, refusals) = (Rc::default(), Rc::clone(refusals));
-    typed(Couriers { group: 0, programs, running: BTreeMap::new(), bug, refusals })
+fn programs(bug: Option<Bug>, refusals: &Arc<AtomicU64>) -> Typed {
+    typed(Programs { seen: Rc::default(), bug, refusals: Arc::clone(refusals) })
 }
 
 #[test]
 fn no_write_is_lost_while_slots_move() {
-    let refusals = Rc::default();
+    let refusals = Arc::default();
     let checked = Simulation::check(
         1..=4,
         |simulation| short(simulation).restores().extreme_arguments(),
         || programs(None, &refusals),
     );
-    let refusals = refusals.get();
+    let refusals = refusals.load(Ordering::Relaxed);
     println!("{checked}; {refusals} commands came to a group that did not have the key");
     // The simulations must have caused enough faults and requests.
     assert!(checked.counts.faults() > 3 && refusals > 30, "{checked}, {refusals} refusals");
@@ -334,7 +266,7 @@ fn no_write_is_lost_while_slots_move() {
 #[test]
 fn a_bug_in_moving_is_found() {
     for bug in [Bug::LateSteps, Bug::OldReads] {
-        let workload = || programs(Some(bug), &Rc::default());
+        let workload = || programs(Some(bug), &Arc::default());
         let found = Simulation::first_violation(1..=200, short, workload);
         let (seed, violation) = found.expect("a bug was planted");
         assert!(violation.message.contains("not linearizable"), "{bug:?}: seed {seed}: {violation}");

@@ -2,17 +2,21 @@
 //! tries all orders of the steps, and another one runs simulated clusters.
 
 use std::{
-    cell::{Cell, RefCell},
+    cell::RefCell,
     collections::BTreeMap,
     convert::Infallible,
     rc::Rc,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
-use quorate::Replicated;
+use quorate::{Replicated, client::CallError};
 use quorate_simulator::{
     Random, Simulation,
-    typed::{Done, Step, Typed, TypedWorkload, typed},
+    typed::{SimulatedClient, Typed, TypedWorkload, typed},
 };
 use serde::{Deserialize, Serialize};
 
@@ -27,6 +31,9 @@ const PAYEE: usize = 1;
 
 /// The initial balance of each account.
 const BALANCE: u64 = 1_000_000;
+
+/// How many of a thousand calls are not sent, because the program crashes.
+const CRASHES: u32 = 80;
 
 /// A bug that the tests must find.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
@@ -120,19 +127,25 @@ impl Program {
         Self { task, replies: Vec::new() }
     }
 
-    /// The maximum amount that the program pays.
-    fn amount(&self) -> u64 {
-        if let Task::Transfer(amount) = self.task { amount.into() } else { 0 }
-    }
-
     /// Returns the result of the program, or the next command that it sends.
     fn go_on(&self) -> Result<bool, (usize, Command)> {
         let replies = RefCell::new(self.replies.iter());
         let call = |side, command| replies.borrow_mut().next().copied().ok_or((side, command));
-        match self.task {
-            Task::Transfer(amount) => transfer(&call, "ada", "bob", amount),
-            Task::Settle(number) => settle(&call, number, false),
+        self.task.run(&call)
+    }
+}
+
+impl Task {
+    fn run<E>(self, call: &dyn Fn(usize, Command) -> Result<Option<u64>, E>) -> Result<bool, E> {
+        match self {
+            Self::Transfer(amount) => transfer(call, "ada", "bob", amount),
+            Self::Settle(number) => settle(call, number, false),
         }
+    }
+
+    /// The maximum amount that it pays.
+    fn amount(self) -> u64 {
+        if let Self::Transfer(amount) = self { amount.into() } else { 0 }
     }
 }
 
@@ -173,12 +186,11 @@ fn transfer_survives_crashes_at_every_step_in_every_interleaving() {
     }
 }
 
-/// The data that the clients of both groups share. The two clients with the same number together run one
-/// program after another.
+/// The data that the workloads of both groups share.
 #[derive(Default)]
 struct Shared {
-    /// The programs that run, and whether they wait for a reply.
-    programs: BTreeMap<usize, (Program, bool)>,
+    /// The program that each client runs.
+    programs: BTreeMap<usize, Program>,
     /// The unfinished transfers of each group, as read from one of its servers, which may be behind.
     under_way: [Vec<u64>; 2],
     /// The amounts that were certainly paid, each with the time since which that is known.
@@ -189,20 +201,31 @@ struct Shared {
     payer: Option<Tested>,
 }
 
-/// Clients of one of the two groups.
+/// The workload of one of the two groups. The clients of the payer's group use both.
 #[derive(Clone)]
 struct Clients {
     side: usize,
     bug: Option<Bug>,
     shared: Rc<RefCell<Shared>>,
     /// The number of committed transfers that were ended by other programs.
-    rescued: Rc<Cell<u64>>,
+    rescued: Arc<AtomicU64>,
 }
 
-impl Shared {
-    /// The program has crashed, or does not know whether its command took effect.
-    fn give_up(&mut self, client: usize) {
-        self.in_doubt += self.programs.remove(&client).map_or(0, |(program, _)| program.amount());
+impl Clients {
+    /// Returns a new program for a client, or the one that has outlived a restore.
+    fn program_of(&self, client: usize, random: &mut Random) -> Program {
+        let shared = &mut *self.shared.borrow_mut();
+        if let Some(program) = shared.programs.get(&client).filter(|_| self.bug == Some(Bug::OutlivesRestore))
+        {
+            return program.clone();
+        }
+        let task = match random.pick(&shared.under_way.concat()) {
+            Some(number) if random.per_mille(300) => Task::Settle(*number),
+            Some(_) | None => Task::Transfer(1 << random.below(6)),
+        };
+        shared.in_doubt += task.amount();
+        shared.programs.insert(client, Program::new(task));
+        Program::new(task)
     }
 }
 
@@ -213,66 +236,41 @@ impl TypedWorkload for Clients {
         banks(self.bug)[self.side].clone()
     }
 
-    fn next(&mut self, client: usize, now: Duration, random: &mut Random) -> Step<Command> {
-        let mut shared = self.shared.borrow_mut();
-        if shared.programs.get(&client).is_some_and(|(_, is_waiting)| *is_waiting) {
-            return Step::Pause;
+    fn run_client(&self, client: &SimulatedClient<Tested>, random: &mut Random) -> Result<(), CallError> {
+        if self.side == PAYEE {
+            return Ok(());
         }
-        if random.per_mille(50) {
-            shared.give_up(client);
-        }
-        let under_way = shared.under_way.concat();
-        let (program, is_waiting) = shared.programs.entry(client).or_insert_with(|| {
-            let task = match random.pick(&under_way) {
-                Some(number) if random.per_mille(300) => Task::Settle(*number),
-                Some(_) | None => Task::Transfer(1 << random.below(6)),
-            };
-            (Program::new(task), false)
+        let Program { task, replies } = self.program_of(client.number(), random);
+        let (known, random) = (RefCell::new(replies.into_iter()), RefCell::new(random));
+        let result = task.run(&|side, command| {
+            if let Some(reply) = known.borrow_mut().next() {
+                return Ok(reply);
+            }
+            if random.borrow_mut().per_mille(CRASHES) {
+                return Err(CallError::TimedOut);
+            }
+            let reply = client.group::<Tested>(side).call(command)?;
+            let programs = &mut self.shared.borrow_mut().programs;
+            programs.entry(client.number()).and_modify(|program| program.replies.push(reply));
+            Ok(reply)
         });
-        match program.go_on() {
-            Err((side, command)) if side == self.side => {
-                *is_waiting = true;
-                return Step::Call(command);
-            }
-            // The client of the other group sends it.
-            Err(_) => return Step::Pause,
-            Ok(is_paid) => {
-                match program.task {
-                    Task::Transfer(amount) if is_paid => shared.paid.push((now, amount.into())),
-                    Task::Settle(_) if is_paid => self.rescued.update(|count| count + 1),
-                    Task::Transfer(_) | Task::Settle(_) => {}
-                }
-                shared.programs.remove(&client);
-            }
-        }
-        Step::Pause
-    }
-
-    fn on_done(&mut self, done: Done<Tested>) {
         let mut shared = self.shared.borrow_mut();
-        match (done.result, shared.programs.get_mut(&done.client)) {
-            (Ok(reply), Some((program, is_waiting))) => {
-                program.replies.push(reply);
-                *is_waiting = false;
-            }
-            (Err(_), Some(_)) => shared.give_up(done.client),
-            (_, None) => {}
+        shared.programs.remove(&client.number());
+        let is_paid = result?;
+        shared.in_doubt -= task.amount();
+        match task {
+            Task::Transfer(amount) if is_paid => shared.paid.push((client.now(), amount.into())),
+            Task::Settle(_) if is_paid => _ = self.rescued.fetch_add(1, Ordering::Relaxed),
+            Task::Transfer(_) | Task::Settle(_) => {}
         }
+        Ok(())
     }
 
-    fn on_restore(&mut self, taken: Duration) {
+    fn on_restore(&self, taken: Duration) {
         let shared = &mut *self.shared.borrow_mut();
         shared.in_doubt +=
             shared.paid.extract_if(.., |(known, _)| *known >= taken).map(|(_, amount)| amount).sum::<u64>();
         shared.under_way = Default::default();
-        if self.bug == Some(Bug::OutlivesRestore) {
-            shared.programs.values_mut().for_each(|(_, is_waiting)| *is_waiting = false);
-        } else {
-            shared.in_doubt += std::mem::take(&mut shared.programs)
-                .values()
-                .map(|(program, _)| program.amount())
-                .sum::<u64>();
-        }
     }
 
     fn check(&self, state: &Tested) -> Result<(), String> {
@@ -280,7 +278,7 @@ impl TypedWorkload for Clients {
         Ok(())
     }
 
-    fn check_end(&mut self, state: &Tested) -> Result<(), String> {
+    fn check_end(&self, state: &Tested) -> Result<(), String> {
         let mut shared = self.shared.borrow_mut();
         if self.side == PAYER {
             shared.payer = Some(state.clone());
@@ -288,9 +286,8 @@ impl TypedWorkload for Clients {
         }
         let payer = shared.payer.take().ok_or("the payer's group has no state")?;
         let paid = end([payer, state.clone()])?;
-        let running: u64 = shared.programs.values().map(|(program, _)| program.amount()).sum();
         let least: u64 = shared.paid.iter().map(|(_, amount)| amount).sum();
-        let possible = least..=least + shared.in_doubt + running;
+        let possible = least..=least + shared.in_doubt;
         if possible.contains(&paid) { Ok(()) } else { Err(format!("{paid} were paid, and not {possible:?}")) }
     }
 
@@ -312,21 +309,22 @@ fn two_groups(simulation: Simulation) -> Simulation {
 
 #[test]
 fn no_money_is_lost_between_two_groups() {
-    let rescued = Rc::new(Cell::new(0));
+    let rescued = Arc::new(AtomicU64::new(0));
     let workload = || {
-        let (shared, rescued) = (Rc::default(), Rc::clone(&rescued));
+        let (shared, rescued) = (Rc::default(), Arc::clone(&rescued));
         typed(Clients { side: PAYER, bug: None, shared, rescued })
     };
     let checked = Simulation::check(1..=4, two_groups, workload);
-    println!("{checked}; {} committed transfers were ended by other programs", rescued.get());
-    assert!(checked.counts.faults() > 3 && rescued.get() > 0, "{checked}, {}", rescued.get());
+    let rescued = rescued.load(Ordering::Relaxed);
+    println!("{checked}; {rescued} committed transfers were ended by other programs");
+    assert!(checked.counts.faults() > 3 && rescued > 0, "{checked}, {rescued}");
 }
 
 #[test]
 fn planted_bugs_are_found() {
     for bug in [Bug::ForgetsEarly, Bug::AssumesCommitted, Bug::OutlivesRestore] {
         let workload =
-            || typed(Clients { side: PAYER, bug: Some(bug), shared: Rc::default(), rescued: Rc::default() });
+            || typed(Clients { side: PAYER, bug: Some(bug), shared: Rc::default(), rescued: Arc::default() });
         let found = Simulation::first_violation(1..=200, two_groups, workload);
         let (seed, violation) = found.expect("it loses money");
         println!("{bug:?}: seed {seed}: {violation}");

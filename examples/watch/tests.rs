@@ -1,15 +1,15 @@
 //! Tests watchers in simulated clusters, and three stores with the usual mistakes.
 
 use std::{
-    cell::RefCell,
+    cell::{Cell, RefCell},
     collections::{BTreeMap, BTreeSet},
     marker::PhantomData,
 };
 
-use quorate::{Consistency, Replicated};
+use quorate::{Consistency, Replicated, client::CallError};
 use quorate_simulator::{
     Count, Random, Simulation,
-    typed::{Done, Step, Typed, TypedWorkload, typed},
+    typed::{SimulatedClient, Typed, TypedWorkload, typed},
 };
 use serde::{Deserialize, Serialize};
 
@@ -139,18 +139,23 @@ struct Watching<V> {
     /// Every change that any server has ever made, by its number.
     changes: RefCell<BTreeMap<u64, Change>>,
     /// For each watcher, its position, and the values of its keys.
-    watchers: BTreeMap<usize, (Option<Position>, BTreeMap<String, String>)>,
+    watchers: RefCell<BTreeMap<usize, Known>>,
     /// The watchers that have not read all values since the restore.
-    outdated: BTreeSet<usize>,
-    written: u64,
-    wrong: Option<String>,
+    outdated: RefCell<BTreeSet<usize>>,
+    written: Cell<u64>,
     variant: PhantomData<V>,
 }
 
+type Known = (Option<Position>, BTreeMap<String, String>);
+
 impl<V> Watching<V> {
     fn new() -> Self {
-        let (changes, watchers) = (RefCell::default(), BTreeMap::new());
-        Self { changes, watchers, outdated: BTreeSet::new(), written: 0, wrong: None, variant: PhantomData }
+        let (changes, watchers, outdated, written, variant) = Default::default();
+        Self { changes, watchers, outdated, written, variant }
+    }
+
+    fn position(&self, client: usize) -> Option<Position> {
+        self.watchers.borrow_mut().entry(client).or_default().0
     }
 
     /// The keys that a watcher watches.
@@ -158,24 +163,22 @@ impl<V> Watching<V> {
         if client == 2 { "" } else { "a/" }
     }
 
-    fn hear(&mut self, client: usize, (last, news): (Position, News)) {
-        let (after, values) = self.watchers.entry(client).or_default();
+    fn hear(&self, client: usize, (last, news): (Position, News)) {
+        let mut watchers = self.watchers.borrow_mut();
+        let (after, values) = watchers.entry(client).or_default();
         match news {
             News::All(all) => {
                 *values = all;
-                self.outdated.remove(&client);
-            }
-            News::Changes(_) if self.outdated.contains(&client) => {
-                self.wrong = Some(format!("client {client} is told of changes of another history"));
+                self.outdated.borrow_mut().remove(&client);
             }
             News::Changes(changes) => {
+                let is_outdated = self.outdated.borrow().contains(&client);
+                assert!(!is_outdated, "client {client} is told of changes of another history");
                 let all = self.changes.borrow();
                 let range = after.unwrap_or_default().1 + 1..=last.1;
                 let expected = all.range(range).map(|(_, change)| change);
                 let expected = expected.filter(|change| change.key.starts_with(Self::prefix(client)));
-                if !expected.eq(&changes) {
-                    self.wrong = Some(format!("after {after:?}, client {client} is told of {changes:?}"));
-                }
+                assert!(expected.eq(&changes), "after {after:?}, client {client} is told of {changes:?}");
                 for change in changes {
                     match change.value {
                         Some(value) => values.insert(change.key, value),
@@ -195,41 +198,38 @@ impl<V: Variant> TypedWorkload for Watching<V> {
         V::of(Store::keeping(KEPT))
     }
 
-    fn next(&mut self, client: usize, _now: Duration, random: &mut Random) -> Step<Command> {
-        if client >= 2 {
-            let (prefix, after) =
-                (Self::prefix(client).to_owned(), self.watchers.entry(client).or_default().0);
-            if V::REMEMBERS {
-                return Step::Call(Command::Watch(prefix, after));
-            }
+    fn run_client(&self, client: &SimulatedClient<V>, random: &mut Random) -> Result<(), CallError> {
+        let number = client.number();
+        let reply = if number < 2 {
+            self.written.update(|written| written + 1);
+            let key = format!("{}/{}", random.pick(&["a", "b"]).unwrap_or(&"a"), random.below(3));
+            let value = if random.per_mille(200) { None } else { Some(self.written.get().to_string()) };
+            client.call(Command::Put(key, value))?
+        } else {
+            let watch = Command::Watch(Self::prefix(number).to_owned(), self.position(number));
             // A server that is behind returns no changes, which does no harm.
             let consistency =
                 if random.per_mille(500) { Consistency::Local } else { Consistency::Linearizable };
-            return Step::Query(Command::Watch(prefix, after), consistency);
+            if V::REMEMBERS {
+                client.call(watch)?
+            } else {
+                client.with_consistency(consistency).query(watch)?
+            }
+        };
+        if let Some(news) = reply {
+            self.hear(number, news);
         }
-        self.written += 1;
-        let key = format!("{}/{}", random.pick(&["a", "b"]).unwrap_or(&"a"), random.below(3));
-        let value = (!random.per_mille(200)).then(|| self.written.to_string());
-        Step::Call(Command::Put(key, value))
-    }
-
-    fn on_done(&mut self, done: Done<V>) {
-        if let Ok(Some(news)) = done.result {
-            self.hear(done.client, news);
-        }
+        Ok(())
     }
 
     /// The watchers keep their positions.
-    fn on_restore(&mut self, _taken: Duration) {
-        self.changes.get_mut().clear();
-        let has_seen_changes =
-            |(position, _): &(Option<Position>, _)| position.is_some_and(|(_, last)| last > 0);
-        self.outdated = self
-            .watchers
-            .iter()
-            .filter(|(_, watcher)| has_seen_changes(watcher))
-            .map(|(client, _)| *client)
-            .collect();
+    fn on_restore(&self, _taken: Duration) {
+        self.changes.take();
+        for (client, (position, _)) in self.watchers.borrow().iter() {
+            if position.is_some_and(|(_, last)| last > 0) {
+                self.outdated.borrow_mut().insert(*client);
+            }
+        }
     }
 
     fn check(&self, state: &V) -> Result<(), String> {
@@ -240,23 +240,22 @@ impl<V: Variant> TypedWorkload for Watching<V> {
             }
             known.insert(change.number, change.clone());
         }
-        self.wrong.clone().map_or(Ok(()), Err)
+        Ok(())
     }
 
     /// At the end, a watcher that reads the remaining changes must have exactly the values in the store.
-    fn check_end(&mut self, state: &V) -> Result<(), String> {
+    fn check_end(&self, state: &V) -> Result<(), String> {
         for client in 2..CLIENTS {
-            let after = self.watchers.entry(client).or_default().0;
-            if let Some(news) = state.store().news(Self::prefix(client), after) {
+            if let Some(news) = state.store().news(Self::prefix(client), self.position(client)) {
                 self.hear(client, news);
             }
             let Some((_, News::All(all))) = state.store().news(Self::prefix(client), None) else { continue };
-            let known = &self.watchers[&client].1;
+            let known = &self.watchers.borrow()[&client].1;
             if *known != all {
                 return Err(format!("client {client} knows {known:?}, and there is {all:?}"));
             }
         }
-        self.wrong.clone().map_or(Ok(()), Err)
+        Ok(())
     }
 }
 
@@ -275,7 +274,7 @@ fn watchers_miss_nothing_and_see_nothing_twice() {
     assert!(checked.counts.faults() > 3 && checked.counts.of(Count::ReadsLocal) > 40, "{checked}");
 }
 
-fn find(workload: impl Fn() -> Typed) {
+fn find(workload: impl Fn() -> Typed + Sync) {
     let (seed, violation) = Simulation::first_violation(1..=200, short, workload).unwrap();
     println!("seed {seed}: {violation}");
     assert!(violation.message.contains("is told of"), "{violation}");

@@ -4,9 +4,13 @@
 mod supervising;
 
 use std::{
-    cell::{Cell, RefCell},
+    cell::RefCell,
     collections::{BTreeMap, VecDeque},
     rc::Rc,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
@@ -14,7 +18,7 @@ use quorate::{FencingToken, NodeId, Replicated, client::CallError};
 use quorate_simulator::{
     Leadership, Random, Simulation,
     plan::{Action, AdminOp, Planned, Target, Via},
-    typed::{Done, Step, Typed, TypedWorkload, typed},
+    typed::{SimulatedClient, Typed, TypedWorkload, typed},
 };
 use serde::{Deserialize, Serialize};
 
@@ -36,7 +40,6 @@ const SUSPENDED_LONG: Duration = Duration::from_secs(2);
 struct Line {
     /// The calls to send, and when to send them.
     calls: VecDeque<(Duration, Call)>,
-    under_way: Option<Call>,
     /// The reply for the latest worker.
     reply: Option<Result<Turn, String>>,
     workers: usize,
@@ -49,7 +52,7 @@ struct Call {
     worker: usize,
 }
 
-/// A worker with non-blocking calls, because a simulation runs in a single thread.
+/// A worker that leaves its calls to a client, because `on_leadership` cannot block.
 struct Simulated {
     task: &'static str,
     token: FencingToken,
@@ -94,19 +97,43 @@ impl Worker for Simulated {
 /// Each leader has a tree of workers. Each worker is a client of the cluster.
 struct Office<S> {
     state: S,
-    trees: [Option<(NodeId, Supervisor)>; SERVERS],
+    trees: RefCell<[Option<(NodeId, Supervisor)>; SERVERS]>,
     lines: [[Rc<RefCell<Line>>; TASKS.len()]; SERVERS],
     /// The leader that has started the worker with this number.
-    started: BTreeMap<(String, Number), FencingToken>,
+    started: RefCell<BTreeMap<(String, Number), FencingToken>>,
     /// The number of calls that were refused, because their worker had been replaced.
-    refused: Rc<Cell<u64>>,
-    finished: u64,
+    refused: Arc<AtomicU64>,
 }
 
 impl<S: Default> Office<S> {
-    fn new(refused: &Rc<Cell<u64>>) -> Self {
-        let (state, trees, lines) = Default::default();
-        Self { state, trees, lines, started: BTreeMap::new(), refused: Rc::clone(refused), finished: 0 }
+    fn new(refused: &Arc<AtomicU64>) -> Self {
+        let (state, trees, lines, started) = Default::default();
+        Self { state, trees, lines, started, refused: Arc::clone(refused) }
+    }
+}
+
+impl<S> Office<S> {
+    /// Checks the turn that the cluster has given for a call.
+    fn check_turn(&self, call: &Call, turn: Turn) {
+        match &call.command {
+            Command::Start { task, token } => {
+                // Replies may arrive in any order, so compare with the workers before and after this one.
+                let mut started = self.started.borrow_mut();
+                let (first, own, last) =
+                    ((task.clone(), (0, 0)), (task.clone(), turn.number), (task.clone(), (u64::MAX, 0)));
+                if let Some((_, earlier)) = started.range(&first..&own).next_back() {
+                    assert!(earlier <= token, "{token} starts {task} after {earlier}");
+                }
+                if let Some((_, later)) = started.range(&own..&last).next() {
+                    assert!(token <= later, "{later} starts {task} after {token}");
+                }
+                assert_eq!(started.insert(own, *token), None, "two workers have the same number");
+            }
+            Command::Finish { task, .. } => {
+                let before = call.turn.map(|turn| turn.done + 1);
+                assert_eq!(Some(turn.done), before, "two workers do the same page of the {task}");
+            }
+        }
     }
 }
 
@@ -117,8 +144,9 @@ impl<S: Replicated<Command = Command, Reply = Option<Turn>>> TypedWorkload for O
         self.state.clone()
     }
 
-    fn on_leadership(&mut self, node: NodeId, now: Duration, leadership: Leadership, random: &mut Random) {
+    fn on_leadership(&self, node: NodeId, now: Duration, leadership: Leadership, random: &mut Random) {
         let place = usize::try_from(node.0).unwrap() % SERVERS;
+        let mut trees = self.trees.borrow_mut();
         match leadership {
             Leadership::Started(token) => {
                 let worker = |(line, task): (&Rc<RefCell<Line>>, &&'static str)| {
@@ -128,10 +156,10 @@ impl<S: Replicated<Command = Command, Reply = Option<Turn>>> TypedWorkload for O
                 let workers = self.lines[place].iter().zip(&TASKS).map(worker).collect();
                 let mut tree = Supervisor::one_by_one(workers);
                 tree.start();
-                self.trees[place] = Some((node, tree));
+                trees[place] = Some((node, tree));
             }
             Leadership::Held(_) => {
-                let tree = self.trees[place].as_mut().filter(|(owner, _)| *owner == node);
+                let tree = trees[place].as_mut().filter(|(owner, _)| *owner == node);
                 // If the tree gives up, the program begins again.
                 if let Some((_, tree)) = tree
                     && tree.step(now).is_err()
@@ -140,7 +168,7 @@ impl<S: Replicated<Command = Command, Reply = Option<Turn>>> TypedWorkload for O
                 }
             }
             Leadership::Ended(_) => {
-                self.trees[place].take_if(|(owner, _)| *owner == node);
+                trees[place].take_if(|(owner, _)| *owner == node);
                 for line in &self.lines[place] {
                     line.borrow_mut().calls.iter_mut().for_each(|(due, _)| *due = now + SUSPENDED_LONG);
                 }
@@ -148,51 +176,35 @@ impl<S: Replicated<Command = Command, Reply = Option<Turn>>> TypedWorkload for O
         }
     }
 
-    fn next(&mut self, client: usize, now: Duration, _random: &mut Random) -> Step<Command> {
-        let mut line = self.lines[client / TASKS.len()][client % TASKS.len()].borrow_mut();
-        if line.calls.front().is_none_or(|(due, _)| *due > now) {
-            return Step::Pause;
+    fn run_client(&self, client: &SimulatedClient<S>, _random: &mut Random) -> Result<(), CallError> {
+        let line = &self.lines[client.number() / TASKS.len()][client.number() % TASKS.len()];
+        if line.borrow().calls.front().is_none_or(|(due, _)| *due > client.now()) {
+            return Ok(());
         }
-        line.under_way = line.calls.pop_front().map(|(_, call)| call);
-        line.under_way.as_ref().map_or(Step::Pause, |call| Step::Call(call.command.clone()))
+        let Some((_, call)) = line.borrow_mut().calls.pop_front() else { return Ok(()) };
+        let reply = match client.call(&call.command) {
+            Ok(Some(turn)) => {
+                self.check_turn(&call, turn);
+                Ok(turn)
+            }
+            Ok(None) => {
+                self.refused.fetch_add(1, Ordering::Relaxed);
+                Err("another worker has taken over".to_owned())
+            }
+            Err(error) => Err(error.to_string()),
+        };
+        let mut line = line.borrow_mut();
+        if call.worker == line.workers {
+            line.reply = Some(reply);
+        }
+        Ok(())
     }
 
     /// The workers have ended with their servers.
-    fn on_restore(&mut self, _taken: Duration) {
-        (self.trees, self.lines) = Default::default();
-    }
-
-    fn on_done(&mut self, done: Done<S>) {
-        let mut line = self.lines[done.client / TASKS.len()][done.client % TASKS.len()].borrow_mut();
-        let Some(call) = line.under_way.take() else { return };
-        let reply = match (done.result, done.command) {
-            (Ok(Some(turn)), Command::Start { task, token }) => {
-                // Replies may arrive in any order, so compare with the workers before and after this one.
-                let (first, own, last) =
-                    ((task.clone(), (0, 0)), (task.clone(), turn.number), (task.clone(), (u64::MAX, 0)));
-                if let Some((_, earlier)) = self.started.range(&first..&own).next_back() {
-                    assert!(*earlier <= token, "{token} starts {task} after {earlier}");
-                }
-                if let Some((_, later)) = self.started.range(&own..&last).next() {
-                    assert!(token <= *later, "{later} starts {task} after {token}");
-                }
-                assert_eq!(self.started.insert(own, token), None, "two workers have the same number");
-                Ok(turn)
-            }
-            (Ok(Some(turn)), Command::Finish { task, .. }) => {
-                let before = call.turn.map(|turn| turn.done + 1);
-                assert_eq!(Some(turn.done), before, "two workers do the same page of the {task}");
-                self.finished += 1;
-                Ok(turn)
-            }
-            (Ok(None), _) => {
-                self.refused.set(self.refused.get() + 1);
-                Err("another worker has taken over".to_owned())
-            }
-            (Err(error), _) => Err(CallError::to_string(&error)),
-        };
-        if call.worker == line.workers {
-            line.reply = Some(reply);
+    fn on_restore(&self, _taken: Duration) {
+        self.trees.take();
+        for line in self.lines.iter().flatten() {
+            line.take();
         }
     }
 }
@@ -211,13 +223,13 @@ fn short(simulation: Simulation) -> Simulation {
 
 #[test]
 fn no_two_workers_do_the_same_task() {
-    let refused = Rc::default();
+    let refused = Arc::default();
     let checked = Simulation::check(
         1..=4,
         |simulation| short(simulation.restores().extreme_arguments()),
         || typed(Office::<Tasks>::new(&refused)),
     );
-    let refused = refused.get();
+    let refused = refused.load(Ordering::Relaxed);
     println!("{checked}; {refused} calls of workers that had been replaced");
     assert!(refused > 0, "only {refused} calls of workers that had been replaced");
 }
@@ -260,7 +272,7 @@ impl Replicated for IgnoresTokens {
     }
 }
 
-fn find(workload: impl Fn() -> Typed, message: &str) {
+fn find(workload: impl Fn() -> Typed + Sync, message: &str) {
     let (seed, violation) = Simulation::first_violation(1..=1_000, short, workload).unwrap();
     println!("seed {seed}: {violation}");
     assert!(violation.message.contains(message), "{violation}");
@@ -268,10 +280,10 @@ fn find(workload: impl Fn() -> Typed, message: &str) {
 
 #[test]
 fn planted_bug_of_accepting_replaced_workers_is_found() {
-    find(|| typed(Office::<IgnoresNumbers>::new(&Rc::default())), "two workers do the same page");
+    find(|| typed(Office::<IgnoresNumbers>::new(&Arc::default())), "two workers do the same page");
 }
 
 #[test]
 fn planted_bug_of_ignoring_fencing_tokens_is_found() {
-    find(|| typed(Office::<IgnoresTokens>::new(&Rc::default())), "starts");
+    find(|| typed(Office::<IgnoresTokens>::new(&Arc::default())), "starts");
 }

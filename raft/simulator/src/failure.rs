@@ -17,6 +17,12 @@ use super::{plan::Plan, shrink::shrink, simulation::Report, trace, violation::Vi
 const RUNS: u64 = 2000;
 const SHRINK_TIME_MAX: Duration = Duration::from_secs(30);
 
+/// How often a plan is run again in the hope that a violation repeats which does not depend on the seed alone.
+const ATTEMPTS: usize = 10;
+
+const NOT_REPEATABLE: &str = "this failure does not repeat exactly, so something does not depend on the seed alone. Look in the state \
+    and the workload for `SystemTime`, `Instant`, random numbers, the order of a `HashMap`, statics and threads";
+
 /// Returns the processor time that this thread has used. It limits the search instead of real time, so that
 /// the plan gets as small on a busy machine as on an idle one.
 fn processor_time() -> Duration {
@@ -37,6 +43,8 @@ pub struct Failure {
     pub runs: u64,
     /// Whether the time for shrinking has run out, so that there may be a smaller plan.
     pub is_cut_short: bool,
+    /// Whether the same plan has caused exactly the same violation again.
+    pub is_repeatable: bool,
     /// The report of the smallest plan, with its trace.
     pub report: Report,
     /// Where the plans and the trace were written, if that was possible.
@@ -56,13 +64,20 @@ impl Failure {
         let is_cut_short = processor_time() >= until;
         let mut report = run(&shrunk.plan, true);
         let once = shrunk.violation;
+        let is_repeatable = report.violation.as_ref() == Some(&once);
+        for _ in 0..ATTEMPTS {
+            if report.violation.is_some() || processor_time() >= until {
+                break;
+            }
+            report = run(&shrunk.plan, true);
+        }
         let violation = report.violation.get_or_insert_with(|| {
             let message = format!("once the plan went well, and once not: {once}");
             Violation { guarantee: Violation::DETERMINISM, message, ..once }
         });
         let violation = violation.clone();
         let (plan, runs) = (shrunk.plan, shrunk.runs);
-        Self { violation, original, plan, runs, is_cut_short, report, directory: None }
+        Self { violation, original, plan, runs, is_cut_short, is_repeatable, report, directory: None }
     }
 
     /// Stores the failure in Cargo's build directory. Errors are ignored.
@@ -142,6 +157,13 @@ impl fmt::Display for Failure {
         let Self { violation, original, plan, runs, .. } = self;
         let (planned, left) = (original.actions.len(), plan.actions.len());
         writeln!(f, "{violation}")?;
+        if !self.is_repeatable {
+            writeln!(f, "  {NOT_REPEATABLE}")?;
+        }
+        // A run in which nothing went wrong would only mislead.
+        if let Some(story) = self.report.trace.story().filter(|story| story.has_ended()) {
+            writeln!(f, "\n{story}")?;
+        }
         writeln!(
             f,
             "  seed {}, {}: shrunk from {planned} actions to {left} in {runs} runs",
@@ -150,14 +172,17 @@ impl fmt::Display for Failure {
         if self.is_cut_short {
             writeln!(
                 f,
-                "  shrinking has stopped after {SHRINK_TIME_MAX:?}: with `--release` it gets further"
+                "  shrinking has stopped after {SHRINK_TIME_MAX:?}: with an optimized build it gets further"
             )?;
         }
-        let (nodes, spares, clients) = (plan.voters, plan.spares, plan.clients.count);
-        let what = if left == 0 { "no fault is needed" } else { "what happens:" };
-        writeln!(f, "  nodes: {nodes}, spare machines: {spares}, clients: {clients}; {what}")?;
+        let what = match (left, plan.network.lost + plan.clients.lost) {
+            (0, 0) => "no fault is needed",
+            (0, _) => "only connections have to break",
+            _ => "these faults are needed:",
+        };
+        writeln!(f, "  servers: {}, clients: {}; {what}", plan.voters, plan.clients.count)?;
         for planned in &plan.actions {
-            writeln!(f, "    {:>9.3} s  {}", planned.at.as_secs_f64(), planned.action)?;
+            writeln!(f, "    {}", planned.action)?;
         }
         if let Some(directory) = &self.directory {
             writeln!(f, "  look at it: {}", directory.join("trace.html").display())?;

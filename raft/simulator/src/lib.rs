@@ -22,7 +22,7 @@
 //!   and returns errors when a test tells it to. You can also use it alone, for any code that uses
 //!   [`FileSystem`](quorate::log::FileSystem).
 //!
-//! The simulator does not read the clock, starts no threads, and takes all randomness from the seed. So the
+//! A simulation does not read the clock, runs on one thread, and takes all randomness from the seed. So the
 //! same calls with the same seed cause the same faults. There is one exception: the time for making a failed
 //! plan smaller is limited by a clock.
 
@@ -33,6 +33,7 @@ mod failure;
 mod faults;
 pub mod os;
 mod panics;
+mod parallel;
 pub mod plan;
 mod random;
 mod servers;

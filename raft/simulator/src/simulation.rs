@@ -6,6 +6,7 @@ use super::{
     counts::Counts,
     failure::Failure,
     faults::Faults,
+    parallel::{Job, Progress, run_all},
     plan::{Plan, Profile, check_size},
     servers,
     summary::CheckSummary,
@@ -62,7 +63,8 @@ impl Simulation {
         self
     }
 
-    /// Sets the kind of plan.
+    /// Sets the kind of plan. With the default [`Mixed`](Profile::Mixed), plans have only faults and transfers of
+    /// leadership. The other profiles also test more of the library, and take longer.
     pub fn profile(mut self, profile: Profile) -> Self {
         self.profile = profile;
         self
@@ -128,6 +130,9 @@ impl Simulation {
             return plan.clone();
         }
         let mut plan = self.profile.draw(self.seed, self.nodes);
+        if self.profile == Profile::Mixed {
+            plan.keep_to_faults();
+        }
         self.faults.restrict(&mut plan);
         if let Some(fault_phase) = self.fault_phase {
             plan.fault_phase = fault_phase;
@@ -157,10 +162,13 @@ impl Simulation {
     #[track_caller]
     pub fn try_run(&self, workload: impl Fn() -> Typed) -> Result<Report, Box<Failure>> {
         let plan = self.to_valid_plan();
+        let job = Job::wait();
         let report = run(plan.clone(), workload(), false);
-        let Some(violation) = report.violation else { return Ok(report) };
-        let again = |plan: &Plan, keeps_records| run(plan.clone(), workload(), keeps_records);
-        Err(Box::new(Failure::explain(plan, violation, &again).keep()))
+        drop(job);
+        match report.violation {
+            Some(violation) => Err(explain(plan, violation, &workload)),
+            None => Ok(report),
+        }
     }
 
     /// Does the same as [`try_run`](Self::try_run), for a test.
@@ -170,10 +178,14 @@ impl Simulation {
     /// and how to run it again. Also panics if the plan cannot be executed.
     #[track_caller]
     pub fn run(&self, workload: impl Fn() -> Typed) -> Report {
-        self.try_run(workload).unwrap_or_else(|failure| fail(&failure.to_string()))
+        or_fail(self.try_run(workload))
     }
 
-    /// Runs one simulation for each seed, each with its own workload.
+    /// Runs one simulation for each seed, each with its own workload. Shows its progress on a terminal.
+    ///
+    /// All tests of a process together run as many simulations at a time as the machine has cores, or as
+    /// `QUORATE_JOBS` says. Each workload is created on the thread that runs it, so it need not be `Send`. Only the
+    /// first failing seed is reported, so the result does not depend on that number.
     ///
     /// Two environment variables choose other seeds, without a change of the test. `QUORATE_SEED=7` runs only
     /// the seed 7, to repeat a failure. `QUORATE_SEEDS=1000` runs a thousand seeds, from that one or the
@@ -185,9 +197,9 @@ impl Simulation {
     pub fn check(
         seeds: impl IntoIterator<Item = u64>,
         settings: impl Fn(Self) -> Self,
-        workload: impl Fn() -> Typed,
+        workload: impl Fn() -> Typed + Sync,
     ) -> CheckSummary {
-        Self::try_check(seeds, settings, workload).unwrap_or_else(|failure| fail(&failure.to_string()))
+        or_fail(Self::try_check(seeds, settings, workload))
     }
 
     /// Does the same as [`check`](Self::check), for a program.
@@ -201,13 +213,13 @@ impl Simulation {
     pub fn try_check(
         seeds: impl IntoIterator<Item = u64>,
         settings: impl Fn(Self) -> Self,
-        workload: impl Fn() -> Typed,
+        workload: impl Fn() -> Typed + Sync,
     ) -> Result<CheckSummary, Box<Failure>> {
-        let mut checked = CheckSummary::default();
-        for seed in selected(seeds, number_from_environment(SEED), number_from_environment(SEEDS)) {
-            checked.add(&settings(Self::new(seed)).try_run(&workload)?);
+        let seeds = selected(seeds, number_from_environment(SEED), number_from_environment(SEEDS));
+        match run_all(seeds.map(|seed| settings(Self::new(seed)).to_valid_plan()), &workload) {
+            Ok(checked) => Ok(checked),
+            Err(failed) => Err(explain(failed.0, failed.1, &workload)),
         }
-        Ok(checked)
     }
 
     /// Returns the first of these seeds that causes a violation, and the violation. Use this in a test that
@@ -221,12 +233,11 @@ impl Simulation {
     pub fn first_violation(
         seeds: impl IntoIterator<Item = u64>,
         settings: impl Fn(Self) -> Self,
-        workload: impl Fn() -> Typed,
+        workload: impl Fn() -> Typed + Sync,
     ) -> Option<(u64, Violation)> {
-        seeds.into_iter().find_map(|seed| {
-            let plan = settings(Self::new(seed)).to_valid_plan();
-            Some((seed, run(plan, workload(), false).violation?))
-        })
+        let plans = seeds.into_iter().map(|seed| settings(Self::new(seed)).to_valid_plan());
+        let (plan, violation) = *run_all(plans, &workload).err()?;
+        Some((plan.seed, violation))
     }
 
     #[track_caller]
@@ -237,6 +248,23 @@ impl Simulation {
             Ok(plan) => plan,
             Err(error) => fail(&format!("this simulation cannot be run: {error}")),
         }
+    }
+}
+
+/// Makes a failed plan smaller, and stores it with its trace.
+fn explain(plan: Plan, violation: Violation, workload: &impl Fn() -> Typed) -> Box<Failure> {
+    let (_job, progress) = (Job::wait(), Progress::new());
+    progress.show(&format!("seed {} has failed: looking for a smaller plan", plan.seed));
+    let again = |plan: &Plan, keeps_records| run(plan.clone(), workload(), keeps_records);
+    Box::new(Failure::explain(plan, violation, &again).keep())
+}
+
+/// Fails the test at the line of its call. A closure would name this file instead.
+#[track_caller]
+fn or_fail<T>(result: Result<T, Box<Failure>>) -> T {
+    match result {
+        Ok(value) => value,
+        Err(failure) => fail(&failure.to_string()),
     }
 }
 
@@ -257,7 +285,7 @@ fn selected(
 
 /// Returns the number in an environment variable, if it is set.
 #[track_caller]
-fn number_from_environment(name: &str) -> Option<u64> {
+pub(super) fn number_from_environment(name: &str) -> Option<u64> {
     let text = env::var(name).ok()?;
     match text.parse() {
         Ok(number) => Some(number),
@@ -304,13 +332,13 @@ mod tests {
         sync::atomic::{AtomicBool, Ordering},
     };
 
-    use quorate::Replicated;
+    use quorate::{Replicated, client::CallError};
 
     use super::*;
     use crate::{
         Random,
         plan::{GroupSettings, NodeSettings},
-        typed::{Step, TypedWorkload, typed},
+        typed::{SimulatedClient, TypedWorkload, typed},
     };
 
     #[derive(Clone, serde::Serialize, serde::Deserialize)]
@@ -335,8 +363,8 @@ mod tests {
             Sum(0)
         }
 
-        fn next(&mut self, _client: usize, _now: Duration, random: &mut Random) -> Step<u64> {
-            Step::Call(1 + random.below(100))
+        fn run_client(&self, client: &SimulatedClient<Sum>, random: &mut Random) -> Result<(), CallError> {
+            client.call(1 + random.below(100))
         }
 
         fn check(&self, sum: &Sum) -> Result<(), String> {
@@ -360,6 +388,12 @@ mod tests {
         assert!(text.contains("is more than 100"), "{text}");
         assert!(text.contains("QUORATE_SEED=3 cargo test -p quorate-simulator simulation::"), "{text}");
         assert!(!failure.report.trace.records().is_empty());
+        assert!(failure.is_repeatable && !text.contains("does not repeat"), "{text}");
+        for words in
+            ["client 0 calls ", "the failing step, on n1: the command ", "`state` was ", "no fault is needed"]
+        {
+            assert!(text.contains(words), "{words} is missing: {text}");
+        }
     }
 
     #[test]
@@ -386,6 +420,17 @@ mod tests {
     }
 
     #[test]
+    fn the_first_failing_seed_is_reported_although_a_later_one_fails_sooner() {
+        let late_and_early = |simulation: Simulation| {
+            let mut plan = short(simulation).fault_phase(Duration::from_secs(10)).to_plan();
+            plan.clients.pause = Duration::from_millis(if plan.seed == 1 { 500 } else { 1 });
+            Simulation::new(plan.seed).plan(plan)
+        };
+        let found = Simulation::first_violation(1..=4, late_and_early, bounded::<2_000>);
+        assert_eq!(found.map(|(seed, _)| seed), Some(1));
+    }
+
+    #[test]
     fn a_check_runs_the_seeds_of_the_test_or_those_that_are_asked_for() {
         let runs = |only, count| selected([3, 4, 9], only, count).collect::<Vec<_>>();
         assert_eq!(runs(None, None), [3, 4, 9]);
@@ -403,6 +448,8 @@ mod tests {
         let failure = short(Simulation::new(3)).try_run(|| typed(Adding(moody))).expect_err("it fails once");
         assert_eq!(failure.violation.guarantee, Violation::DETERMINISM);
         assert!(failure.violation.message.contains("just so"), "{failure}");
+        let text = failure.to_string();
+        assert!(text.contains("does not repeat") && text.contains("`SystemTime`"), "{text}");
     }
 
     #[test]
@@ -439,8 +486,8 @@ mod tests {
             Self::default()
         }
 
-        fn next(&mut self, _client: usize, _now: Duration, random: &mut Random) -> Step<u64> {
-            Step::Call(random.below(100))
+        fn run_client(&self, client: &SimulatedClient<Self>, random: &mut Random) -> Result<(), CallError> {
+            client.call(random.below(100)).map(drop)
         }
     }
 

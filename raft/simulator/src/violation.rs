@@ -2,7 +2,7 @@
 
 use std::{fmt, time::Duration};
 
-use quorate::NodeId;
+use quorate::{NodeId, admin::MAIN_GROUP, internals::env::group::describe_group};
 
 /// A guarantee that was violated, with the time and the place.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -14,10 +14,9 @@ pub struct Violation {
     pub message: String,
     /// The time since the beginning.
     pub at: Duration,
-    /// The group. The main group is 0, and the [named ones](crate::plan::Plan::groups) follow. A violation on
-    /// a single node has the id of its group instead.
-    pub group: usize,
-    /// The node, if the violation concerns a single one.
+    /// The name of the group: `main`, or `g1`, `g2` and so on for the [further ones](crate::plan::Plan::groups).
+    pub group: String,
+    /// The server, if the violation concerns the Raft node of a single one.
     pub node: Option<NodeId>,
 }
 
@@ -44,7 +43,7 @@ impl BrokenGuarantee {
         Self { guarantee, message: message.into() }
     }
 
-    pub(crate) fn seen(self, at: Duration, group: usize, node: Option<NodeId>) -> Violation {
+    pub(crate) fn seen(self, at: Duration, group: String, node: Option<NodeId>) -> Violation {
         Violation { guarantee: self.guarantee, message: self.message, at, group, node }
     }
 }
@@ -64,8 +63,8 @@ impl fmt::Display for Violation {
         if let Some(node) = self.node {
             write!(f, " on {node}")?;
         }
-        if self.group > 0 {
-            write!(f, " in group {}", self.group)?;
+        if self.group != MAIN_GROUP {
+            write!(f, " in {}", describe_group(&self.group))?;
         }
         write!(f, ": {}", self.message)
     }

@@ -169,7 +169,7 @@ impl Store for Quorate {
         let server =
             self.addresses().iter().position(|address| Some(*address) == leader.address.as_deref())?;
         let followers = reports.values().filter(|report| report.main.leader == Some(leader.id));
-        (followers.count() == SERVERS).then_some(Leader { server, term: leader.main.term })
+        (followers.count() == SERVERS).then_some(Leader { server, term: leader.main.term.0 })
     }
 
     fn client(&self, _runtime: &Runtime, server: usize) -> Result<Client, LoadError> {

@@ -1,14 +1,13 @@
 //! The database in simulated clusters, which are updated from the first version of the program meanwhile.
 
-use std::{collections::BTreeSet, path::Path, time::Duration};
+use std::{cell::{Cell, RefCell}, collections::BTreeSet, path::Path, time::Duration};
 
-use quorate::{
-    Consistency,
+use quorate::{client::CallError, 
     state::{Commit, DatabaseError, DatabaseSnapshot, Digest, OnDisk, OnDiskStateMachine},
 };
 use quorate_simulator::{
     Random, Simulation,
-    typed::{Done, Step, TypedWorkload, on_disk},
+    typed::{SimulatedClient, TypedWorkload, on_disk},
 };
 use serde::{Deserialize, Serialize};
 use sqlite_example::{Command, Database, Reply, Sql, Value, View};
@@ -31,10 +30,10 @@ const TRANSFER: &str = "
 /// Moves money between accounts.
 #[derive(Default)]
 struct Transfers {
-    has_schema: bool,
-    sent: i64,
-    acknowledged: BTreeSet<i64>,
-    failed: BTreeSet<i64>,
+    has_schema: Cell<bool>,
+    sent: Cell<i64>,
+    acknowledged: RefCell<BTreeSet<i64>>,
+    failed: RefCell<BTreeSet<i64>>,
 }
 
 fn query(view: &View, sql: &str) -> String {
@@ -48,34 +47,29 @@ impl TypedWorkload for Transfers {
         OnDisk::new(Database::open)
     }
 
-    fn next(&mut self, _client: usize, _now: Duration, random: &mut Random) -> Step<Command> {
-        if !self.has_schema {
-            return Step::Call(execute(SCHEMA));
+    fn run_client(&self, client: &SimulatedClient<OnDisk<Database>>, random: &mut Random) -> Result<(), CallError> {
+        if !self.has_schema.get() {
+            assert_eq!(text(client.call(execute(SCHEMA))?), "");
+            self.has_schema.set(true);
         }
         match random.below(40) {
-            0 => Step::Call(Command::Migrate("notes".to_owned(), sql("ALTER TABLE transfers ADD note", 0))),
-            1..5 => Step::Query(execute("SELECT sum(balance) FROM accounts"), Consistency::Linearizable),
+            0 => {
+                let migrate = Command::Migrate("notes".to_owned(), sql("ALTER TABLE transfers ADD note", 0));
+                assert_eq!(text(client.call(migrate)?), "");
+            }
+            1..5 => assert_eq!(text(client.query(execute("SELECT sum(balance) FROM accounts"))?), "300"),
             5..15 => {
-                self.sent += 1;
+                let number = self.sent.get() + 1;
+                self.sent.set(number);
                 let [from, to, amount] = [3, 4, 90].map(|end| random.below(end) as i64);
-                let parameters = [self.sent, from, to, amount].map(Value::Integer).into();
-                Step::Call(Command::Execute(Sql { parameters, ..sql(TRANSFER, random.number()) }))
+                let parameters = [number, from, to, amount].map(Value::Integer).into();
+                let reply = client.call(Command::Execute(Sql { parameters, ..sql(TRANSFER, random.number()) }))?;
+                let numbers = if reply.is_ok() { &self.acknowledged } else { &self.failed };
+                numbers.borrow_mut().insert(number);
             }
-            _ => Step::Pause,
+            _ => {}
         }
-    }
-
-    fn on_done(&mut self, done: Done<OnDisk<Database>>) {
-        let (Command::Execute(sql) | Command::Migrate(_, sql)) = done.command;
-        match (sql.parameters.first(), done.result) {
-            (Some(Value::Integer(number)), Ok(Ok(_))) => drop(self.acknowledged.insert(*number)),
-            (Some(Value::Integer(number)), Ok(Err(_))) => drop(self.failed.insert(*number)),
-            (_, Ok(reply)) => {
-                assert_eq!(text(reply), if sql.text.starts_with("SELECT") { "300" } else { "" });
-                self.has_schema = true;
-            }
-            (_, Err(_)) => {}
-        }
+        Ok(())
     }
 
     fn check(&self, view: &View) -> Result<(), String> {
@@ -83,15 +77,15 @@ impl TypedWorkload for Transfers {
         if sum == "300" || sum.contains("no such table") { Ok(()) } else { Err(format!("the sum is {sum}")) }
     }
 
-    fn check_end(&mut self, view: &View) -> Result<(), String> {
+    fn check_end(&self, view: &View) -> Result<(), String> {
         assert_eq!(query(view, "PRAGMA integrity_check"), "ok");
-        if self.has_schema {
+        if self.has_schema.get() {
             let numbers = query(view, "SELECT number FROM transfers ORDER BY number");
             let numbers: Vec<i64> =
                 numbers.split_whitespace().map(|number| number.parse().unwrap()).collect();
             assert!(numbers.is_sorted_by(|a, b| a < b), "a transfer was made twice");
             let numbers = BTreeSet::from_iter(numbers);
-            assert!(self.acknowledged.is_subset(&numbers) && self.failed.is_disjoint(&numbers));
+            assert!(self.acknowledged.borrow().is_subset(&numbers) && self.failed.borrow().is_disjoint(&numbers));
         }
         Ok(())
     }

@@ -12,7 +12,10 @@ use super::{Checked, Group, STATE_MACHINE_SAFETY, View};
 use crate::{
     counts::Count,
     os::{Process, heap},
-    servers::shared::{Context, Shared},
+    servers::{
+        names,
+        shared::{Context, Shared},
+    },
     trace::What,
     violation::ensure,
 };
@@ -149,6 +152,7 @@ impl Observer {
                 group.disks.remove(&(host, node.id));
             }
             self.written = node.last;
+            names::set_server(host, Some(self.group.server_of(node.id)));
             let started = group.on_start(host, node);
             self.record(shared, node.id, What::Started);
             return started;
@@ -244,12 +248,18 @@ impl Observer {
             View { id: raw.id(), hard_state: raw.hard_state(), is_leader: role == StateRole::Leader, last };
         let (shared, term) = (&mut *context.lock(), node.hard_state.term);
         if let Err(broken) = self.check(shared, call, raw, node) {
-            shared.violation.get_or_insert(broken.seen(context.now(), self.group.0 as usize, Some(node.id)));
+            let server = self.group.server_of(node.id);
+            shared.violation.get_or_insert(broken.seen(
+                context.now(),
+                names::group(self.group),
+                Some(server),
+            ));
         }
         if leader.is_none() && matches!(self.leadership, Some((Some(_), _, before)) if before == term) {
             shared.checker.lost_leader = Some((self.host, self.group));
         }
         if self.leadership.replace((leader, role, term)) != Some((leader, role, term)) {
+            let leader = leader.map(|leader| self.group.server_of(leader));
             self.record(shared, node.id, What::Role { term, role, leader });
         }
         if let Call::Applied(index) = call {

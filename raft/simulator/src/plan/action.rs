@@ -441,7 +441,8 @@ impl Fault {
 impl fmt::Display for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Machine(number) => write!(f, "m{number}"),
+            // An initial member has the number of its machine as its id.
+            Self::Machine(number) => write!(f, "n{number}"),
             Self::Leader => f.write_str("the leader"),
             Self::Follower => f.write_str("a follower"),
         }
@@ -451,13 +452,10 @@ impl fmt::Display for Target {
 impl fmt::Display for Action {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Fault { target, fault, lasts } if lasts.is_zero() => {
-                write!(f, "{target}: {fault:?}")
+            Self::Fault { target, fault, lasts } => f.write_str(&fault.describe(&target.to_string(), *lasts)),
+            Self::Endure { target, fault } => {
+                write!(f, "{}, until a client is served", fault.describe(&target.to_string(), Duration::ZERO))
             }
-            Self::Fault { target, fault, lasts } => {
-                write!(f, "{target}: {fault:?}, for {lasts:?}")
-            }
-            Self::Endure { target, fault } => write!(f, "{target}: {fault:?}, until a client is served"),
             Self::CatchUp => f.write_str("a follower catches up over a slow link"),
             Self::Congest(congestion) => write!(f, "the leader's busy link is delayed: {congestion:?}"),
             Self::Admin { op, via, interrupt } if interrupt.is_zero() => write!(f, "{op} via {via:?}"),

@@ -128,3 +128,51 @@ pub enum Fault {
         reused: bool,
     },
 }
+
+impl Fault {
+    /// Describes how this happens to a server, and for how long unless that is zero.
+    pub(crate) fn describe(self, server: &str, lasts: Duration) -> String {
+        let text = match self {
+            Self::Isolate(Direction::Both) => format!("{server} is cut off from the other servers"),
+            Self::Isolate(Direction::Inbound) => format!("{server} receives nothing from the other servers"),
+            Self::Isolate(Direction::Outbound) => format!("{server} does not reach the other servers"),
+            Self::Unreachable => format!("{server} is cut off from servers and clients"),
+            Self::Partition(side) => format!("a partition cuts off {server} and the machines {side:#b}"),
+            Self::Cut(peer) => format!("{server} does not reach n{peer}"),
+            Self::Firewall(Some(peer)) => format!("a firewall separates {server} from n{peer}"),
+            Self::Firewall(None) => format!("a firewall separates {server} from the other servers"),
+            Self::SlowLinks => format!("the links of {server} are slow"),
+            Self::SlowClientLinks => format!("the links from {server} to clients are slow"),
+            Self::Congestion(_) => format!("the link of {server} is congested"),
+            Self::DegradeNetwork(network) => {
+                format!("the network has delays of {:?}, and loses {} ‰", network.delay_max, network.lost)
+            }
+            Self::ForeignServer => format!("{server} is replaced by a server of another cluster"),
+            Self::Crash(PowerLoss::None) => format!("{server} is killed"),
+            Self::Crash(PowerLoss::Whole) => format!("{server} loses its power"),
+            Self::CrashAll => "all servers lose their power".to_owned(),
+            Self::CrashInWrite(number) => format!("{server} loses its power {number} disk operations later"),
+            Self::Stop => format!("{server} is stopped"),
+            Self::Pause => format!("{server} is paused"),
+            Self::NoDescriptors => format!("{server} can open no files"),
+            Self::SlowStateMachine(time) => format!("each command takes {time:?} on {server}"),
+            Self::BlockLog => format!("the logger of {server} blocks"),
+            Self::SlowDisk(time) => format!("each sync takes {time:?} on {server}"),
+            Self::StallDisk => format!("the disk of {server} hangs"),
+            Self::FullDisk => format!("the disk of {server} is full"),
+            Self::FailSync => format!("a sync fails on {server}, which then stops"),
+            Self::EmptyDirectory => format!("{server} loses its disk, and is down"),
+            Self::DamageDirectory { .. } => format!("a file of {server} is damaged, and it is down"),
+            Self::DeleteDirectory => format!("the files of {server} are deleted, and it stops"),
+            Self::CopyDirectory => format!("the directory of {server} is copied"),
+            Self::RestoreDirectory => format!("{server} gets an old copy of its directory, and is down"),
+            Self::ClockRate(rate) => format!("the clock of {server} runs at {} %", 100 + rate / 10_000),
+            Self::ClockJump => return format!("the clock of {server} jumps forward by {lasts:?}"),
+            Self::OmitInitialMember(other) => format!("the list of members on {server} lacks n{other}"),
+            Self::Install { latest: true } => format!("{server} gets the new program, and is down"),
+            Self::Install { latest: false } => format!("{server} gets the old program, and is down"),
+            Self::Move { .. } => format!("{server} gets another address, and is down"),
+        };
+        if lasts.is_zero() { text } else { format!("{text}, for {lasts:?}") }
+    }
+}

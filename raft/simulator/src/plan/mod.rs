@@ -99,6 +99,13 @@ impl Plan {
         !self.actions.iter().any(|planned| is_of_clock(&planned.action))
     }
 
+    /// Leaves out what tests only the library, and takes much of the time: encrypted connections, and the
+    /// actions that measure its progress or damage its files.
+    pub(crate) fn keep_to_faults(&mut self) {
+        self.secrets = false;
+        self.actions.retain(|planned| matches!(planned.action, Action::Fault { .. } | Action::Admin { .. }));
+    }
+
     /// Gives the plan exactly `count` named groups, on the machines of all initial members. A workload needs
     /// them.
     pub(crate) fn set_groups(&mut self, count: usize) {

@@ -27,6 +27,7 @@ use super::{
     hosts::{RESTART_AFTER, ip},
     injector::Injector,
     ledger::{Command, Contents},
+    names,
     scenarios::RESTART_SPREAD,
     shared::Context,
 };
@@ -137,7 +138,7 @@ impl StorageWriter for FallibleStorage {
     fn stage(&mut self, ready: &Ready) -> Result<(), StorageError> {
         let is_intact =
             !Process::current().is_alive() || !self.program.with_host(|host| host.has_failed_compaction);
-        let message = || format!("m{} writes after its compaction has failed", self.program.at + 1);
+        let message = || format!("{} writes after its compaction has failed", names::server(self.program.at));
         self.program.context.report(0, ensure(is_intact, "no write after a fatal error", message));
         self.log.stage(ready)
     }
@@ -279,7 +280,7 @@ impl Program {
     /// Runs the node until it stops by itself, and returns the reason.
     fn run(&self) -> Result<StopReason, BoxError> {
         let (plan, id) = (&self.context.plan, NodeId(self.at as u64 + 1));
-        let logger = self.context.logger(format!("m{}", id.0));
+        let logger = self.context.logger();
         let options = DiskOptions { segment_bytes: plan.nodes.segment_bytes, ..DiskOptions::default() };
         let members = Membership::of_voters((1..=plan.voters).map(NodeId));
         let log = DiskLog::open("/log", options, logger.clone())?.group(GroupId::DEFAULT, id, members)?;
@@ -496,7 +497,7 @@ pub(super) fn run(context: &Context) -> Step {
     world.lock().heal();
     run_until(context, &world, plan.fault_phase + plan.liveness_phase)?;
     let late = world.lock().hosts.iter().position(|host| !host.has_converged);
-    let message = || format!("the client on m{} is not served", late.unwrap_or_default() + 1);
+    let message = || format!("the client on {} is not served", names::server(late.unwrap_or_default()));
     context.report(0, ensure(late.is_none(), Violation::RECOVERY, message));
     Ok(())
 }
@@ -528,7 +529,7 @@ impl World {
         match (&host.process, host.exit.take()) {
             // A node need not start without room or descriptors.
             (None, _) if context.now() >= host.start_at && !is_exhausted => {
-                let process = host.machine.start_process(&format!("node on m{}", at + 1));
+                let process = host.machine.start_process(&format!("node on {}", names::server(at)));
                 Observer::attach(&context, &process, at);
                 self.faults.on_start(at, process.clone());
                 process.spawn("main", move || {
@@ -554,7 +555,7 @@ impl World {
                     && !has_failed
                     && !is_excused(&exit)
                 {
-                    let message = format!("m{}: {exit}", at + 1);
+                    let message = format!("{}: {exit}", names::server(at));
                     context.report(0, Err(BrokenGuarantee::new("servers stop only for a reason", message)));
                 }
                 host.machine.disk().stop_failing();

@@ -20,6 +20,7 @@ use super::{
     history::TimeSample,
     hosts::{Directory, Hosts, RESTART_AFTER},
     ledger::View,
+    names,
     operators::{AdminTask, Operators, advice::remove_lost_groups, failures::FailureOperator},
     program::STATUS_INTERVAL,
     require,
@@ -222,7 +223,7 @@ impl ServerCluster {
         let (mut members, mut statuses) = (BTreeMap::new(), Vec::new());
         for at in self.hosts.wanted() {
             let Some(status) = self.hosts[at].status().filter(|status| status.at > fresh_since) else {
-                return Some(format!("the server on m{} has not started", at + 1));
+                return Some(format!("the server on {} has not started", names::server(at)));
             };
             members.insert(status.node, self.hosts[at].address());
             statuses.push((at, status));
@@ -250,7 +251,7 @@ impl ServerCluster {
                 (1..=self.context.plan.groups.len())
                     .find_map(|group| why_group_unsettled(&self.hosts, group, status))?
             };
-            Some(format!("m{} knows {trouble}", at + 1))
+            Some(format!("{} knows {trouble}", names::server(*at)))
         })
     }
 

@@ -15,6 +15,7 @@ use super::{
     Abort, Step,
     api::{self, Bootstrap, ServerOptions},
     injector::Injector,
+    names,
     network::Network,
     program::{self, Exit, Output, Status},
     shared::Context,
@@ -315,7 +316,7 @@ impl Hosts {
             self.crash(at, PowerLoss::None, downtime);
         }
         if !is_alive {
-            self.context.note(format!("m{} has lost its power", at + 1));
+            self.context.note(format!("{} has lost its power", names::server(at)));
             self.all[at].machine.disk().stop_failing();
             self.disturb();
         }
@@ -327,7 +328,7 @@ impl Hosts {
         let (context, host) = (self.context.clone(), &mut self.all[at]);
         let (mut options, output) = (host.options.clone(), Arc::<Mutex<Output>>::default());
         options.is_learner |= is_replacement;
-        context.note(format!("m{} starts: {options:?}", at + 1));
+        context.note(format!("{} starts: {options:?}", names::server(at)));
         if options.is_latest {
             context.lock().earlier_programs.remove(&host.machine.host());
         } else {
@@ -340,7 +341,10 @@ impl Hosts {
             ..DiskHistory::default()
         };
         let since = context.now();
-        let process = host.machine.start_process(&format!("server on m{}", at + 1));
+        if host.was_member {
+            context.tell(|story, now| story.add_fault(now, format!("{} starts again", names::server(at))));
+        }
+        let process = host.machine.start_process(&names::server(at));
         Observer::attach(&context, &process, at);
         self.faults.on_start(at, process.clone());
         let of_program = Arc::clone(&output);
@@ -378,6 +382,9 @@ impl Hosts {
         disk.withhold_descriptors(false);
         host.machine.replace_disk(disk);
         self.context.lock().checker.on_disk_replaced(at, directory == Directory::Restored);
+        if directory == Directory::New {
+            names::set_server(at, None);
+        }
         (host.directory, host.is_established) = (directory, false);
         self.is_reconfiguring = true;
     }
@@ -412,7 +419,7 @@ impl Hosts {
 
     /// Checks the identity of a server that has started.
     fn on_started(&mut self, at: usize, status: &Status) {
-        self.context.note(format!("m{} is {}", at + 1, status.node));
+        self.context.note(format!("the server at {} is {}", self.all[at].address(), status.node));
         if self.context.lock().cluster != Some(status.cluster) {
             self.on_new_cluster(at, status);
         }
@@ -437,8 +444,10 @@ impl Hosts {
         host.was_member = true;
         host.running.iter_mut().for_each(|running| running.is_checked = true);
         if !is_correct {
-            let message =
-                format!("the directory of m{} was {before:?}, and its server is {node} now", at + 1);
+            let message = format!(
+                "the directory of {} was {before:?}, and its server is {node} now",
+                names::server(at)
+            );
             self.context.violate(0, "one node id for each directory", message);
         }
     }
@@ -447,7 +456,8 @@ impl Hosts {
     fn on_new_cluster(&mut self, at: usize, status: &Status) {
         let (initial_members, started) = &self.bootstrap;
         if self.was_settled || started.len() > initial_members / 2 {
-            let message = format!("m{} belongs to another cluster than the servers {:?}", at + 1, self.nodes);
+            let message =
+                format!("{} belongs to another cluster than the servers {:?}", names::server(at), self.nodes);
             self.context.violate(0, "one cluster", message);
         }
         if self.context.lock().cluster.is_some() {
@@ -502,7 +512,7 @@ impl Hosts {
     }
 
     pub(super) fn keep_down(&mut self, at: usize, power: PowerLoss) {
-        self.context.note(format!("m{} stops for a long time: {power:?}", at + 1));
+        self.context.note(format!("{} stops for a long time: {power:?}", names::server(at)));
         self.crash(at, power, Duration::ZERO);
         self.all[at].start_at = None;
         self.disturb();

@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, net::IpAddr, time::Duration};
 
 use super::{
     hosts::ip,
+    names,
     network::{CLIENTS, PROXY},
     shared::Context,
 };
@@ -119,7 +120,7 @@ impl Injector {
     pub(super) fn end_until(&mut self, time: Duration) {
         while let Some(position) = self.active.iter().position(|(.., end)| *end <= time) {
             let (at, fault, _) = self.active.remove(position);
-            self.context.note(format!("m{}: {fault:?} ends", at + 1));
+            self.context.note(format!("{}: {fault:?} ends", names::server(at)));
             self.apply(at, fault);
         }
     }

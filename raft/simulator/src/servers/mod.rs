@@ -18,6 +18,7 @@
 //! | `workload` | a user's own state, in memory or on disk, its earlier program, and the work that it does on the leader |
 //! | `bare_nodes` | a second program for the same machines: a `Node` with a lossy transport |
 //! | `heavy` | a third one: servers with large data, and the bounds that they must keep |
+//! | `names` | what servers and groups are called in traces and violations |
 //! | `shared` | what all threads know together |
 
 #![expect(
@@ -37,6 +38,7 @@ mod hosts;
 mod injector;
 mod ledger;
 mod load;
+pub(crate) mod names;
 mod network;
 mod operators;
 mod program;
@@ -46,20 +48,20 @@ pub(crate) mod shared;
 mod tests;
 mod workload;
 
-use std::{sync::Arc, time::Duration};
+use std::{rc::Rc, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 
 use self::{
     cluster::ServerCluster,
     scenarios::divergence,
-    shared::{Context, GroupState, Shared},
+    shared::{Context, GroupState, Shared, name_of},
 };
 use crate::{
     os,
     plan::{Action, AdminOp, Plan, Planned},
     simulation::Report,
-    trace::{Trace, What},
+    trace::{Story, Trace, What},
     typed::AnyTypedWorkload,
     violation::{BrokenGuarantee, Violation},
 };
@@ -80,14 +82,20 @@ enum Abort {
 type Step<T = ()> = Result<T, Abort>;
 
 /// Executes a plan, with the user's workloads for the first groups, or without any.
-pub(crate) fn run(mut plan: Plan, workloads: Vec<Box<dyn AnyTypedWorkload>>, keeps_records: bool) -> Report {
+pub(crate) fn run(mut plan: Plan, workloads: Vec<Rc<dyn AnyTypedWorkload>>, keeps_records: bool) -> Report {
     workload::adapt(&mut plan, &workloads);
     let groups = (0..=plan.groups.len())
         .map(|group| GroupState { is_wanted: exists_at_first(&plan, group), ..GroupState::default() });
-    let shared = Shared { trace: Trace::new(keeps_records), groups: groups.collect(), ..Shared::default() };
+    let has_workload = !workloads.is_empty();
+    let mut trace = Trace::new(keeps_records);
+    if has_workload && keeps_records {
+        trace.story = Some(Story::default());
+    }
+    let shared = Shared { trace, groups: groups.collect(), ..Shared::default() };
     let shared = Arc::new(Mutex::new(shared));
     let config = os::Config { time_limit: Duration::MAX, ..os::Config::new(plan.seed) };
     divergence::correct_program();
+    names::reset(&plan);
     let of_cluster = Arc::clone(&shared);
     let outcome = os::run(config, move |os| {
         let context = Context { os, plan: Arc::new(plan), shared: of_cluster };
@@ -101,19 +109,31 @@ pub(crate) fn run(mut plan: Plan, workloads: Vec<Box<dyn AnyTypedWorkload>>, kee
         };
     });
     workload::install(None, Vec::new());
-    let Shared { mut trace, counts, violation, requests, .. } = std::mem::take(&mut *shared.lock());
+    let Shared { mut trace, counts, violation, requests, steps, .. } = std::mem::take(&mut *shared.lock());
     let violation = violation.or_else(|| {
-        let failure = outcome.result.err()?;
-        let guarantee =
-            if let os::Failure::Panic { .. } = failure { Violation::NO_PANIC } else { "progress of threads" };
-        Some(BrokenGuarantee::new(guarantee, failure.to_string()).seen(outcome.elapsed, 0, None))
+        Some(describe_failure(&outcome.result.err()?, has_workload).seen(outcome.elapsed, name_of(0), None))
     });
     trace.fold(outcome.digest);
-    trace.finish();
+    trace.finish(names::group);
     if let Some(violation) = &violation {
         trace.record(outcome.elapsed, None, What::Violation(violation.to_string()));
+        if let Some(story) = &mut trace.story {
+            story.end(violation.at, steps.explain(violation));
+        }
     }
     Report { simulated: outcome.elapsed, counts, requests, trace, violation }
+}
+
+fn describe_failure(failure: &os::Failure, has_workload: bool) -> BrokenGuarantee {
+    match failure {
+        // A user does not know the threads. The name of the process is that of the server or the client.
+        os::Failure::Panic { thread, message } if has_workload => {
+            let process = thread.split('/').nth(1).unwrap_or(thread);
+            BrokenGuarantee::new(Violation::NO_PANIC, format!("{process} has panicked: {message}"))
+        }
+        os::Failure::Panic { .. } => BrokenGuarantee::new(Violation::NO_PANIC, failure.to_string()),
+        _ => BrokenGuarantee::new("progress of threads", failure.to_string()),
+    }
 }
 
 /// Returns whether the programs start a group from the beginning.
@@ -133,12 +153,22 @@ fn execute_counted(
     planned: &Planned,
     action: impl FnOnce() -> Step,
 ) -> Step {
-    context.note(format!("#{number} in group {}: {}", planned.group, planned.action));
+    let text = match planned.group {
+        0 => planned.action.to_string(),
+        group => format!("in {}, {}", name_of(group), planned.action),
+    };
+    context.note(format!("#{number} {text}"));
+    // A fault is told when its server is known.
+    let is_fault = matches!(planned.action, Action::Fault { .. });
+    let told = if is_fault { None } else { context.tell(|story, now| story.add_fault(now, text)) };
     let result = action();
     let skipped = if let Err(Abort::Skipped(reason)) = result { Some(reason) } else { None };
     context.lock().counts.count_action(&planned.action, skipped);
     let Some(reason) = skipped else { return result };
     context.note(format!("#{number} is skipped: {reason}"));
+    if let Some(event) = told {
+        context.tell(|story, _| story.amend(event, &format!(" (skipped, because {reason})")));
+    }
     Ok(())
 }
 

@@ -23,10 +23,11 @@ use super::{
     clients,
     history::check_rules,
     ledger::Contents,
+    names,
     operators::failures,
     scenarios::divergence::check_alarms,
     shared::{Context, group_name},
-    workload::leadership,
+    workload::{self, leadership},
 };
 
 /// The interval at which the program publishes its status, and looks for groups to start.
@@ -243,7 +244,9 @@ impl Program {
                 return reason;
             }
             self.check_replica_ids(context);
-            counters.check(context, &*self.server);
+            if !workload::exists() {
+                counters.check(context, &*self.server);
+            }
             let groups = self.all_groups();
             let mut stopped = groups.values().filter_map(|(_, handle)| handle.status()?.stopped);
             if let Some(reason) =
@@ -281,6 +284,9 @@ impl Program {
                 failures,
                 started: groups.iter().map(|(group, (incarnation, _))| (*group, *incarnation)).collect(),
             };
+            for group in &status.groups {
+                names::set_group(group.id, &group.name);
+            }
             check_alarms(context, &status.differences);
             // A new server is a learner only for a moment, which the main thread must not miss.
             let is_joining = status.leader == Some(status.node)
@@ -307,12 +313,7 @@ fn failures_of(groups: &BTreeMap<usize, StartedGroup>) -> BTreeMap<usize, Arc<Fa
 /// Runs the program on the machine with the index `host`. The main thread kills its process when it has an
 /// [`Exit`].
 pub(super) fn run(context: &Context, host: usize, options: &ServerOptions, output: &Arc<Mutex<Output>>) {
-    let server = match api::start_server(
-        context,
-        (host, api::DIRECTORY),
-        options,
-        context.logger(format!("m{}", host + 1)),
-    ) {
+    let server = match api::start_server(context, (host, api::DIRECTORY), options, context.logger()) {
         Ok(server) => server,
         Err(error) => return output.lock().exit = Some(Exit::NotStarted(error)),
     };

@@ -12,13 +12,18 @@ use parking_lot::{Mutex, MutexGuard};
 use quorate::{GroupId, NodeId};
 use slog::{Drain, Level, Logger, Never, OwnedKVList, Record, o};
 
-use super::{Abort, history::History, workload::comparison::FirstStates};
+use super::{
+    Abort,
+    history::History,
+    names,
+    workload::{comparison::FirstStates, steps::Steps},
+};
 use crate::{
     checker::Checker,
     counts::{Count, Counts},
     os::{self, Os, Process},
     plan::Plan,
-    trace::{Trace, What},
+    trace::{Story, Trace, What},
     violation::{BrokenGuarantee, Violation},
 };
 
@@ -69,8 +74,8 @@ pub(crate) struct Shared {
     /// The same for decoding a large state.
     pub(super) restore_times: BTreeMap<IpAddr, Duration>,
     /// The first reply of a user's state to each command, by the group and the digest of all commands up to
-    /// it.
-    pub(super) first_replies: BTreeMap<(usize, u64), bytes::Bytes>,
+    /// it. It comes with the name of its server.
+    pub(super) first_replies: BTreeMap<(usize, u64), (String, bytes::Bytes)>,
     /// The advice of a leader to update the program of a new server, from its name on.
     pub(super) update_advice: Option<String>,
     /// The machines whose servers were last started with the earlier program.
@@ -78,6 +83,13 @@ pub(crate) struct Shared {
     /// The greatest token with which a guard was held, by the ids of its cluster and its group.
     pub(super) latest_guards: BTreeMap<(u64, Option<GroupId>), quorate::FencingToken>,
     pub(super) first_states: FirstStates,
+    /// The moments that a replica of a user's state has reached: its group, the digest of its commands, and its
+    /// time.
+    pub(super) reached: BTreeSet<(usize, u64, Duration)>,
+    pub(super) steps: Steps,
+    /// The clients of a user's workload that are in a task, and whether they must begin no other.
+    pub(super) running_tasks: BTreeSet<ClientId>,
+    pub(super) are_tasks_ending: bool,
     pub(super) probe: Option<Probe>,
     /// For each client that has begun the probe, what it is waiting for, or `None` when it has finished.
     pub(super) probe_results: BTreeMap<ClientId, Option<String>>,
@@ -178,7 +190,7 @@ impl Context {
 
     /// Records that the process on a machine has ended.
     pub(super) fn on_exit(&self, host: usize) {
-        self.record_on(host, &What::Stopped(format!("the process on m{} has ended", host + 1)));
+        self.record_on(host, &What::Stopped(format!("the process on {} has ended", names::server(host))));
         self.lock().checker.on_exit(host);
     }
 
@@ -186,26 +198,31 @@ impl Context {
         self.record(None, What::Action(text.into()));
     }
 
+    /// Adds to the story, if one is kept. `tell` gets the time, and must not use the context's lock.
+    pub(super) fn tell<T>(&self, tell: impl FnOnce(&mut Story, Duration) -> T) -> Option<T> {
+        let now = self.now();
+        self.lock().trace.story.as_mut().map(|story| tell(story, now))
+    }
+
     /// Records a violation. The main thread ends the simulation at the first one.
     pub(super) fn report(&self, group: usize, result: Result<(), BrokenGuarantee>) {
         if let Err(broken) = result {
-            let violation = broken.seen(self.now(), group, None);
+            let violation = broken.seen(self.now(), name_of(group), None);
             self.lock().violation.get_or_insert(violation);
         }
     }
 
-    /// Returns a logger that writes a server's messages into the trace. It takes the same messages whether or
+    /// Returns a logger that writes the messages of the running thread's server into the trace. It takes the same messages whether or
     /// not the trace is kept, because they start threads of the server, and so affect the run.
-    pub(super) fn logger(&self, name: String) -> Logger {
+    pub(super) fn logger(&self) -> Logger {
         let (process, context) = (AssertUnwindSafe(Process::current()), AssertUnwindSafe(self.clone()));
-        Logger::root(TraceDrain { context, process, name }, o!())
+        Logger::root(TraceDrain { context, process }, o!())
     }
 }
 
 struct TraceDrain {
     context: AssertUnwindSafe<Context>,
     process: AssertUnwindSafe<Process>,
-    name: String,
 }
 
 impl Drain for TraceDrain {
@@ -215,7 +232,8 @@ impl Drain for TraceDrain {
     fn log(&self, record: &Record<'_>, _values: &OwnedKVList) -> Result<(), Never> {
         // The destructors of a killed process may still log errors.
         if self.process.is_alive() && self.context.lock().trace.keeps_records() {
-            let (now, text) = (self.context.now(), format!("{} logs: {}", self.name, record.msg()));
+            let (now, text) =
+                (self.context.now(), format!("{} logs: {}", names::current_server(), record.msg()));
             self.context.lock().trace.annotate(now, What::Action(text));
         }
         let host = self.process.machine().host();

@@ -6,6 +6,18 @@ use super::Search;
 use crate::plan::{NetworkConditions, NodeSettings, Plan};
 
 impl Search<'_> {
+    /// Tries a plan without any fault, and with the usual conditions. Most bugs of a state need no more, and all
+    /// further runs are short then.
+    pub(super) fn drop_all_faults(&mut self) {
+        self.keeps(|plan| {
+            plan.actions.clear();
+            plan.spares = 0;
+            plan.network = NetworkConditions::fair();
+            plan.clients.lost = 0;
+            defaults().into_iter().for_each(|(name, value)| set(&mut plan.nodes, name, value));
+        });
+    }
+
     /// Gives everything its usual value where that is possible.
     pub(super) fn simplify_conditions(&mut self) {
         self.simplify_network();

@@ -41,6 +41,7 @@ pub fn shrink(
     mut breaks: impl FnMut(&Plan) -> Option<Violation>,
 ) -> Shrunk {
     let mut search = Search { plan, violation, runs: 0, runs_max: runs, breaks: &mut breaks };
+    search.drop_all_faults();
     loop {
         let before = search.plan.clone();
         search.end_with_the_violation();

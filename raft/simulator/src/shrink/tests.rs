@@ -26,7 +26,7 @@ fn plan(actions: u64) -> Plan {
 }
 
 fn broken(guarantee: &'static str, at: Duration) -> Violation {
-    Violation { guarantee, message: String::new(), at, group: 0, node: None }
+    Violation { guarantee, message: String::new(), at, group: "main".to_owned(), node: None }
 }
 
 /// Makes a plan smaller that causes a violation whenever `breaks` returns true.
@@ -104,12 +104,13 @@ fn times_become_round() {
 fn the_fault_phase_ends_with_the_violation() {
     let at = Duration::from_millis(10_500);
     let mut plans = Vec::new();
-    shrink(plan(400), broken("artificial", at), 1, |plan| {
+    shrink(plan(400), broken("artificial", at), 2, |plan| {
         plans.push(plan.clone());
-        Some(broken("artificial", at))
+        plan.actions.first().map(|_| broken("artificial", at))
     });
-    assert_eq!(plans[0].fault_phase, Duration::from_millis(10_501));
-    assert!(plans[0].actions.last().is_some_and(|planned| planned.at <= at), "nothing happens later");
+    assert_eq!(plans[0].actions, [], "a plan without faults is tried first");
+    assert_eq!(plans[1].fault_phase, Duration::from_millis(10_501));
+    assert!(plans[1].actions.last().is_some_and(|planned| planned.at <= at), "nothing happens later");
 }
 
 #[test]

@@ -5,14 +5,18 @@
 
 mod html;
 mod record;
+mod story;
 
 use std::{collections::BTreeMap, fmt, time::Duration};
 
 pub use html::html;
 pub use record::{Fate, Record, What};
+pub(crate) use story::StateStep;
+pub use story::Story;
 
 use quorate::{
     GroupId, NodeId,
+    admin::MAIN_GROUP,
     consensus::{Envelope, LogIndex},
 };
 
@@ -24,6 +28,9 @@ pub struct Trace {
     /// The numbers of the messages that have not arrived, by their groups and their texts.
     in_flight: BTreeMap<(GroupId, String), Vec<u64>>,
     durable: BTreeMap<(GroupId, NodeId), LogIndex>,
+    /// The names of the groups that have records.
+    groups: BTreeMap<GroupId, String>,
+    pub(crate) story: Option<Story>,
 }
 
 impl Trace {
@@ -54,7 +61,7 @@ impl Trace {
 
     fn push(&mut self, at: Duration, group: GroupId, node: Option<NodeId>, what: What) {
         if let Some(records) = &mut self.records {
-            records.push(Record { at, group: group.0 as usize, node, what });
+            records.push(Record { at, group, node, what });
         }
     }
 
@@ -82,12 +89,30 @@ impl Trace {
         }
     }
 
-    /// Records each message that has not arrived as lost, at the time when it was sent.
-    pub(crate) fn finish(&mut self) {
-        let (lost, Some(records)) = (std::mem::take(&mut self.in_flight), &mut self.records) else { return };
-        for number in lost.into_values().flatten() {
-            let sent = usize::try_from(number).ok().and_then(|position| records.get(position));
-            if let Some(&Record { at, group, what: What::Sent { to, .. }, .. }) = sent {
+    /// Looks up the names of the groups, and records the messages that are lost, at the time when they were
+    /// sent. The other messages that have not arrived are still on their way.
+    pub(crate) fn finish(&mut self, name_of: impl Fn(GroupId) -> String) {
+        let Some(records) = &mut self.records else { return };
+        // The number of a message is the position of its record. Those before these numbers are over.
+        let mut last_arrivals = BTreeMap::new();
+        let mut last_stops = BTreeMap::new();
+        for (position, record) in (0..).zip(records.iter()) {
+            self.groups.entry(record.group).or_insert_with(|| name_of(record.group));
+            if let What::Stopped(_) = record.what {
+                last_stops.insert((record.group, record.node), position);
+            } else if let What::Ended { number, .. } = record.what
+                && let Some(sent) = at_position(records, number)
+            {
+                last_arrivals.insert((record.group, sent.node, record.node), number);
+            }
+        }
+        for number in std::mem::take(&mut self.in_flight).into_values().flatten() {
+            let Some(&Record { at, group, node, what: What::Sent { to, .. } }) = at_position(records, number)
+            else {
+                continue;
+            };
+            let ends = [last_arrivals.get(&(group, node, Some(to))), last_stops.get(&(group, Some(to)))];
+            if ends.into_iter().flatten().any(|end| *end > number) {
                 records.push(Record {
                     at,
                     group,
@@ -97,6 +122,19 @@ impl Trace {
             }
         }
         records.sort_by_key(|record| record.at);
+    }
+
+    /// Returns the name of a node: that of its server, followed by that of its group unless this is the main
+    /// group.
+    #[must_use]
+    pub fn place(&self, group: GroupId, node: NodeId) -> String {
+        place(group.server_of(node), self.groups.get(&group).map_or(MAIN_GROUP, String::as_str))
+    }
+
+    /// Returns the story of a user's workload, if there was one and records are kept.
+    #[must_use]
+    pub fn story(&self) -> Option<&Story> {
+        self.story.as_ref()
     }
 
     /// Returns whether records are kept. If not, there is no need to create their texts.
@@ -123,8 +161,47 @@ impl Trace {
     }
 }
 
+fn at_position(records: &[Record], position: u64) -> Option<&Record> {
+    records.get(usize::try_from(position).ok()?)
+}
+
+fn place(server: NodeId, group: &str) -> String {
+    if group == MAIN_GROUP { server.to_string() } else { format!("{server} {group}") }
+}
+
 impl fmt::Display for Trace {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.records().iter().try_for_each(|record| writeln!(f, "{record}"))
+        for Record { at, group, node, what } in self.records() {
+            let place = node.map_or("-".to_owned(), |node| self.place(*group, node));
+            writeln!(f, "{:>12.6} {place:<13} {what}", at.as_secs_f64())?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate::consensus::{Message, Term};
+
+    use super::*;
+
+    #[test]
+    fn a_message_is_lost_only_if_a_later_one_has_arrived_or_its_receiver_has_stopped() {
+        let message = |to, term| Envelope {
+            from: NodeId(1),
+            to: NodeId(to),
+            term: Term(term),
+            message: Message::TimeoutNow,
+        };
+        let (mut trace, at, group) = (Trace::new(true), Duration::ZERO, GroupId::DEFAULT);
+        for (to, term) in [(2, 1), (2, 2), (2, 3), (3, 1), (4, 1)] {
+            trace.on_sent(at, group, &message(to, term));
+        }
+        trace.on_received(at, group, &message(2, 2));
+        trace.record(at, Some(NodeId(3)), What::Stopped(String::new()));
+        trace.finish(|_| MAIN_GROUP.to_owned());
+        let text = trace.to_string();
+        let lost: Vec<_> = text.lines().filter_map(|line| Some(line.split_once("lose ")?.1)).collect();
+        assert_eq!(lost, ["#0", "#3"]);
     }
 }

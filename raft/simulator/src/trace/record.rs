@@ -3,7 +3,7 @@
 use std::{fmt, time::Duration};
 
 use quorate::{
-    NodeId,
+    GroupId, NodeId,
     consensus::{LogIndex, StateRole, Term},
 };
 
@@ -12,8 +12,8 @@ use quorate::{
 pub struct Record {
     /// The time since the beginning.
     pub at: Duration,
-    /// The id of the group.
-    pub group: usize,
+    /// The id of the node's group. [`Trace::place`](super::Trace::place) has its name.
+    pub group: GroupId,
     /// The node, or `None` if this concerns the whole cluster.
     pub node: Option<NodeId>,
     /// What has happened.
@@ -82,7 +82,7 @@ pub enum What {
 pub enum Fate {
     /// It has arrived.
     Arrived,
-    /// The receiver's core has never got it.
+    /// The receiver's core has not got it, and will not: it has got a later one, or has stopped.
     Lost,
 }
 
@@ -109,20 +109,6 @@ impl What {
             Self::Violation(words) => (13, text(words)),
         };
         value.rotate_left(4) ^ kind
-    }
-}
-
-impl fmt::Display for Record {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:>12.6} ", self.at.as_secs_f64())?;
-        match self.node {
-            Some(node) => write!(f, "{node:>4} ")?,
-            None => f.write_str("   - ")?,
-        }
-        if self.group > 0 {
-            write!(f, "g{}: ", self.group)?;
-        }
-        self.what.fmt(f)
     }
 }
 

@@ -1,18 +1,22 @@
 //! Wraps workloads of all types in a single type, so that the simulator is not compiled again for each of
 //! them.
 
-use std::{any::Any, fmt, time::Duration};
+use std::{
+    any::{Any, TypeId},
+    fmt,
+    rc::Rc,
+    time::Duration,
+};
 
 use bytes::Bytes;
 use quorate::{
     NodeId, Replicated,
-    client::CallError,
     state::{self, EncodingError, OnDisk, OnDiskStateMachine, State},
 };
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
-    Done, Step, TypedWorkload,
+    ClientThread, SimulatedClient, TypedWorkload,
     database::{self, OpenDatabase},
     extreme,
 };
@@ -138,26 +142,19 @@ pub(crate) struct Earlier {
 
 impl Typed {
     /// Returns this workload, followed by those for up to `named` further groups.
-    pub(crate) fn for_groups(self, named: usize) -> Vec<Box<dyn AnyTypedWorkload>> {
+    pub(crate) fn for_groups(self, named: usize) -> Vec<Rc<dyn AnyTypedWorkload>> {
         let mut workloads: Vec<_> =
-            (1..=named).map_while(|group| Some(self.0.for_another_group(group)?.0)).collect();
-        workloads.insert(0, self.0);
+            (1..=named).map_while(|group| Some(self.0.for_another_group(group)?.0.into())).collect();
+        workloads.insert(0, self.0.into());
         workloads
     }
-}
-
-/// A step that has ended, with the encoded command and reply.
-pub(crate) struct Ended {
-    pub(crate) client: usize,
-    pub(crate) began: Duration,
-    pub(crate) ended: Duration,
-    pub(crate) command: Bytes,
-    pub(crate) result: Result<Bytes, CallError>,
 }
 
 /// A [`Replicated`] state of any type, with encoded commands and replies.
 pub(crate) trait AnyState: Send {
     fn boxed_clone(&self) -> Box<dyn AnyState>;
+    /// Returns a copy that was encoded and decoded.
+    fn restored(&self) -> Box<dyn AnyState>;
     fn apply(&mut self, command: &Bytes) -> Bytes;
     fn query(&self, command: &Bytes) -> Option<Bytes>;
     fn advance_time(&mut self, passed: Duration);
@@ -177,13 +174,13 @@ pub(crate) trait AnyTypedWorkload {
     fn state(&self) -> Initial;
     fn earlier(&self) -> Option<&Earlier>;
     fn set_earlier(&mut self, earlier: Earlier);
-    fn next(&mut self, client: usize, now: Duration, random: &mut Random) -> Step<Bytes>;
-    fn on_done(&mut self, ended: Ended);
-    fn on_leadership(&mut self, node: NodeId, now: Duration, leadership: Leadership, random: &mut Random);
-    fn on_restore(&mut self, taken: Duration);
+    fn state_type(&self) -> TypeId;
+    fn run_client(&self, thread: Rc<dyn ClientThread>, group: usize, random: &mut Random);
+    fn on_leadership(&self, node: NodeId, now: Duration, leadership: Leadership, random: &mut Random);
+    fn on_restore(&self, taken: Duration);
     fn extreme_variant(&self, command: &Bytes, random: &mut Random) -> Option<Bytes>;
     fn check(&self, state: &dyn Any) -> Result<(), String>;
-    fn check_end(&mut self, state: &dyn Any) -> Result<(), String>;
+    fn check_end(&self, state: &dyn Any) -> Result<(), String>;
     fn for_another_group(&self, number: usize) -> Option<Typed>;
     fn command_text(&self, command: &Bytes) -> String;
     fn reply_text(&self, reply: &Bytes) -> String;
@@ -196,6 +193,10 @@ struct InMemory<R>(R);
 impl<R: Replicated> AnyState for InMemory<R> {
     fn boxed_clone(&self) -> Box<dyn AnyState> {
         Box::new(Self(self.0.clone()))
+    }
+
+    fn restored(&self) -> Box<dyn AnyState> {
+        Box::new(Self(decoded(&self.encode())))
     }
 
     fn apply(&mut self, command: &Bytes) -> Bytes {
@@ -266,25 +267,20 @@ impl<W: TypedWorkload> AnyTypedWorkload for ErasedWorkload<W> {
         self.earlier = Some(earlier);
     }
 
-    fn next(&mut self, client: usize, now: Duration, random: &mut Random) -> Step<Bytes> {
-        match self.workload.next(client, now, random) {
-            Step::Call(command) => Step::Call(encoded(&command)),
-            Step::Query(command, consistency) => Step::Query(encoded(&command), consistency),
-            Step::Pause => Step::Pause,
-        }
+    fn state_type(&self) -> TypeId {
+        TypeId::of::<W::State>()
     }
 
-    fn on_done(&mut self, ended: Ended) {
-        let Ended { client, began, ended, command, result } = ended;
-        let (command, result) = (decoded(&command), result.map(|reply| decoded(&reply)));
-        self.workload.on_done(Done { client, began, ended, command, result });
+    fn run_client(&self, thread: Rc<dyn ClientThread>, group: usize, random: &mut Random) {
+        // Requests may fail at any time, and the simulator has checked each error.
+        let _ended = self.workload.run_client(&SimulatedClient::new(thread, group), random);
     }
 
-    fn on_leadership(&mut self, node: NodeId, now: Duration, leadership: Leadership, random: &mut Random) {
+    fn on_leadership(&self, node: NodeId, now: Duration, leadership: Leadership, random: &mut Random) {
         self.workload.on_leadership(node, now, leadership, random);
     }
 
-    fn on_restore(&mut self, taken: Duration) {
+    fn on_restore(&self, taken: Duration) {
         self.workload.on_restore(taken);
     }
 
@@ -297,7 +293,7 @@ impl<W: TypedWorkload> AnyTypedWorkload for ErasedWorkload<W> {
         state.downcast_ref().map_or(Ok(()), |state| self.workload.check(state))
     }
 
-    fn check_end(&mut self, state: &dyn Any) -> Result<(), String> {
+    fn check_end(&self, state: &dyn Any) -> Result<(), String> {
         state.downcast_ref().map_or(Ok(()), |state| self.workload.check_end(state))
     }
 

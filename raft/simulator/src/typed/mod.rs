@@ -2,10 +2,8 @@
 //! own types.
 //!
 //! ```
-//! use std::time::Duration;
-//!
-//! use quorate::Replicated;
-//! use quorate_simulator::{Random, Simulation, typed::{Done, Step, TypedWorkload, typed}};
+//! use quorate::{Replicated, client::CallError};
+//! use quorate_simulator::{Random, Simulation, typed::{SimulatedClient, TypedWorkload, typed}};
 //! use serde::{Deserialize, Serialize};
 //!
 //! #[derive(Clone, Default, Serialize, Deserialize)]
@@ -29,13 +27,11 @@
 //!     fn state(&self) -> Counter {
 //!         Counter::default()
 //!     }
-//!     fn next(&mut self, _client: usize, _now: Duration, random: &mut Random) -> Step<u64> {
-//!         Step::Call(2 * random.below(100))
-//!     }
-//!     fn on_done(&mut self, done: Done<Counter>) {
-//!         if let Ok(sum) = done.result {
-//!             assert!(sum % 2 == 0, "client {} was told {sum}", done.client);
-//!         }
+//!     fn run_client(&self, client: &SimulatedClient<Counter>, random: &mut Random) -> Result<(), CallError> {
+//!         let before = client.call(0)?;
+//!         let after = client.call(2 * random.below(100))?;
+//!         assert!(after >= before, "the sum has fallen from {before} to {after}");
+//!         Ok(())
 //!     }
 //!     fn check(&self, counter: &Counter) -> Result<(), String> {
 //!         if counter.0 % 2 == 0 { Ok(()) } else { Err(format!("{} is odd", counter.0)) }
@@ -53,6 +49,9 @@
 //!
 //! Traces show commands and replies as JSON, because replicated types do not have to implement `Debug`.
 //!
+//! Each step of a state in memory is repeated on a copy that was encoded and decoded. That shows at once what is
+//! missing from snapshots, and what depends on the order of a `HashMap`.
+//!
 //! # Rolling updates
 //! If the state has a [version](quorate::Replicated::VERSION) above 1, the cluster begins that version soon
 //! after its start, or when the plan has upgraded all servers. To test the update from the program that you
@@ -62,6 +61,7 @@
 //! For an [`OnDiskStateMachine`](quorate::state::OnDiskStateMachine), set [`TypedWorkload::State`] to
 //! [`OnDisk`](quorate::state::OnDisk), and call [`on_disk()`] instead of [`typed()`].
 
+mod client;
 mod database;
 mod erased;
 mod extreme;
@@ -70,17 +70,22 @@ mod tests;
 
 use std::time::Duration;
 
-use quorate::{FencingToken, NodeId, client::CallError, node::Consistency, state::State};
+use quorate::{FencingToken, NodeId, client::CallError, state::State};
 
 use super::random::Random;
+pub(crate) use client::ClientThread;
+pub use client::SimulatedClient;
 pub(crate) use database::{AnyDatabase, AnyView};
-pub(crate) use erased::{AnyState, AnyTypedWorkload, Ended, Initial};
+pub(crate) use erased::{AnyState, AnyTypedWorkload, Initial};
 pub use erased::{Typed, on_disk, typed};
 
 /// Describes what clients do with a replicated state, and what must always be true: see [the module](self).
 ///
 /// A workload must be as deterministic as the state itself. It may use no other random numbers than those of
 /// the [`Random`] that it is given.
+///
+/// All of its methods run on one real thread, so it can keep what it has seen in a [`Cell`](std::cell::Cell) or a
+/// [`RefCell`](std::cell::RefCell).
 pub trait TypedWorkload: 'static {
     /// A [`Replicated`](quorate::Replicated) type, or [`OnDisk`](quorate::state::OnDisk).
     type State: State;
@@ -88,31 +93,31 @@ pub trait TypedWorkload: 'static {
     /// Returns the initial state of every node.
     fn state(&self) -> Self::State;
 
-    /// Returns what this client does next. Clients are counted from 0, and each does one thing at a time.
-    /// `now` is the time since the beginning.
-    fn next(
-        &mut self,
-        client: usize,
-        now: Duration,
-        random: &mut Random,
-    ) -> Step<<Self::State as State>::Command>;
-
-    /// Is called when a step of a client has ended.
-    fn on_done(&mut self, done: Done<Self::State>) {
-        drop(done);
-    }
+    /// Does one task of a client, such as a purchase, with ordinary blocking code. Each client has a simulated
+    /// thread, which calls this again and again, with pauses. A panic is a violation, so assert what the client
+    /// must see.
+    ///
+    /// Other threads run only while this one is in a method of `client`. So do not use the threads, channels,
+    /// sleep or clocks of `std`, and do not hold a lock or a borrow of a `RefCell` across such a method.
+    ///
+    /// When the faults are over, the tasks in progress get ten more seconds, and then stop where they are.
+    ///
+    /// # Errors
+    /// An error only ends this task. Requests fail during faults, so it is no violation.
+    fn run_client(&self, client: &SimulatedClient<Self::State>, random: &mut Random)
+    -> Result<(), CallError>;
 
     /// Is called with what a thread on this node sees that waits for leadership, like
     /// [`Group::leadership`](quorate::Group::leadership). Use it to simulate work that only the leader may
     /// do: see [`Leadership`].
-    fn on_leadership(&mut self, node: NodeId, now: Duration, leadership: Leadership, random: &mut Random) {
+    fn on_leadership(&self, node: NodeId, now: Duration, leadership: Leadership, random: &mut Random) {
         let _ = (node, now, leadership, random);
     }
 
-    /// Is called when a backup [is restored](crate::Simulation::restores). The backup contains every step
-    /// that has ended before the time `taken`, and perhaps later ones. All clients start again, so the steps
-    /// in progress never end.
-    fn on_restore(&mut self, taken: Duration) {
+    /// Is called when a backup [is restored](crate::Simulation::restores). The backup contains every command
+    /// that was acknowledged before the time `taken`, and perhaps later ones. All clients are killed in the middle
+    /// of their tasks, and start again.
+    fn on_restore(&self, taken: Duration) {
         let _ = taken;
     }
 
@@ -132,7 +137,7 @@ pub trait TypedWorkload: 'static {
     ///
     /// # Errors
     /// Returns a description of what is wrong.
-    fn check_end(&mut self, state: &<Self::State as State>::View) -> Result<(), String> {
+    fn check_end(&self, state: &<Self::State as State>::View) -> Result<(), String> {
         let _ = state;
         Ok(())
     }
@@ -141,7 +146,8 @@ pub trait TypedWorkload: 'static {
     /// first group, which has number 0. [`Simulation::groups`](crate::Simulation::groups) sets the number of
     /// further groups. Without it, some plans have further groups by chance.
     ///
-    /// The state may be of another type. Workloads that need to know about each other can share an `Rc`.
+    /// The state may be of another type. Each workload has clients of its own, and all of them can [use every
+    /// group](SimulatedClient::group). Workloads that need to know about each other can share an `Rc`.
     /// After all groups have come to rest, [`check_end`](Self::check_end) is called for each of them, in the
     /// order of their numbers. So the last group can compare all states.
     ///
@@ -154,32 +160,6 @@ pub trait TypedWorkload: 'static {
         let _ = number;
         None
     }
-}
-
-/// The next step of a client.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Step<C> {
-    /// The client sends a command.
-    Call(C),
-    /// The client sends a [read-only command](quorate::Replicated::query).
-    Query(C, Consistency),
-    /// The client does nothing for now, and is asked again later.
-    Pause,
-}
-
-/// A step of a client that has ended.
-pub struct Done<R: State> {
-    /// The client.
-    pub client: usize,
-    /// When the step began, since the beginning of the simulation.
-    pub began: Duration,
-    /// When the client learned the result.
-    pub ended: Duration,
-    /// The command that the client has sent.
-    pub command: R::Command,
-    /// The result, like that of [`Group::call`](quorate::Group::call). After [`CallError::TimedOut`], the
-    /// command may still take effect.
-    pub result: Result<R::Reply, CallError>,
 }
 
 /// What a thread sees that waits for leadership on a node.

@@ -1,10 +1,14 @@
 //! A counter whose clients notice when something happens twice.
 
+mod clients;
 mod leading;
 mod programs;
 mod states;
 
-use std::{cell::RefCell, rc::Rc};
+use std::{
+    cell::{Cell, RefCell},
+    rc::Rc,
+};
 
 use quorate::Replicated;
 use serde::{Deserialize, Serialize};
@@ -54,9 +58,9 @@ impl Replicated for Counter {
 #[derive(Clone, Default)]
 struct Counting {
     doubles: bool,
-    surely: u64,
-    perhaps: u64,
-    looks: u64,
+    surely: Cell<u64>,
+    perhaps: Cell<u64>,
+    looks: Cell<u64>,
 }
 
 impl TypedWorkload for Counting {
@@ -66,33 +70,27 @@ impl TypedWorkload for Counting {
         Counter { doubles: self.doubles, ..Counter::default() }
     }
 
-    fn next(&mut self, _client: usize, _now: Duration, random: &mut Random) -> Step<Command> {
-        match random.below(4) {
-            0 => Step::Pause,
-            1 => Step::Query(Command::Show, Consistency::Linearizable),
-            _ => {
-                let more = 1 + random.below(9);
-                self.perhaps += more;
-                Step::Call(Command::Add(more))
-            }
+    fn run_client(&self, client: &SimulatedClient<Counter>, random: &mut Random) -> Result<(), CallError> {
+        if random.per_mille(330) {
+            client.query(Command::Show)?;
+            self.looks.update(|looks| looks + 1);
+            return Ok(());
         }
+        let more = 1 + random.below(9);
+        self.perhaps.update(|sum| sum + more);
+        match client.call(Command::Add(more)) {
+            Ok(_) => self.surely.update(|sum| sum + more),
+            Err(CallError::Refused(_)) => self.perhaps.update(|sum| sum - more),
+            Err(_) => {}
+        }
+        Ok(())
     }
 
-    fn on_done(&mut self, done: Done<Counter>) {
-        assert!(done.began <= done.ended);
-        match (done.command, done.result) {
-            (Command::Add(more), Ok(_)) => self.surely += more,
-            (Command::Add(more), Err(CallError::Refused(_))) => self.perhaps -= more,
-            (Command::Show, Ok(_)) => self.looks += 1,
-            (Command::Add(_) | Command::Show, Err(_)) => {}
-        }
-    }
-
-    fn check_end(&mut self, counter: &Counter) -> Result<(), String> {
-        assert!(self.looks > 0, "nobody was told the sum");
+    fn check_end(&self, counter: &Counter) -> Result<(), String> {
+        assert!(self.looks.get() > 0, "nobody was told the sum");
         assert!(counter.time > Duration::from_secs(1), "time has stood still at {:?}", counter.time);
-        let Self { surely, perhaps, .. } = self;
-        if (*surely..=*perhaps).contains(&counter.sum) {
+        let (surely, perhaps) = (self.surely.get(), self.perhaps.get());
+        if (surely..=perhaps).contains(&counter.sum) {
             Ok(())
         } else {
             Err(format!("the sum is {}, and {surely} to {perhaps} were added", counter.sum))
@@ -170,21 +168,17 @@ impl TypedWorkload for Sharing {
         Counter::default()
     }
 
-    fn next(&mut self, _client: usize, _now: Duration, random: &mut Random) -> Step<Command> {
+    fn run_client(&self, client: &SimulatedClient<Counter>, random: &mut Random) -> Result<(), CallError> {
         let more = 1 + random.below(9);
         self.ledger.borrow_mut().perhaps += more;
-        Step::Call(Command::Add(more))
-    }
-
-    fn on_done(&mut self, done: Done<Counter>) {
+        // Half of the commands go to the next group.
+        let result = client.group::<Counter>((self.group + random.index(2)) % 3).call(Command::Add(more));
         let mut ledger = self.ledger.borrow_mut();
         assert!(ledger.sums.is_empty(), "clients of group {} go on while others are judged", self.group);
-        if let (Command::Add(more), Ok(_)) = (done.command, done.result) {
-            ledger.surely += more;
-        }
+        result.map(|_| ledger.surely += more)
     }
 
-    fn check_end(&mut self, counter: &Counter) -> Result<(), String> {
+    fn check_end(&self, counter: &Counter) -> Result<(), String> {
         let mut ledger = self.ledger.borrow_mut();
         assert!(counter.sum > 0, "nobody has used group {}", self.group);
         assert_eq!(ledger.sums.len(), self.group, "groups are judged in their order");
@@ -219,8 +213,9 @@ fn traces_show_commands_and_replies() {
         "receive #",
         "command done: ",
         r#"calls {"Add":"#,
-        r#"m3, g0: applies {"Add":"#,
-        r#"queries "Show", Linearizable -> "#,
+        r#"n3 applies {"Add":"#,
+        r#"queries "Show" -> "#,
+        "n3 (metadata) ",
     ] {
         assert!(trace.contains(words), "{words} is missing");
     }

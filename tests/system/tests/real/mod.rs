@@ -1,6 +1,7 @@
 //! Tests that need the real operating system. They wait until something has happened, and never assert that it was fast.
 
 mod aborts;
+mod browser;
 mod crash;
 mod dashboard;
 mod data_dirs;
@@ -16,6 +17,7 @@ mod signals;
 mod threads;
 #[cfg(feature = "tls")]
 mod tls;
+mod trace_page;
 #[cfg(feature = "tracing")]
 mod tracing;
 mod unauthenticated;

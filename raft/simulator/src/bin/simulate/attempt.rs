@@ -46,7 +46,7 @@ fn difference(first: &Report, again: &Report) -> Option<Violation> {
         guarantee: Violation::DETERMINISM,
         message,
         at: Duration::ZERO,
-        group: 0,
+        group: "main".to_owned(),
         node: None,
     })
 }

@@ -197,8 +197,13 @@ mod tests {
     #[test]
     fn only_the_first_violation_of_each_guarantee_counts_as_new() {
         let broken = |guarantee| {
-            let violation =
-                Violation { guarantee, message: String::new(), at: Duration::ZERO, group: 0, node: None };
+            let violation = Violation {
+                guarantee,
+                message: String::new(),
+                at: Duration::ZERO,
+                group: "main".to_owned(),
+                node: None,
+            };
             report(Some(violation))
         };
         let mut summary = Summary::new();

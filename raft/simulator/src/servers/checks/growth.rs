@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use super::copies::read_log;
-use crate::servers::{api::DIRECTORY, hosts::Hosts, shared::Context};
+use crate::servers::{api::DIRECTORY, hosts::Hosts, names, shared::Context};
 
 /// A log may have this many times the size of its entries. It tries to stay below half of that.
 const BYTES_PER_NEEDED_BYTE: u64 = 8;
@@ -52,8 +52,11 @@ impl Growth {
             }
             let (oldest, count) = before.unwrap_or((segments[0].clone(), segments.len()));
             if segments.len() >= 2 * count {
-                let message =
-                    format!("m{} has {} segments for {needed} bytes of entries", at + 1, segments.len());
+                let message = format!(
+                    "{} has {} segments for {needed} bytes of entries",
+                    names::server(at),
+                    segments.len()
+                );
                 self.context.violate(0, "the log shrinks", message);
             }
             self.too_large.insert(at, (oldest, count));

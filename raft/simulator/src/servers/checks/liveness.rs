@@ -6,6 +6,7 @@ use std::{collections::BTreeSet, time::Duration};
 use super::repairs::check_repairs_last;
 use crate::{
     plan::ClientRoute,
+    servers::names,
     servers::{
         Step, api, clients,
         cluster::ServerCluster,
@@ -27,6 +28,9 @@ pub(in crate::servers) fn liveness_phase(cluster: &mut ServerCluster) -> Step {
     cluster.context.note("the liveness phase begins");
     cluster.heal()?;
     check_repairs_last(cluster)?;
+    if workload::exists() {
+        clients::finish_tasks(cluster)?;
+    }
     cluster.context.lock().is_idle = true;
     if workload::programs::has_earlier() {
         // The next probe compares the states, which is only possible in the new version.
@@ -120,7 +124,7 @@ pub(in crate::servers) fn unserved(cluster: &ServerCluster) -> Option<String> {
         hosts.iter().find_map(|host| {
             let result = shared.probe_results.get(&ClientId { number, host: *host });
             let waits_for = result.map_or(Some("an earlier request"), Option::as_deref)?;
-            let place = host.map_or(String::new(), |at| format!(" on m{}", at + 1));
+            let place = host.map_or(String::new(), |at| format!(" on {}", names::server(at)));
             Some(format!("client {number}{place} ({program:?}) still waits for {waits_for}"))
         })
     })
@@ -154,7 +158,7 @@ pub(in crate::servers) fn why_diverged(hosts: &Hosts, group: usize) -> Option<St
         };
         let view = sample.map(|sample| &sample.contents.view);
         (!is_right).then(|| {
-            format!("m{} has {view:?} in group {group} of {servers:?}; clients saw {latest}, and another has {first:?}", at + 1)
+            format!("{} has {view:?} in group {group} of {servers:?}; clients saw {latest}, and another has {first:?}", names::server(at))
         })
     })
 }

@@ -9,6 +9,7 @@ use crate::{
     counts::Count,
     disk::SimulatedFileSystem,
     plan::PowerLoss,
+    servers::names,
     servers::{
         Step,
         cluster::ServerCluster,
@@ -71,7 +72,7 @@ impl Repairs {
         let host = &mut hosts[at];
         if let Ok(count) = defect.apply(&host.machine.disk()) {
             host.disk_history.has_bad_block |= defect.kind == Kind::Unreadable && host.running.is_some();
-            self.context.note(format!("m{}: {defect:?}", at + 1));
+            self.context.note(format!("{}: {defect:?}", names::server(at)));
             self.context.count(count);
             self.hit.insert(at);
             self.context.lock().checker.on_disk_damaged(at);
@@ -123,10 +124,10 @@ impl Repairs {
         let copies = self.copies(hosts);
         let (damaged, lost) = (copies.damaged(), copies.lost());
         for (at, item) in self.damaged.difference(&damaged) {
-            self.context.note(format!("m{} no longer has damage in {item:?}", at + 1));
+            self.context.note(format!("{} no longer has damage in {item:?}", names::server(*at)));
         }
         for (at, item) in damaged.difference(&self.damaged) {
-            self.context.note(format!("m{} has damage in {item:?}", at + 1));
+            self.context.note(format!("{} has damage in {item:?}", names::server(*at)));
             match item {
                 Item::Entry(..) => self.context.count(Count::EntriesDamaged),
                 Item::Snapshot(..) => self.context.count(Count::SnapshotsDamaged),
@@ -194,7 +195,7 @@ fn undo_damage(hosts: &mut Hosts, at: usize, reason: &str) {
     if disk.damaged_files().is_empty() {
         return;
     }
-    hosts.context.note(format!("the damage on m{} is taken back, because {reason}", at + 1));
+    hosts.context.note(format!("the damage on {} is taken back, because {reason}", names::server(at)));
     hosts.context.count(Count::DamageUndone);
     if hosts[at].running.is_some() {
         hosts.crash(at, PowerLoss::None, RESTART_AFTER);
@@ -214,7 +215,7 @@ pub(in crate::servers) fn await_repairs(cluster: &mut ServerCluster) -> Step {
     cluster.repairs.check_copies(&mut cluster.hosts);
     cluster.expect(|cluster| {
         let damaged = cluster.repairs.damaged.first();
-        let damaged = damaged.map(|(at, item)| format!("m{} has not repaired {item:?}", at + 1));
+        let damaged = damaged.map(|(at, item)| format!("{} has not repaired {item:?}", names::server(*at)));
         damaged.or_else(|| cluster.why_unsettled())
     })
 }
@@ -244,7 +245,7 @@ pub(super) fn check_repairs_last(cluster: &mut ServerCluster) -> Step {
             return Err(cluster.context.violate(
                 0,
                 REPAIR,
-                format!("m{} would not start after its repairs: {error}", at + 1),
+                format!("{} would not start after its repairs: {error}", names::server(at)),
             ));
         }
         cluster.hosts.crash(at, PowerLoss::Whole, RESTART_AFTER);
@@ -257,7 +258,11 @@ pub(super) fn check_repairs_last(cluster: &mut ServerCluster) -> Step {
     let left =
         hosts.iter().find_map(|at| Some((at, damaged(&cluster.hosts[*at]).into_iter().find(is_left)?)));
     left.map_or(Ok(()), |(at, path)| {
-        Err(cluster.context.violate(0, REPAIR, format!("{} on m{} is still damaged", path.display(), at + 1)))
+        Err(cluster.context.violate(
+            0,
+            REPAIR,
+            format!("{} on {} is still damaged", path.display(), names::server(*at)),
+        ))
     })
 }
 

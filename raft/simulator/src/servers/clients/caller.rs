@@ -17,11 +17,12 @@ use super::workload::describe;
 use crate::{
     counts::Count,
     os,
+    servers::names,
     servers::{
         api::{Handle, RemoteClient, Request},
         history::{MONOTONIC_READS, TimeSample, check_rules},
         ledger::{Command, View},
-        shared::{ClientId, Context},
+        shared::{ClientId, Context, name_of},
     },
     trace::What,
     violation::{BrokenGuarantee, ensure},
@@ -349,7 +350,7 @@ impl Caller {
     /// Records the beginning of a request, or its end: whether it is a command, and its outcome as the
     /// diagram expects it.
     fn trace(&self, end: Option<(bool, &str)>, text: impl FnOnce() -> String) {
-        let place = || self.id.host.map_or(String::new(), |host| format!("on m{}, ", host + 1));
+        let place = || self.id.host.map_or(String::new(), |host| format!("on {}, ", names::server(host)));
         let end = || {
             end.map_or(String::new(), |(is_command, outcome)| {
                 format!("{} {outcome}: ", if is_command { "command" } else { "query" })
@@ -357,7 +358,8 @@ impl Caller {
         };
         let keeps_records = self.context.lock().trace.keeps_records();
         let text = if keeps_records {
-            format!("{}{}g{}: {}", end(), place(), self.group, text())
+            let group = if self.group == 0 { String::new() } else { format!("in {}, ", name_of(self.group)) };
+            format!("{}{}{group}{}", end(), place(), text())
         } else {
             String::new()
         };

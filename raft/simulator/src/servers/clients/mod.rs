@@ -22,7 +22,7 @@ use super::{
     ledger::{Command, View},
     network::proxy_address,
     program::Program,
-    shared::{ClientId, Context, Probe, ProbeKind, group_name},
+    shared::{ClientId, Context, Probe, ProbeKind, Shared, group_name},
 };
 use crate::{
     os::{self, Machine},
@@ -33,6 +33,7 @@ use crate::{
 pub(super) use self::{
     caller::{Caller, Outstanding},
     one_shot::{Clients, OneShot},
+    workload::finish_tasks,
 };
 /// The steps of a probe. All other steps are drawn from these too.
 const STEPS: [Step; 8] = [
@@ -121,6 +122,10 @@ struct Client {
     latest: Arc<Mutex<Option<Caller>>>,
     /// The calls whose replies it never collects.
     uncollected: Vec<Box<dyn Any + Send>>,
+    /// When its pause ends.
+    next_step: Duration,
+    /// The number of the last probe that it has begun.
+    last_probe: u64,
 }
 
 /// A remote client, from its start to its end.
@@ -147,6 +152,8 @@ impl Client {
             callers,
             latest,
             uncollected,
+            next_step: Duration::ZERO,
+            last_probe: 0,
         }
     }
 
@@ -155,29 +162,42 @@ impl Client {
             let (context, latest) = (self.context.clone(), Arc::clone(&self.latest));
             os::spawn("health check", move || check_health(&context, &latest));
         }
-        let (mut next_step, mut last_probe) = (Duration::ZERO, 0);
+        if let Some((group, number)) = self.place {
+            return workload::run_tasks(self, group, number);
+        }
+        let requests_max = self.context.plan.clients.requests;
         loop {
-            let (probe, is_idle) = {
+            self.wait_for_turn(|shared| shared.requests < requests_max);
+            self.take_step();
+            self.pause();
+        }
+    }
+
+    /// Waits until the pause has ended, and both the main thread and `may_send` allow a request. Answers probes
+    /// meanwhile.
+    fn wait_for_turn(&mut self, may_send: impl Fn(&Shared) -> bool) {
+        loop {
+            let (probe, may_send) = {
                 let shared = self.context.lock();
-                (
-                    shared.probe.clone(),
-                    shared.is_idle || shared.requests >= self.context.plan.clients.requests,
-                )
+                (shared.probe.clone(), !shared.is_idle && may_send(&shared))
             };
+            let rest = self.next_step.saturating_sub(self.context.now());
             match probe {
-                Some(probe) if probe.number != last_probe => {
-                    last_probe = probe.number;
+                Some(probe) if probe.number != self.last_probe => {
+                    self.last_probe = probe.number;
                     self.run_probe(&probe);
                 }
-                None if !is_idle && self.context.now() >= next_step => {
-                    self.take_step();
-                    next_step = self.context.now() + self.draw_pause().max(Duration::from_micros(1));
-                }
-                _ => {
-                    let rest = next_step.saturating_sub(self.context.now());
-                    os::sleep(if rest.is_zero() { POLL } else { rest.min(POLL) });
-                }
+                None if may_send && rest.is_zero() => return,
+                _ => os::sleep(if rest.is_zero() { POLL } else { rest.min(POLL) }),
             }
+        }
+    }
+
+    /// Begins a pause, unless one is in progress.
+    fn pause(&mut self) {
+        let now = self.context.now();
+        if self.next_step <= now {
+            self.next_step = now + self.draw_pause().max(Duration::from_micros(1));
         }
     }
 
@@ -203,9 +223,6 @@ impl Client {
     }
 
     fn take_step(&mut self) {
-        if let Some((group, client)) = self.place {
-            return self.take_workload_step(group, client);
-        }
         if self.program.behavior == ClientBehavior::Brief {
             self.disconnect();
         }

@@ -11,6 +11,7 @@ use quorate::{
 use super::{Cluster, Host};
 use crate::{
     plan::SlowPart,
+    servers::names,
     violation::{BrokenGuarantee, ensure},
 };
 
@@ -60,7 +61,9 @@ impl Bounds {
             for (guarantee, used, max) in
                 [("bounded memory", memory, self.memory_max()), ("bounded disk", disk, self.disk_max())]
             {
-                ensure(used <= max, guarantee, || format!("m{} uses {used} of {max} bytes", at + 1))?;
+                ensure(used <= max, guarantee, || {
+                    format!("{} uses {used} of {max} bytes", names::server(at))
+                })?;
             }
         }
         Ok(())
@@ -73,7 +76,7 @@ impl Bounds {
             self.stopped_at = context.now();
         }
         let Some((at, group)) = context.lock().checker.lost_leader.take() else { return Ok(()) };
-        let message = || format!("m{} has lost the leader of {group}", at + 1);
+        let message = || format!("{} has lost the leader of {group}", names::server(at));
         ensure(context.now() < self.stopped_at + FAILOVER, "no election because of load", message)
     }
 
@@ -93,14 +96,16 @@ impl Bounds {
         let Some(old) = self.samples.pop_front() else { return Ok(()) };
         for (at, host) in hosts.iter().enumerate().filter(|(_, host)| host.is_ready) {
             for (group, committed) in GROUPS.into_iter().zip(old.committed) {
-                let message = || format!("m{} is ready without entry {committed} of {group}", at + 1);
+                let message =
+                    || format!("{} is ready without entry {committed} of {group}", names::server(at));
                 ensure(checker.applied(at, group) >= committed, "a ready server is current", message)?;
             }
             if let Some((slow, _)) = leader
                 && leader == old.leader
                 && host.healthy_since.is_some_and(|since| since <= old.at)
             {
-                let message = || format!("m{} leads, but is far behind m{}", slow + 1, at + 1);
+                let message =
+                    || format!("{} leads, but is far behind {}", names::server(slow), names::server(at));
                 let is_current = checker.applied(slow, GroupId::MAIN) >= old.applied[at];
                 ensure(is_current, "a slow leader hands over", message)?;
             }

@@ -24,6 +24,7 @@ use crate::{
     os::{self, Link, Machine, Process, Task},
     plan::{Action, ClientRoute, Fault, Load, SlowPart, Target},
     random::Random,
+    servers::names,
     violation::Violation,
 };
 
@@ -131,7 +132,7 @@ impl Cluster {
             self.tick(bounds)?;
             let unhealthy = self.hosts.lock().iter().position(|host| host.healthy_since.is_none());
             let problem = match unhealthy {
-                Some(at) => format!("m{} has not caught up", at + 1),
+                Some(at) => format!("{} has not caught up", names::server(at)),
                 None if clients.iter().all(Task::is_finished) => return Ok(()),
                 None => "a client is not served".to_owned(),
             };
@@ -153,14 +154,14 @@ impl Cluster {
                 host.start_at = context.now() + host.downtime.take().unwrap_or_default();
             }
             if host.process.is_none() && context.now() >= host.start_at {
-                let process = host.machine.start_process(&format!("server on m{}", at + 1));
+                let process = host.machine.start_process(&format!("server on {}", names::server(at)));
                 Observer::attach(context, &process, at);
                 let cluster = self.clone();
                 process.spawn("main", move || {
                     if let Err(error) = cluster.serve(at)
                         && Process::current().is_alive()
                     {
-                        let message = format!("m{}: {error}", at + 1);
+                        let message = format!("{}: {error}", names::server(at));
                         cluster.context.violate(0, "servers stop only for a reason", message);
                     }
                 });
@@ -199,7 +200,7 @@ impl Cluster {
             is_learner: false,
             is_latest: true,
         };
-        let logger = context.logger(format!("m{}", at + 1));
+        let logger = context.logger();
         let server: Arc<_> = api::start_server(context, (at, DIRECTORY), &options, logger)?.into();
         let mut starts = Vec::new();
         for group in 1..=context.plan.groups.len() {

@@ -13,6 +13,7 @@ use super::{Operators, begin_operation};
 use crate::{
     counts::Count,
     plan::{AdminOp, Via},
+    servers::names,
     servers::{
         api::Bootstrap,
         checks::repairs::Repairs,
@@ -107,7 +108,7 @@ impl Operators {
             Exit::GroupNotStarted(error) => error.to_string(),
             Exit::Stopped(reason) => reason.to_string(),
         };
-        self.context.note(format!("m{} exits: {text}", at + 1));
+        self.context.note(format!("{} exits: {text}", names::server(at)));
         self.context.count(Count::AdviceTaken);
         hosts.disturb();
         hosts[at].start_at = Some(self.context.now() + self.reading_time());
@@ -147,7 +148,11 @@ impl Operators {
             _ => false,
         };
         if !is_explained {
-            self.context.violate(0, "servers stop only for a reason", format!("m{}: {text}", at + 1));
+            self.context.violate(
+                0,
+                "servers stop only for a reason",
+                format!("{}: {text}", names::server(at)),
+            );
         }
     }
 

@@ -9,6 +9,7 @@ use super::{Attempt, Goal, Job, Operators, effects::EFFECT};
 use crate::{
     counts::Count,
     plan::{PowerLoss, Via},
+    servers::names,
     servers::{
         api::{self, AdminRequest},
         hosts::{Directory, Hosts, RESTART_AFTER},
@@ -79,7 +80,7 @@ impl Operators {
         let (Some(running), Some(cluster)) = (&hosts[at].running, self.context.lock().cluster) else {
             return;
         };
-        self.context.note(format!("{request:?} via {via:?}, m{}", at + 1));
+        self.context.note(format!("{request:?} via {via:?}, {}", names::server(at)));
         let attempt = if via == Via::Server {
             let (process, program) = (running.process.clone(), running.output.lock().program.clone());
             let task = process.spawn("operator", move || {

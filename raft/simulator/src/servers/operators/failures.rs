@@ -23,6 +23,7 @@ use crate::{
     os::{self, Process},
     plan::{Bug, PowerLoss, Target},
     random::Random,
+    servers::names,
     servers::{
         Step, TICK,
         clients::{Clients, OneShot},
@@ -207,8 +208,10 @@ impl FailureOperator {
             self.due = now + if is_late { LATE } else { 2 * STATUS_INTERVAL };
         }
         if let Some((_, at, number, downtime)) = self.crash.take_if(|(due, ..)| *due <= now) {
-            self.context
-                .note(format!("m{} loses its power, and gets a program that can apply {number}", at + 1));
+            self.context.note(format!(
+                "{} loses its power, and gets a program that can apply {number}",
+                names::server(at)
+            ));
             with(number, |planted| planted.corrected.insert(hosts[at].machine.host()));
             hosts.crash(at, PowerLoss::Whole, downtime);
             hosts.disturb();
@@ -352,7 +355,7 @@ pub(in crate::servers) fn check_skips(hosts: &Hosts) -> Step {
             return Err(hosts.context.violate(
                 0,
                 FINALITY,
-                format!("m{} contains the skipped command {number}", at + 1),
+                format!("{} contains the skipped command {number}", names::server(at)),
             ));
         }
     }

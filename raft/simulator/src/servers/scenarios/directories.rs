@@ -15,6 +15,7 @@ use super::damage::places::Defect;
 use crate::{
     disk::SimulatedFileSystem,
     random::Random,
+    servers::names,
     servers::{
         Abort, Step,
         api::{Bootstrap, DIRECTORY},
@@ -113,7 +114,7 @@ pub(super) fn delete_directory(cluster: &mut ServerCluster, at: usize, downtime:
         return Err(cluster.context.violate(
             0,
             "durability",
-            format!("m{} runs without its directory", at + 1),
+            format!("{} runs without its directory", names::server(at)),
         ));
     }
     cluster.hosts.empty(at, downtime);
@@ -135,11 +136,13 @@ pub(super) fn damage_directory(
         (cluster.hosts[at].machine.disk(), |disk| read_log(disk).map(|log| promises(&log)));
     let torn = after_power_failure(&durable, choice);
     let (disk, damage) = damaged(&torn, choice)?;
-    cluster.context.note(format!("m{}: {damage:?}", at + 1));
+    cluster.context.note(format!("{}: {damage:?}", names::server(at)));
     let (found, allowed) = (promised(&disk), [&durable, &torn].map(promised));
     if found.is_ok() && !allowed.contains(&found) {
-        let message =
-            format!("{damage:?} silently changes the log of m{} from {allowed:?} to {found:?}", at + 1);
+        let message = format!(
+            "{damage:?} silently changes the log of {} from {allowed:?} to {found:?}",
+            names::server(at)
+        );
         return Err(cluster.context.violate(0, "durability", message));
     }
     if found.is_ok() && damage.iter().all(Damage::is_in_log) {

@@ -24,6 +24,7 @@ use crate::{
     disk::SimulatedFileSystem,
     os,
     plan::{AdminOp, PowerLoss, Target, Via},
+    servers::names,
     servers::{
         Abort, Step,
         api::{self, Bootstrap, DIRECTORY},
@@ -112,7 +113,7 @@ pub(super) fn lose_disks(
         && let Some((_, disk)) = disks.iter_mut().find(|(other, _)| *other == at)
         && let Ok((copy, damage)) = damaged(disk, choice)
     {
-        cluster.context.note(format!("m{}: {damage:?}", at + 1));
+        cluster.context.note(format!("{}: {damage:?}", names::server(at)));
         *disk = copy;
     }
     let promise = recover(cluster, first, &disks, &intact)
@@ -367,7 +368,7 @@ fn continue_on(
 /// Runs a server of the earlier cluster for `least` or a few seconds more. Its data are in a directory beside
 /// the new one.
 fn bring_back(cluster: &mut ServerCluster, at: usize, disk: &SimulatedFileSystem, least: Duration) {
-    cluster.context.note(format!("m{} comes back with its old data", at + 1));
+    cluster.context.note(format!("{} comes back with its old data", names::server(at)));
     cluster.context.count(Count::OldServersReturned);
     let (context, host) = (cluster.context.clone(), &cluster.hosts[at]);
     let (new, options) =
@@ -433,7 +434,7 @@ fn groups_in(places: &[&PathBuf]) -> impl Iterator<Item = GroupReport> {
 /// Runs a server of an earlier cluster, and sends commands to its named groups. The new cluster must not
 /// apply them.
 fn run_old_program(context: &Context, at: usize, options: &api::ServerOptions) {
-    let logger = context.logger(format!("the old m{}", at + 1));
+    let logger = context.logger();
     let Ok(server) = api::start_server(context, (at, OLD), options, logger) else { return };
     let groups = 1..=context.plan.groups.len();
     let handles: Vec<_> =

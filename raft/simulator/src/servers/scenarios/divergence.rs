@@ -14,6 +14,7 @@ use crate::{
     counts::Count,
     os::Process,
     plan::{PowerLoss, Target},
+    servers::names,
     servers::{
         Abort, Step,
         api::Request,
@@ -136,7 +137,7 @@ fn expect_difference(cluster: &mut ServerCluster, group: usize, marks: &Marks, v
         return Err(cluster.context.violate(
             group,
             DETECTION,
-            format!("m{} does not report the states {expected:?}", at + 1),
+            format!("{} does not report the states {expected:?}", names::server(at)),
         ));
     }
     cluster.context.count(Count::DifferencesFound);
@@ -184,9 +185,11 @@ fn repair(
         }
     }
     match marks(cluster, group)?.into_iter().find(|(_, is_marked)| *is_marked) {
-        Some((at, _)) => {
-            Err(cluster.context.violate(group, REBUILD, format!("m{} has the wrong state after it", at + 1)))
-        }
+        Some((at, _)) => Err(cluster.context.violate(
+            group,
+            REBUILD,
+            format!("{} has the wrong state after it", names::server(at)),
+        )),
         None => Ok(()),
     }
 }

@@ -17,6 +17,7 @@ use super::slowness::store;
 use crate::{
     os,
     plan::{Congestion, Direction, Fault, NetworkConditions, PowerLoss, Target, for_catching_up},
+    servers::names,
     servers::{
         Step,
         api::{Request, session_limits},
@@ -68,7 +69,7 @@ pub(super) fn endure(cluster: &mut ServerCluster, target: Target, fault: Fault) 
         (0..10).try_for_each(|_| until_accepted(caller, || pad(caller, 4_000)))?;
         until_accepted(caller, || caller.append())
     });
-    cluster.await_one_shot(program, &format!("a client during {fault:?} on m{}", at + 1))?;
+    cluster.await_one_shot(program, &format!("a client during {fault:?} on {}", names::server(at)))?;
     cluster.hosts.end_network_faults();
     Ok(())
 }
@@ -104,7 +105,7 @@ pub(super) fn catch_up(cluster: &mut ServerCluster) -> Step {
     cluster.expect(|cluster| {
         let lag = cluster.context.lock().checker.lag(at);
         lag.is_none_or(|lag| lag > LAG_MAX)
-            .then(|| format!("m{} lacks {lag:?} entries on a slow link", at + 1))
+            .then(|| format!("{} lacks {lag:?} entries on a slow link", names::server(at)))
     })?;
     writers.into_iter().for_each(OneShot::kill);
     cluster.hosts.end_network_faults();

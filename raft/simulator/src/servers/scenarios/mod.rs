@@ -56,6 +56,7 @@ use super::{
     clients::{Caller, OneShot},
     cluster::ServerCluster,
     hosts::{Host, Hosts},
+    names,
     operators::begin_operation,
     require,
 };
@@ -130,6 +131,10 @@ pub(super) fn execute(cluster: &mut ServerCluster, group: usize, action: &Action
 
 fn inject(cluster: &mut ServerCluster, group: usize, target: Target, fault: Fault, lasts: Duration) -> Step {
     let at = cluster.hosts.resolve(group, target)?;
+    let role = if cluster.hosts.leader_of(group) == Some(at) { "the leader " } else { "" };
+    cluster.context.tell(|story, now| {
+        story.add_fault(now, fault.describe(&format!("{role}{}", names::server(at)), lasts))
+    });
     match fault {
         Fault::Crash(power) => cluster.hosts.crash(at, power, lasts),
         Fault::CrashAll => {

@@ -6,6 +6,7 @@ use quorate::GroupId;
 
 use crate::{
     plan::{AdminOp, Fault, PowerLoss, Target, Via},
+    servers::names,
     servers::{
         Abort, Step,
         api::Bootstrap,
@@ -190,8 +191,11 @@ pub(super) fn fail_join(cluster: &mut ServerCluster, after: Duration, via: Via) 
     if let Ok(next) = set_up_joiner(&mut cluster.hosts)
         && !joins_in_time(cluster, next)?
     {
-        let message =
-            format!("m{} has not joined in {JOIN_MAX:?}, after m{} has vanished", next + 1, joiner + 1);
+        let message = format!(
+            "{} has not joined in {JOIN_MAX:?}, after {} has vanished",
+            names::server(next),
+            names::server(joiner)
+        );
         return Err(cluster.context.violate(0, "independence of joins", message));
     }
     let is_voter = |cluster: &ServerCluster| {

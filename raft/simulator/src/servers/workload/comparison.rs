@@ -2,7 +2,7 @@
 //! made them differ, and the field.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     time::Duration,
 };
 
@@ -10,10 +10,10 @@ use bytes::Bytes;
 use cbor4ii::core::{Value, dec::Decode as _, utils::SliceReader};
 use quorate::state::Digest;
 
-use super::{CONTEXT, programs, with};
+use super::{CONTEXT, get, programs};
 use crate::{
     os::Process,
-    servers::ledger::Contents,
+    servers::{ledger::Contents, names},
     violation::{BrokenGuarantee, Violation},
 };
 
@@ -48,12 +48,12 @@ pub(super) fn compare(
     let context =
         CONTEXT.with_borrow(Clone::clone).filter(|_| process.is_alive() && programs::is_comparable(view));
     let Some((context, digest)) = context.and_then(|context| Some((context, digest()?))) else { return };
-    let (key, machine) =
-        ((group, view.digest, contents.clock, contents.epoch, view.upgrades), process.machine().name());
-    let Err(difference) = context.lock().first_states.compare(key, machine, digest, encode) else { return };
+    let (key, server) =
+        ((group, view.digest, contents.clock, contents.epoch, view.upgrades), names::current_server());
+    let Err(difference) = context.lock().first_states.compare(key, server, digest, encode) else { return };
     let step = match cause {
         Cause::Command(command) => {
-            let text = with(group, |workload| workload.command_text(command)).unwrap_or_default();
+            let text = get(group).map(|workload| workload.command_text(command)).unwrap_or_default();
             format!("command {}, which is {text}", view.position)
         }
         Cause::Time => format!("`advance_time`, which follows command {}", view.position),
@@ -66,22 +66,22 @@ pub(super) fn compare(
 /// The state that the first replica has had at each moment.
 #[derive(Default)]
 pub(in crate::servers) struct FirstStates {
-    /// Each digest with the name of its machine.
+    /// Each digest with the name of its server.
     digests: BTreeMap<Key, (Digest, String)>,
     encoded: VecDeque<(Key, Bytes)>,
 }
 
 impl FirstStates {
-    /// Compares the state on `machine` with the first one at the same moment. If they differ, says where.
+    /// Compares the state on `server` with the first one at the same moment. If they differ, says where.
     fn compare(
         &mut self,
         key: Key,
-        machine: String,
+        server: String,
         digest: Digest,
         encode: impl FnOnce() -> Option<Bytes>,
     ) -> Result<(), String> {
-        let Some((first, first_machine)) = self.digests.get(&key) else {
-            self.digests.insert(key, (digest, machine));
+        let Some((first, first_server)) = self.digests.get(&key) else {
+            self.digests.insert(key, (digest, server));
             self.encoded.extend(encode().map(|state| (key, state)));
             self.encoded.drain(..self.encoded.len().saturating_sub(KEPT_STATES));
             return Ok(());
@@ -89,17 +89,14 @@ impl FirstStates {
         if *first == digest {
             return Ok(());
         }
-        let machine = if machine == *first_machine { format!("{machine} after a restart") } else { machine };
-        let first = self.encoded.iter().find(|(known, _)| *known == key).and_then(|(_, state)| decode(state));
-        let field = first.zip(encode().as_deref().and_then(decode)).and_then(|(first, second)| {
-            // The default digest does not see the order in lists, so look at that last.
-            difference("state", &first, &second, false).or_else(|| difference("state", &first, &second, true))
-        });
+        let server = if server == *first_server { format!("{server} after a restart") } else { server };
+        let first = self.encoded.iter().find(|(known, _)| *known == key);
+        let field = first.zip(encode()).and_then(|((_, first), second)| first_difference(first, &second));
         Err(match field {
             Some((path, first, second)) => {
-                format!("`{path}` is {first} on {first_machine}, and {second} on {machine}")
+                format!("`{path}` is {first} on {first_server}, and {second} on {server}")
             }
-            None => format!("the digests on {first_machine} and {machine} differ"),
+            None => format!("the digests on {first_server} and {server} differ"),
         })
     }
 }
@@ -109,20 +106,41 @@ fn decode(state: &[u8]) -> Option<Value> {
     Value::decode(&mut SliceReader::new(state.get(1..)?)).ok()
 }
 
-/// Returns the path of the first part in which two values differ, and the texts of the two parts.
-fn difference(path: &str, one: &Value, other: &Value, is_ordered: bool) -> Option<(String, String, String)> {
+/// The path of a part in which two states differ, and the texts of that part in both.
+pub(super) type Difference = (String, String, String);
+
+/// Returns the parts in which two encoded states differ.
+pub(super) fn differences(one: &[u8], other: &[u8]) -> Vec<Difference> {
+    let Some((one, other)) = decode(one).zip(decode(other)) else { return Vec::new() };
+    // A set is encoded like a list, so look at the order last.
+    let found = differences_at("state", &one, &other, false);
+    if found.is_empty() { differences_at("state", &one, &other, true) } else { found }
+}
+
+pub(super) fn first_difference(one: &[u8], other: &[u8]) -> Option<Difference> {
+    differences(one, other).into_iter().next()
+}
+
+/// Returns an encoded state as text.
+pub(super) fn state_text(state: &[u8]) -> Option<String> {
+    Some(text(&decode(state)?, true))
+}
+
+fn differences_at(path: &str, one: &Value, other: &Value, is_ordered: bool) -> Vec<Difference> {
     let part = |path: String, one: Option<&Value>, other: Option<&Value>| match (one, other) {
-        (Some(one), Some(other)) => difference(&path, one, other, is_ordered),
-        _ => Some((path, shown(one), shown(other))),
+        (Some(one), Some(other)) => differences_at(&path, one, other, is_ordered),
+        _ => vec![(path, shown(one), shown(other))],
     };
     match (one, other) {
-        _ if text(one, is_ordered) == text(other, is_ordered) => None,
+        _ if text(one, is_ordered) == text(other, is_ordered) => Vec::new(),
         (Value::Map(one), Value::Map(other)) => {
             let [one, other] = [one, other].map(|entries| {
                 entries.iter().map(|(key, value)| (selector(key), value)).collect::<BTreeMap<_, _>>()
             });
-            let mut keys = one.keys().chain(other.keys());
-            keys.find_map(|key| part(format!("{path}{key}"), one.get(key).copied(), other.get(key).copied()))
+            let keys: BTreeSet<_> = one.keys().chain(other.keys()).collect();
+            let of_key =
+                |key: &String| part(format!("{path}{key}"), one.get(key).copied(), other.get(key).copied());
+            keys.into_iter().flat_map(of_key).collect()
         }
         (Value::Array(one), Value::Array(other)) => {
             // A set has its elements in any order. So look only at those that have no equal on the other
@@ -136,13 +154,15 @@ fn difference(path: &str, one: &Value, other: &Value, is_ordered: bool) -> Optio
                 };
                 own.iter().enumerate().filter(|(_, value)| !has_equal(value)).collect::<Vec<_>>()
             });
-            (0..ones.len().max(others.len())).find_map(|number| {
+            let of_number = |number: usize| {
                 let (one, other) = (ones.get(number), others.get(number));
-                part(format!("{path}[{}]", one.or(other)?.0), one.map(|it| it.1), other.map(|it| it.1))
-            })
+                let position = one.or(other).map_or(0, |it| it.0);
+                part(format!("{path}[{position}]"), one.map(|it| it.1), other.map(|it| it.1))
+            };
+            (0..ones.len().max(others.len())).flat_map(of_number).collect()
         }
-        (Value::Tag(_, one), Value::Tag(_, other)) => difference(path, one, other, is_ordered),
-        _ => Some((path.to_owned(), shown(Some(one)), shown(Some(other)))),
+        (Value::Tag(_, one), Value::Tag(_, other)) => differences_at(path, one, other, is_ordered),
+        _ => vec![(path.to_owned(), shown(Some(one)), shown(Some(other)))],
     }
 }
 
@@ -210,9 +230,8 @@ mod tests {
 
     fn compared(one: &Shop, other: &Shop) -> Result<(), String> {
         let mut states = FirstStates::default();
-        [("m1", one), ("m2", other)].into_iter().try_for_each(|(machine, shop)| {
-            states
-                .compare(Key::default(), machine.to_owned(), Digest::of(shop).unwrap(), || encode(shop).ok())
+        [("n1", one), ("n2", other)].into_iter().try_for_each(|(server, shop)| {
+            states.compare(Key::default(), server.to_owned(), Digest::of(shop).unwrap(), || encode(shop).ok())
         })
     }
 
@@ -221,8 +240,8 @@ mod tests {
         let one = shop(&[("tea", 1), ("jam", 2)]);
         assert_eq!(compared(&one, &shop(&[("tea", 1), ("jam", 2)])), Ok(()));
         let changed = compared(&one, &shop(&[("tea", 1), ("jam", 3)]));
-        assert_eq!(changed.unwrap_err(), "`state.orders[7][1][1]` is 2 on m1, and 3 on m2");
+        assert_eq!(changed.unwrap_err(), "`state.orders[7][1][1]` is 2 on n1, and 3 on n2");
         let missing = compared(&one, &shop(&[("jam", 2)]));
-        assert_eq!(missing.unwrap_err(), r#"`state.orders[7][0]` is ["tea", 1] on m1, and missing on m2"#);
+        assert_eq!(missing.unwrap_err(), r#"`state.orders[7][0]` is ["tea", 1] on n1, and missing on n2"#);
     }
 }

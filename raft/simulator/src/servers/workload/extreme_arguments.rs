@@ -8,7 +8,7 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{CONTEXT, UserState, with};
+use super::{CONTEXT, UserState, get};
 use crate::{
     Random, panics,
     violation::{BrokenGuarantee, Violation},
@@ -30,9 +30,8 @@ impl UserState {
         if !random.per_mille(SHARE) {
             return;
         }
-        let mut commands: Vec<_> = (0..2)
-            .filter_map(|_| with(self.group, |workload| workload.extreme_variant(command, &mut random))?)
-            .collect();
+        let mut commands: Vec<_> =
+            (0..2).filter_map(|_| get(self.group)?.extreme_variant(command, &mut random)).collect();
         commands.push(command.clone());
         let mut copy = self.state.boxed_clone();
         let tried = catch_unwind(AssertUnwindSafe(|| {
@@ -45,7 +44,7 @@ impl UserState {
             copy.next_deadline();
         }));
         if tried.is_err() {
-            let text = |command| with(self.group, |workload| workload.command_text(command));
+            let text = |command| Some(get(self.group)?.command_text(command));
             let texts: Vec<_> = commands.iter().filter_map(text).collect();
             let message =
                 format!("{}, with the commands {}", panics::take().unwrap_or_default(), texts.join(", "));

@@ -59,5 +59,7 @@ pub(in crate::servers) fn on_exit(context: &Context, output: &Mutex<Output>, ran
 }
 
 fn notify(context: &Context, group: usize, node: NodeId, leadership: Leadership, random: &mut Random) {
-    workload::with(group, |workload| workload.on_leadership(node, context.now(), leadership, random));
+    if let Some(workload) = workload::get(group) {
+        workload.on_leadership(node, context.now(), leadership, random);
+    }
 }

@@ -9,19 +9,25 @@ pub(super) mod leadership;
 mod mirror;
 pub(super) mod on_disk;
 pub(super) mod programs;
+mod snapshot_check;
+pub(super) mod steps;
 
-use std::{any::Any, cell::RefCell, time::Duration};
+use std::{any::Any, cell::RefCell, rc::Rc, time::Duration};
 
 use bytes::Bytes;
 use quorate::state::Digest;
 use serde::{Deserialize, Serialize};
 
-use self::comparison::Cause;
+use self::{
+    comparison::Cause,
+    snapshot_check::{Input, TakenStep},
+};
 use super::{
     Step,
     cluster::ServerCluster,
     ledger::{Contents, View},
-    shared::Context,
+    names,
+    shared::{Context, name_of},
 };
 use crate::{
     os::{self, Process},
@@ -35,12 +41,12 @@ use crate::{
 thread_local! {
     /// The workload of each group, or none at all. All simulated threads run on this real thread. So a
     /// workload need not be `Send`, and a state that the library decodes can find its type.
-    static WORKLOADS: RefCell<Vec<Box<dyn AnyTypedWorkload>>> = const { RefCell::new(Vec::new()) };
+    static WORKLOADS: RefCell<Vec<Rc<dyn AnyTypedWorkload>>> = const { RefCell::new(Vec::new()) };
     static CONTEXT: RefCell<Option<Context>> = const { RefCell::new(None) };
 }
 
 /// Makes these the workloads of the simulation on this thread.
-pub(super) fn install(context: Option<Context>, workloads: Vec<Box<dyn AnyTypedWorkload>>) {
+pub(super) fn install(context: Option<Context>, workloads: Vec<Rc<dyn AnyTypedWorkload>>) {
     CONTEXT.set(context);
     WORKLOADS.set(workloads);
     mirror::reset();
@@ -51,19 +57,20 @@ pub(super) fn exists() -> bool {
     WORKLOADS.with_borrow(|workloads| !workloads.is_empty())
 }
 
-/// Calls the workload of a group, if there is one. `call` must not block.
-pub(super) fn with<T>(group: usize, call: impl FnOnce(&mut dyn AnyTypedWorkload) -> T) -> Option<T> {
-    WORKLOADS.with_borrow_mut(|workloads| Some(call(&mut **workloads.get_mut(group)?)))
+/// Returns the workload of a group, if there is one.
+pub(super) fn get(group: usize) -> Option<Rc<dyn AnyTypedWorkload>> {
+    WORKLOADS.with_borrow(|workloads| workloads.get(group).cloned())
 }
 
 /// Tells all workloads that a backup from the time `taken` is restored.
 pub(super) fn on_restore(taken: Duration) {
-    WORKLOADS
-        .with_borrow_mut(|workloads| workloads.iter_mut().for_each(|workload| workload.on_restore(taken)));
+    for workload in WORKLOADS.with_borrow(Clone::clone) {
+        workload.on_restore(taken);
+    }
 }
 
 /// Adapts a plan of any profile to workloads for the main group and for further ones, if there are any.
-pub(super) fn adapt(plan: &mut Plan, workloads: &[Box<dyn AnyTypedWorkload>]) {
+pub(super) fn adapt(plan: &mut Plan, workloads: &[Rc<dyn AnyTypedWorkload>]) {
     let Some((main, others)) = workloads.split_first() else { return };
     let (named, is_on_disk) = (others.len(), main.state().is_on_disk());
     if others.iter().any(|workload| workload.state().is_on_disk() != is_on_disk) {
@@ -122,25 +129,77 @@ pub(super) fn delay_restore() {
     }
 }
 
-fn describe_applied(workload: &dyn AnyTypedWorkload, command: &Bytes, reply: &Bytes) -> String {
-    format!("applies {}: {}", workload.command_text(command), workload.reply_text(reply))
+/// The replica of a workload's group on the server of the running thread.
+struct Replica {
+    context: Context,
+    workload: Rc<dyn AnyTypedWorkload>,
+    group: usize,
 }
 
-/// Lets the workload check the state after a change. `describe` returns a line for the trace.
-fn check(group: usize, state: &dyn Any, describe: impl FnOnce(&dyn AnyTypedWorkload) -> Option<String>) {
-    let process = Process::current();
-    let Some(context) = CONTEXT.with_borrow(Clone::clone).filter(|_| process.is_alive()) else { return };
-    let place = || process.machine().name();
-    with(group, |workload| {
-        let keeps_records = context.lock().trace.keeps_records();
-        if let Some(text) = keeps_records.then(|| describe(workload)).flatten() {
-            let (now, text) = (context.now(), format!("{}, g{group}: {text}", place()));
-            context.lock().trace.annotate(now, What::Action(text));
+impl Replica {
+    /// Returns `None` in a process that was killed. Its threads still run for a moment.
+    fn new(group: usize) -> Option<Self> {
+        let context = CONTEXT.with_borrow(Clone::clone).filter(|_| Process::current().is_alive())?;
+        Some(Self { context, workload: get(group)?, group })
+    }
+
+    /// Records that the replica has got the commands in `view`, and this time. Returns whether it is the first.
+    fn reach(&self, view: &View, time: Duration) -> bool {
+        self.context.lock().reached.insert((self.group, view.digest, time))
+    }
+
+    /// Returns whether steps are recorded. The first violation ends that.
+    fn records_steps(&self) -> bool {
+        let shared = self.context.lock();
+        shared.trace.keeps_records() && shared.violation.is_none()
+    }
+
+    fn begin_step(&self, input: Input<'_>, is_new: bool, encode: impl FnOnce() -> Option<Bytes>) {
+        if self.records_steps() {
+            let step = steps::Step {
+                at: self.context.now(),
+                server: self.name(),
+                input: input.describe(&*self.workload),
+                is_new_command: is_new && matches!(input, Input::Command(_)),
+                before: encode(),
+                end: None,
+            };
+            self.context.lock().steps.begin(step);
         }
-        let broken =
-            |what| BrokenGuarantee::new("the workload's invariant", format!("{what} (on {})", place()));
-        context.report(group, workload.check(state).map_err(broken));
-    });
+    }
+
+    fn end_step(&self, reply: Option<&Bytes>, encode: impl FnOnce() -> Option<Bytes>) {
+        if self.records_steps() {
+            let (reply, after) = (reply.map(|reply| self.workload.reply_text(reply)), encode());
+            self.context.lock().steps.end(reply, after);
+        }
+    }
+
+    fn note_applied(&self, command: &Bytes, reply: &Bytes) {
+        if self.context.lock().trace.keeps_records() {
+            let (command, reply) = (self.workload.command_text(command), self.workload.reply_text(reply));
+            let (now, text) = (self.context.now(), format!("{} applies {command}: {reply}", self.name()));
+            self.context.lock().trace.annotate(now, What::Action(text));
+        }
+    }
+
+    /// Lets the workload check the state after a change.
+    fn check(&self, state: &dyn Any) {
+        let broken = |what| {
+            BrokenGuarantee::new(
+                "the workload's invariant",
+                format!("{what} (on {})", names::current_server()),
+            )
+        };
+        self.context.report(self.group, self.workload.check(state).map_err(broken));
+    }
+
+    fn name(&self) -> String {
+        match self.group {
+            0 => names::current_server(),
+            group => format!("{} {}", names::current_server(), name_of(group)),
+        }
+    }
 }
 
 /// The user's state in one replica, if it is in memory. Its [versions](programs) begin with those of the
@@ -163,37 +222,54 @@ impl UserState {
         Some(Self { group, state, decoded_from: None })
     }
 
-    fn state_mut(&mut self) -> &mut dyn AnyState {
-        self.decoded_from = None;
-        &mut *self.state
-    }
-
     pub(super) fn apply(&mut self, view: &View, command: &Bytes) -> Bytes {
         self.try_extreme_arguments(command);
-        let reply = self.state_mut().apply(command);
+        let reply = self.step(Input::Command(command), |replica| replica.reach(view, view.time));
+        let reply = reply.unwrap_or_default();
         programs::compare_reply(self.group, view, command, &reply);
-        self.check(|workload| Some(describe_applied(workload, command, &reply)));
         reply
     }
 
     pub(super) fn query(&self, command: &Bytes) -> Option<Bytes> {
-        self.state.query(command)
+        // A query cannot change the state, but a step needs one that it may change.
+        self.clone().step(Input::Query(command), |_| true)
     }
 
     pub(super) fn begin_version(&mut self, of_ledger: u32) {
         for version in programs::versions(self.group, of_ledger) {
-            self.state_mut().begin_version(version);
-            self.check(|_| Some(format!("begins version {version}")));
+            self.step(Input::Version(version), |_| true);
         }
     }
 
     pub(super) fn begin_epoch(&mut self, epoch: u64) {
-        self.state_mut().begin_epoch(epoch);
+        self.step(Input::Epoch(epoch), |_| true);
     }
 
-    pub(super) fn advance_time(&mut self, passed: Duration) {
-        self.state_mut().advance_time(passed);
-        self.check(|_| None);
+    /// Lets time pass until `clock`. `view` has the commands so far.
+    pub(super) fn advance_time(&mut self, view: &View, clock: Duration, passed: Duration) {
+        self.step(Input::Time(passed), |replica| replica.reach(view, clock));
+    }
+
+    /// Calls the state, and checks the result. If `is_new` says that no replica has taken this step before, also
+    /// repeats it on a state from a snapshot.
+    fn step(&mut self, input: Input<'_>, is_new: impl FnOnce(&Replica) -> bool) -> Option<Bytes> {
+        self.decoded_from = None;
+        let state = &mut *self.state;
+        let Some(replica) = Replica::new(self.group) else { return input.give_to(state) };
+        let before = if is_new(&replica) { Some(state.boxed_clone()) } else { None };
+        replica.begin_step(input, before.is_some(), || Some(state.encode()));
+        let reply = input.give_to(state);
+        replica.end_step(reply.as_ref(), || Some(state.encode()));
+        if let (Input::Command(command), Some(reply)) = (input, &reply) {
+            replica.note_applied(command, reply);
+        }
+        replica.check(state.as_any());
+        if let Some(before) = &before {
+            let workload = &*replica.workload;
+            let step = TakenStep { workload, before: &**before, input, after: state, reply: reply.as_ref() };
+            replica.context.report(self.group, step.check());
+        }
+        reply
     }
 
     pub(super) fn next_deadline(&self) -> Option<Duration> {
@@ -207,10 +283,6 @@ impl UserState {
     /// Compares this state, which is a part of `contents`, with those of the other replicas.
     pub(super) fn compare(&self, contents: &Contents, cause: Cause<'_>) {
         comparison::compare(self.group, contents, cause, || self.digest(), || Some(self.state.encode()));
-    }
-
-    fn check(&self, describe: impl FnOnce(&dyn AnyTypedWorkload) -> Option<String>) {
-        check(self.group, self.state.as_any(), describe);
     }
 }
 
@@ -241,7 +313,7 @@ pub(super) fn check_workloads(cluster: &mut ServerCluster) -> Step {
             Some(host.running.as_ref()?.output.lock().samples.get(&group)?.front()?.contents.clone())
         });
         let (user, user_view) = contents.map_or((None, None), |contents| (contents.user, contents.user_view));
-        let check = |state: &dyn Any| with(group, |workload| workload.check_end(state)).unwrap_or(Ok(()));
+        let check = |state: &dyn Any| get(group).map_or(Ok(()), |workload| workload.check_end(state));
         let checked = match (user_view, user.or_else(|| UserState::new(group))) {
             (Some(view), _) => check(view.lock().as_any()),
             (None, Some(user)) => check(user.state.as_any()),

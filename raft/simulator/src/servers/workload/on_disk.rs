@@ -14,9 +14,11 @@ use quorate::state::{
 use serde::{Deserialize, Serialize};
 
 use super::{
+    Replica,
     comparison::{self, Cause},
     mirror::{self, Mirror},
     programs,
+    snapshot_check::Input,
 };
 use crate::{
     os::Process,
@@ -106,7 +108,11 @@ impl<const VERSION: u32> OnDiskStateMachine for UserDatabase<VERSION> {
         self.user()?;
         let view = self.record.contents.apply(&command);
         if let Command::User(.., command) = command {
+            let replica = Replica::new(self.group);
+            let is_new = replica.as_ref().is_some_and(|replica| replica.reach(&view, view.time));
+            replica.iter().for_each(|replica| replica.begin_step(Input::Command(&command), is_new, || None));
             let reply = self.user()?.apply(&command)?;
+            replica.iter().for_each(|replica| replica.end_step(Some(&reply), || None));
             programs::compare_reply(self.group, &view, &command, &reply);
             self.applied = Some((command, reply.clone()));
             return Ok(View { user_reply: Some(reply), ..view });
@@ -152,9 +158,12 @@ impl<const VERSION: u32> OnDiskStateMachine for UserDatabase<VERSION> {
         let (applied, view) = (self.applied.take(), self.user.view()?);
         let cause = applied.as_ref().map_or(self.other_cause, |(command, _)| Cause::Command(command));
         comparison::compare(self.group, &self.record.contents, cause, || view.digest().ok()?, || None);
-        super::check(self.group, view.as_any(), |workload| {
-            applied.map(|(command, reply)| super::describe_applied(workload, &command, &reply))
-        });
+        if let Some(replica) = Replica::new(self.group) {
+            if let Some((command, reply)) = &applied {
+                replica.note_applied(command, reply);
+            }
+            replica.check(view.as_any());
+        }
         Ok(Commit::Done)
     }
 

@@ -7,11 +7,14 @@ use std::{ops::RangeInclusive, time::Duration};
 
 use bytes::Bytes;
 
-use super::{CONTEXT, WORKLOADS, with};
+use super::{CONTEXT, WORKLOADS, get};
 use crate::{
     os::Process,
     plan::{Action, Fault, Plan, Planned, Target},
-    servers::ledger::{LATEST, View},
+    servers::{
+        ledger::{LATEST, View},
+        names,
+    },
     typed::{AnyTypedWorkload, Initial},
     violation::{BrokenGuarantee, Violation, ensure},
 };
@@ -30,7 +33,7 @@ pub(super) fn initial_state(group: usize) -> Option<Initial> {
     let is_earlier = CONTEXT.with_borrow(|context| {
         context.as_ref().is_some_and(|context| context.lock().earlier_programs.contains(&host))
     });
-    with(group, |workload| match workload.earlier().filter(|_| is_earlier) {
+    get(group).map(|workload| match workload.earlier().filter(|_| is_earlier) {
         Some(earlier) => earlier.state.clone(),
         None => workload.state(),
     })
@@ -44,7 +47,7 @@ fn first_version(workload: &dyn AnyTypedWorkload) -> u32 {
 /// Returns the versions of the user's state that begin with a version of the ledger.
 pub(super) fn versions(group: usize, of_ledger: u32) -> RangeInclusive<u32> {
     let (first, latest) =
-        with(group, |workload| (first_version(workload), workload.version())).unwrap_or((1, 1));
+        get(group).map(|workload| (first_version(&*workload), workload.version())).unwrap_or((1, 1));
     match of_ledger {
         1 => 2..=first,
         LATEST => first + 2..=latest,
@@ -61,9 +64,9 @@ pub(in crate::servers) fn needed_version(
     command: &Bytes,
     is_query: bool,
 ) -> Result<u32, BrokenGuarantee> {
-    let needed = with(group, |workload| {
+    let needed = get(group).map(|workload| {
         let needed =
-            (workload.introduced_in(command).saturating_sub(first_version(workload)) + 1).min(LATEST);
+            (workload.introduced_in(command).saturating_sub(first_version(&*workload)) + 1).min(LATEST);
         match workload.earlier().filter(|_| needed == 1).map(|earlier| (earlier.decode)(command)) {
             None | Some(Ok(())) => Ok(needed),
             Some(Err(_)) if is_query => Ok(2),
@@ -91,19 +94,20 @@ pub(super) fn compare_reply(group: usize, view: &View, command: &Bytes, reply: &
     } else {
         "it must depend only on the state and the command"
     };
-    let first =
-        context.lock().first_replies.entry((group, view.digest)).or_insert_with(|| reply.clone()).clone();
-    with(group, |workload| {
-        let is_equal = first == *reply || workload.reply_digest(&first) == workload.reply_digest(reply);
-        let message = || {
-            let (first, reply) = (workload.reply_text(&first), workload.reply_text(reply));
-            format!(
-                "the reply to {} is {first} on one server, and {reply} on another: {advice}",
-                workload.command_text(command)
-            )
-        };
-        context.report(group, ensure(is_equal, Violation::EQUAL_STATES, message));
-    });
+    let (server, Some(workload)) = (names::current_server(), get(group)) else { return };
+    let own = || (server.clone(), reply.clone());
+    let (first_server, first) =
+        context.lock().first_replies.entry((group, view.digest)).or_insert_with(own).clone();
+    let is_equal = first == *reply || workload.reply_digest(&first) == workload.reply_digest(reply);
+    let message = || {
+        let (first, reply) = (workload.reply_text(&first), workload.reply_text(reply));
+        let command = workload.command_text(command);
+        let again = if server == first_server { " after a restart" } else { "" };
+        format!(
+            "the reply to {command} is {first} on {first_server}, and {reply} on {server}{again}: {advice}"
+        )
+    };
+    context.report(group, ensure(is_equal, Violation::EQUAL_STATES, message));
 }
 
 fn has_upgrades(plan: &Plan) -> bool {

@@ -1,12 +1,15 @@
 //! The data for the scripts of the page.
 
-use serde::{Serialize, Serializer};
+use std::collections::BTreeSet;
 
-use quorate::NodeId;
+use serde::Serialize;
 
-use super::super::{
-    super::{Count, plan::Plan, simulation::Report, violation::Violation},
-    Record, What,
+use crate::{
+    Count,
+    plan::Plan,
+    simulation::Report,
+    trace::{Record, Story, Trace, What, place},
+    violation::Violation,
 };
 
 /// All data of the page.
@@ -14,10 +17,12 @@ use super::super::{
 pub(super) struct PageData<'a> {
     seed: u64,
     profile: &'a str,
-    /// The nodes that exist from the beginning, and all others that appear in the trace.
-    nodes: Vec<Place>,
+    /// The names of the nodes that appear in the trace. Each has its own column.
+    nodes: Vec<String>,
+    servers: usize,
     clients: usize,
     violation: Option<Broken<'a>>,
+    story: Option<&'a Story>,
     /// The actions of the plan, each with its time in microseconds and a description.
     actions: Vec<(u64, String)>,
     /// What happened, and how often.
@@ -30,31 +35,12 @@ pub(super) struct PageData<'a> {
 /// The maximum number of records on a page. A browser can draw this many without a delay.
 const RECORDS_MAX: usize = 100_000;
 
-/// A node of a group. It has its own column on the page.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Place {
-    group: usize,
-    node: u64,
-}
-
-/// The scripts put an `n` before this text: `n2`, or `n2 g1` in a further group.
-impl Serialize for Place {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Self { group, node } = self;
-        if *group == 0 {
-            serializer.serialize_u64(*node)
-        } else {
-            serializer.collect_str(&format_args!("{node} g{group}"))
-        }
-    }
-}
-
 #[derive(Serialize)]
 struct Broken<'a> {
     guarantee: &'a str,
     message: &'a str,
     at: u64,
-    node: Option<Place>,
+    node: Option<String>,
 }
 
 #[derive(Serialize)]
@@ -62,7 +48,7 @@ struct Row<'a> {
     /// The time in microseconds.
     at: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
-    node: Option<Place>,
+    node: Option<String>,
     #[serde(flatten)]
     what: RowKind<'a>,
 }
@@ -70,7 +56,7 @@ struct Row<'a> {
 #[derive(Serialize)]
 #[serde(tag = "what", rename_all = "snake_case")]
 enum RowKind<'a> {
-    Sent { number: u64, to: Place, text: &'a str },
+    Sent { number: u64, to: String, text: &'a str },
     Ended { number: u64, fate: &'a str },
     Role { term: u64, role: String, leader: Option<u64> },
     Committed { index: u64 },
@@ -87,21 +73,24 @@ enum RowKind<'a> {
 
 pub(super) fn of<'a>(plan: &'a Plan, report: &'a Report) -> PageData<'a> {
     let (left_out, records) = latest(report.trace.records());
-    let mut nodes: Vec<_> = (1..=plan.voters).map(|node| Place { group: 0, node }).collect();
-    nodes.extend(records.clone().filter_map(|record| place(record.group, record.node)));
-    nodes.sort_unstable();
-    nodes.dedup();
+    let nodes: BTreeSet<_> = records
+        .clone()
+        .filter_map(|record| Some((record.group, record.group.server_of(record.node?))))
+        .collect();
+    let servers: BTreeSet<_> = nodes.iter().map(|(_, server)| server).collect();
     let counts = Count::ALL.iter().map(|count| (count.name(), report.counts.of(*count)));
     PageData {
         seed: plan.seed,
         profile: &plan.profile,
-        nodes,
+        servers: servers.len(),
+        nodes: nodes.iter().map(|(group, server)| report.trace.place(*group, *server)).collect(),
         clients: plan.clients.count,
         violation: report.violation.as_ref().map(broken),
+        story: report.trace.story(),
         actions: plan.actions.iter().map(|at| (micros(at.at), at.action.to_string())).collect(),
         counts: counts.filter(|(_, count)| *count > 0).collect(),
         left_out,
-        records: records.map(row).collect(),
+        records: records.map(|record| row(&report.trace, record)).collect(),
     }
 }
 
@@ -125,26 +114,22 @@ fn broken(violation: &Violation) -> Broken<'_> {
         guarantee: violation.guarantee,
         message: &violation.message,
         at: micros(violation.at),
-        node: place(violation.group, violation.node),
+        node: violation.node.map(|server| place(server, &violation.group)),
     }
 }
 
-fn place(group: usize, node: Option<NodeId>) -> Option<Place> {
-    node.map(|node| Place { group, node: node.0 })
-}
-
-fn row(record: &Record) -> Row<'_> {
+fn row<'a>(trace: &Trace, record: &'a Record) -> Row<'a> {
     Row {
         at: micros(record.at),
-        node: place(record.group, record.node),
-        what: row_kind(record.group, &record.what),
+        node: record.node.map(|node| trace.place(record.group, node)),
+        what: row_kind(trace, record),
     }
 }
 
-fn row_kind(group: usize, what: &What) -> RowKind<'_> {
-    match what {
+fn row_kind<'a>(trace: &Trace, record: &'a Record) -> RowKind<'a> {
+    match &record.what {
         What::Sent { number, to, text, .. } => {
-            RowKind::Sent { number: *number, to: Place { group, node: to.0 }, text }
+            RowKind::Sent { number: *number, to: trace.place(record.group, *to), text }
         }
         What::Ended { number, fate } => RowKind::Ended { number: *number, fate: fate.words() },
         What::Role { term, role, leader } => {
@@ -171,12 +156,14 @@ fn micros(at: std::time::Duration) -> u64 {
 mod tests {
     use std::time::Duration;
 
+    use quorate::{GroupId, NodeId};
+
     use super::*;
     use crate::trace::Fate;
 
     #[test]
     fn page_keeps_the_latest_records_and_drops_orphaned_message_ends() {
-        let record = |what| Record { at: Duration::ZERO, group: 0, node: Some(NodeId(1)), what };
+        let record = |what| Record { at: Duration::ZERO, group: GroupId::MAIN, node: Some(NodeId(1)), what };
         let sent = |number| record(What::Sent { number, to: NodeId(2), text: String::new() });
         let arrived = |number| record(What::Ended { number, fate: Fate::Arrived });
         let pairs = RECORDS_MAX as u64 / 2;

@@ -26,7 +26,7 @@ function link(text, order) {
 function showRecord(order) {
   const record = model.records[order];
   const { message, request } = record;
-  const parts = [node("h2", `${seconds(record.at)} s${record.node === undefined ? "" : `, n${record.node}`}`)];
+  const parts = [node("h2", `${seconds(record.at)} s${record.node === undefined ? "" : `, ${record.node}`}`)];
   parts.push(node("p", record.line));
   if (message) {
     const end = model.records[message.ended];
@@ -47,7 +47,7 @@ function stateTable(order) {
   for (const [id, now] of statesAfter(model, order)) {
     const role = now.isPaused ? `${now.role}, paused` : now.role;
     const leader = now.leader ? `n${now.leader}` : "–";
-    const cells = [`n${id}`, role, now.term, leader, now.committed, now.durable, now.applied, now.snapshot];
+    const cells = [id, role, now.term, leader, now.committed, now.durable, now.applied, now.snapshot];
     table.append(node("tr", ...cells.map((text) => node("td", `${text ?? "–"}`))));
   }
   return table;

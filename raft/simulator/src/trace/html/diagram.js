@@ -4,7 +4,7 @@ const HEAD = 34;
 const TIMES = 78;
 const FAULTS = 140;
 const CLIENT = 13;
-const COLUMN_MIN = 96;
+const COLUMN_MIN = 112;
 /** How many messages are drawn at once, about. */
 const MESSAGES_MOST = 6000;
 const FONT = "11px system-ui, 'DejaVu Sans', sans-serif";
@@ -81,10 +81,24 @@ class Diagram {
     this.drawFaults(first, last);
     this.drawTimes(first, last);
     if (layout.kinds.has("client")) this.drawRequests(first, last);
-    this.drawMessages(first, last);
-    this.drawLifelines(first, last);
-    this.drawMarks(first, last);
+    this.inColumns(() => {
+      this.drawMessages(first, last);
+      this.drawLifelines(first, last);
+      this.drawMarks(first, last);
+    });
+    this.drawViolation(first, last);
     this.drawHead();
+  }
+
+  /** Draws only in the room of the nodes. If they need more, they are moved aside. */
+  inColumns(draw) {
+    const { pen } = this;
+    pen.save();
+    pen.beginPath();
+    pen.rect(this.left, 0, this.right - this.left, this.height);
+    pen.clip();
+    draw();
+    pen.restore();
   }
 
   line(x1, y1, x2, y2, color, width = 1, dash = []) {
@@ -273,8 +287,7 @@ class Diagram {
     const { records } = layout.model;
     for (let order = first; order <= last; order++) {
       const record = records[order];
-      if (record.kind === "violation") this.drawViolation(record);
-      else if (!record.message && record.node !== undefined && layout.shows(record)) this.drawMark(record);
+      if (!record.message && record.node !== undefined && layout.shows(record)) this.drawMark(record);
     }
   }
 
@@ -322,8 +335,10 @@ class Diagram {
     }
   }
 
-  drawViolation(record) {
+  drawViolation(first, last) {
     const { pen, colors } = this;
+    const record = this.layout.model.records.slice(first, last + 1).find(({ kind }) => kind === "violation");
+    if (!record) return;
     const y = this.yOf(record.order);
     this.line(0, y, this.width, y, colors.bad, 3);
     if (record.node !== undefined && this.xs.has(record.node)) {
@@ -344,24 +359,23 @@ class Diagram {
     pen.fillRect(0, 0, this.width, HEAD);
     this.line(0, HEAD - 0.5, this.width, HEAD - 0.5, colors.line);
     this.taken = [];
-    const write = (text, x, align, isStrong, color) => {
+    const write = (text, x, align, isStrong, color, y = HEAD / 2) => {
       pen.font = isStrong ? "600 13px system-ui, 'DejaVu Sans', sans-serif" : FONT;
       pen.fillStyle = color;
       pen.textAlign = align;
-      pen.fillText(text, x, HEAD / 2);
-      return pen.measureText(text).width;
+      pen.fillText(text, x, y);
     };
     write("seconds", TIMES - 8, "right", false, colors.muted);
     if (layout.kinds.has("fault")) write("faults, operators", TIMES + 10, "left", false, colors.muted);
     const top = layout.orderAt(view.top);
-    for (const node of layout.columns) {
+    this.inColumns(() => layout.columns.forEach((node) => {
       const part = layout.model.lifelines.get(node).find(({ from, to }) => from <= top && top < to);
+      const isUp = part && !part.isDown;
       const x = this.xOf(node);
-      const state = !part || part.isDown ? "down" : `${part.role}, term ${part.term}`;
-      const width = write(`n${node}`, x - 5, "right", true, colors.text);
-      const color = part && !part.isDown ? colors[part.role] : colors.muted;
-      if (this.column > width + 110) write(state, x + 2, "left", false, color);
-    }
+      write(node, x, "center", true, colors.text, HEAD * 0.3);
+      const state = isUp ? `${part.role}, term ${part.term}` : "down";
+      write(state, x, "center", false, isUp ? colors[part.role] : colors.muted, HEAD * 0.75);
+    }));
     if (layout.kinds.has("client") && this.right < this.width) {
       write("clients", this.right + 6, "left", false, colors.muted);
     }

@@ -7,7 +7,8 @@ class Layout {
   constructor(model) {
     this.model = model;
     this.kinds = new Set(Object.keys(KINDS));
-    this.nodes = new Set(model.nodes);
+    // The group of the metadata runs none of a user's code.
+    this.nodes = new Set(model.nodes.filter((node) => !model.story || !node.endsWith("(metadata)")));
     this.isTrueToTime = false;
     this.rebuild();
   }

@@ -55,7 +55,7 @@ class List {
     };
     for (const [name, is] of Object.entries(classes)) row.classList.toggle(name, is);
     row.style.borderLeftColor = `var(--${record.kind === "fault" ? "fault-edge" : record.kind})`;
-    const where = record.node === undefined ? "–" : `n${record.node}`;
+    const where = record.node ?? "–";
     row.append(cell("at", seconds(record.at)), cell("node", where), cell("words", record.line));
     return row;
   }

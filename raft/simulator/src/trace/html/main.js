@@ -111,7 +111,7 @@ function find(text, jumps) {
   const words = text.toLowerCase().split(/\s+/).filter((word) => word !== "");
   const contains = (order) => {
     const { node, line } = model.records[order];
-    const all = `${node === undefined ? "" : `n${node} `}${line}`.toLowerCase();
+    const all = `${node === undefined ? "" : `${node} `}${line}`.toLowerCase();
     return words.every((word) => all.includes(word));
   };
   view.matches = words.length === 0 ? [] : layout.shown.filter(contains);
@@ -178,7 +178,7 @@ function makeButtons() {
     }
   }
   for (const id of model.nodes) {
-    toggle(element("nodes"), layout.nodes, id, `n${id}`, "var(--text)", counts.get(id) ?? 0);
+    toggle(element("nodes"), layout.nodes, id, id, "var(--text)", counts.get(id) ?? 0);
   }
 }
 
@@ -208,6 +208,7 @@ function selectBeside(direction) {
 }
 
 document.addEventListener("keydown", (event) => {
+  if (!element("story").hidden) return;
   const isTyping = event.target === element("search");
   if (isTyping && event.key === "Enter") step(event.shiftKey ? -1 : 1);
   else if (isTyping && event.key === "Escape") event.target.blur();
@@ -292,14 +293,15 @@ element("map").addEventListener("pointermove", goOnMap);
 // The beginning.
 
 function begin() {
-  const { violation, records, seed, profile, nodes } = model;
-  const where = violation && violation.node !== null ? ` on n${violation.node}` : "";
+  const { violation, records, seed, profile, servers, story } = model;
+  const where = violation && violation.node !== null ? ` on ${violation.node}` : "";
   const broken = violation && `${violation.guarantee} is violated${where}: ${violation.message}`;
   document.title = violation ? `${violation.guarantee}, seed ${seed}` : `seed ${seed}`;
   document.querySelector("h1").textContent = broken ?? "No guarantee was violated";
   document.querySelector("header").classList.toggle("broken", violation !== null);
   const time = seconds(records.at(-1)?.at ?? 0);
-  const planned = `${nodes.length} nodes, ${model.actions.length} planned actions`;
+  const faults = model.faults.length === 0 ? "no fault" : counted(model.faults.length, "fault");
+  const planned = `${counted(servers, "server")}, ${faults}`;
   const earlier = model.left_out > 0 ? `; ${model.left_out} earlier ones are in trace.txt` : "";
   const sizes = `${planned}, ${time} s, ${records.length} records${earlier}`;
   document.querySelector("#verdict p").textContent = `seed ${seed}, ${profile}, ${sizes}`;
@@ -314,8 +316,33 @@ function begin() {
   diagram.resize();
   showWhole();
   const named = Number(location.hash.slice(1));
-  if (location.hash.length > 1 && records[named]) select(named);
+  const isLinked = location.hash.length > 1 && records[named] !== undefined;
+  if (isLinked) select(named);
   else toViolation();
+  if (story) {
+    document.querySelector("nav").hidden = false;
+    showStory(false);
+    showsStory(!isLinked);
+  }
 }
+
+function counted(count, thing) {
+  return `${count} ${thing}${count === 1 ? "" : "s"}`;
+}
+
+/** Switches between the story and the diagram. */
+function showsStory(is) {
+  element("story").hidden = !is;
+  element("tools").hidden = is;
+  document.querySelector("main").hidden = is;
+  element("to-story").setAttribute("aria-current", is);
+  element("to-messages").setAttribute("aria-current", !is);
+  if (is) return history.replaceState(null, "", location.pathname);
+  diagram.resize();
+  moveTo(view.top);
+}
+
+element("to-story").addEventListener("click", () => showsStory(true));
+element("to-messages").addEventListener("click", () => showsStory(false));
 
 begin();

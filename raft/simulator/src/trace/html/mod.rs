@@ -1,10 +1,12 @@
-//! Shows a trace as a web page: a diagram of all messages, which can be searched.
+//! Shows a trace as a web page: the story of a user's workload, and a diagram of all messages, which can be
+//! searched.
 //!
 //! The page is a single file that loads nothing from elsewhere. It is made of these files:
 //!
 //! | file | |
 //! |---|---|
 //! | `page.html`, `style.css` | the structure and the design, in a light and a dark version |
+//! | `story.js` | shows the story |
 //! | `model.js` | converts the records to messages, lifelines and spans |
 //! | `layout.js` | decides what is shown, and where |
 //! | `diagram.js`, `overview.js` | draw the visible part, and a small picture of the whole |
@@ -18,7 +20,7 @@ use super::super::{plan::Plan, simulation::Report};
 
 const PAGE: &str = include_str!("page.html");
 /// The placeholders in the page, and the text that replaces them.
-const PARTS: [(&str, &str); 9] = [
+const PARTS: [(&str, &str); 10] = [
     ("/* style.css */", include_str!("style.css")),
     ("/* model.js */", include_str!("model.js")),
     ("/* layout.js */", include_str!("layout.js")),
@@ -27,6 +29,7 @@ const PARTS: [(&str, &str); 9] = [
     ("/* overview.js */", include_str!("overview.js")),
     ("/* list.js */", include_str!("list.js")),
     ("/* details.js */", include_str!("details.js")),
+    ("/* story.js */", include_str!("story.js")),
     ("/* main.js */", include_str!("main.js")),
 ];
 const DATA: &str = "/* data */";
@@ -87,7 +90,7 @@ mod tests {
         let ended = What::Ended { number: 5, fate: Fate::Lost };
         let data = data_in(&page_of(vec![sent, ended], None));
         assert_eq!(data["seed"], 7);
-        assert_eq!(data["nodes"], serde_json::json!([1, 2, 3]));
+        assert_eq!(data["nodes"], serde_json::json!(["n1"]));
         assert_eq!(data["records"][0]["what"], "sent");
         assert_eq!(data["records"][0]["text"], "n1@1 → n2 TimeoutNow");
         assert_eq!(data["records"][1]["fate"], "lost");
@@ -97,8 +100,13 @@ mod tests {
     #[test]
     fn text_is_escaped_so_it_cannot_close_the_script_tag() {
         let text = "</script><script>alert('\u{2028}')</script><!--".to_owned();
-        let broken =
-            Violation { guarantee: "p", message: text.clone(), at: Duration::ZERO, group: 0, node: None };
+        let broken = Violation {
+            guarantee: "p",
+            message: text.clone(),
+            at: Duration::ZERO,
+            group: "main".to_owned(),
+            node: None,
+        };
         let page = page_of(vec![What::Client { client: 0, text: text.clone() }], Some(broken));
         assert!(!page.contains("alert('\u{2028}')</script>"));
         let data = data_in(&page);

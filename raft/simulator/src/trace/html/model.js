@@ -12,6 +12,7 @@ const KINDS = {
   process: "processes",
   client: "clients",
   fault: "faults",
+  note: "notes",
 };
 
 /** What a message is about, by its first word. */
@@ -29,7 +30,7 @@ const TOPICS = {
 const KIND_OF = {
   role: "role", committed: "log", applied: "log", durable: "log", snapshot: "snapshot",
   started: "process", stopped: "process", paused: "process",
-  client: "client", action: "fault", violation: "violation",
+  client: "client", action: "note", violation: "violation",
 };
 
 const ARRIVED = "arrived";
@@ -115,12 +116,13 @@ function collectLifelines(model) {
   };
 }
 
-/** The actions of the plan: `#3 in group 0: …, for 1.5s`, and perhaps `#3 is skipped: …`. */
+/** The actions of the plan: `#3 …, for 1.5s`, and perhaps `#3 is skipped: …`. */
 function collectFaults(model) {
   const MICROSECONDS = { "µs": 1, ms: 1e3, s: 1e6 };
   const lanes = [];
   return {
-    record({ what, text, at, order }) {
+    record(record) {
+      const { what, text, at, order } = record;
       lanes.forEach((fault, lane) => {
         if (fault && at >= fault.until) [fault.to, lanes[lane]] = [order, null];
       });
@@ -136,6 +138,7 @@ function collectFaults(model) {
       const lane = !lasts ? 0 : free < 0 ? lanes.length : free;
       const fault = { text: words, from: order, to: lasts ? null : order, lasts: Boolean(lasts), lane };
       model.faults.push(fault);
+      record.kind = "fault";
       if (lasts) lanes[lane] = Object.assign(fault, { until: at + number * MICROSECONDS[unit] });
     },
     end(last) {

@@ -94,11 +94,11 @@ impl<const BUG: u8> TypedWorkload for Updating<BUG> {
         New::default()
     }
 
-    fn next(&mut self, client: usize, _now: Duration, _random: &mut Random) -> Step<NewCommand> {
-        Step::Call(if client == 0 { NewCommand::Add(1) } else { NewCommand::Tick })
+    fn run_client(&self, client: &SimulatedClient<New<BUG>>, _random: &mut Random) -> Result<(), CallError> {
+        client.call(if client.number() == 0 { NewCommand::Add(1) } else { NewCommand::Tick }).map(drop)
     }
 
-    fn check_end(&mut self, state: &New<BUG>) -> Result<(), String> {
+    fn check_end(&self, state: &New<BUG>) -> Result<(), String> {
         if state.versions == [2, 3] { Ok(()) } else { Err(format!("{:?} have begun", state.versions)) }
     }
 }
@@ -183,7 +183,7 @@ impl OnDiskStateMachine for Stored {
 
 struct Storing {
     forgets_sum: bool,
-    acknowledged: u64,
+    acknowledged: Cell<u64>,
 }
 
 impl TypedWorkload for Storing {
@@ -194,16 +194,20 @@ impl TypedWorkload for Storing {
         OnDisk::new(move |directory| Stored::open(directory, forgets_sum))
     }
 
-    fn next(&mut self, _client: usize, _now: Duration, random: &mut Random) -> Step<u64> {
-        if random.per_mille(300) { Step::Call(1) } else { Step::Pause }
+    fn run_client(
+        &self,
+        client: &SimulatedClient<OnDisk<Stored>>,
+        random: &mut Random,
+    ) -> Result<(), CallError> {
+        if random.per_mille(300) {
+            client.call(1)?;
+            self.acknowledged.update(|count| count + 1);
+        }
+        Ok(())
     }
 
-    fn on_done(&mut self, done: Done<OnDisk<Stored>>) {
-        self.acknowledged += u64::from(done.result.is_ok());
-    }
-
-    fn check_end(&mut self, sum: &u64) -> Result<(), String> {
-        if (1..=*sum).contains(&self.acknowledged) { Ok(()) } else { Err(format!("the sum is {sum}")) }
+    fn check_end(&self, sum: &u64) -> Result<(), String> {
+        if (1..=*sum).contains(&self.acknowledged.get()) { Ok(()) } else { Err(format!("the sum is {sum}")) }
     }
 }
 
@@ -214,7 +218,7 @@ fn on_disk_state_survives_restart_and_disk_loss_and_a_planted_bug_is_found() {
     let (target, down) = (Target::Follower, Duration::from_millis(100));
     let simulate = |action, forgets_sum| {
         let plan = Plan { actions: vec![Planned::new(Duration::from_secs(2), action)], ..plan.clone() };
-        broken(run(plan, on_disk(Storing { forgets_sum, acknowledged: 0 }), false))
+        broken(run(plan, on_disk(Storing { forgets_sum, acknowledged: Cell::new(0) }), false))
     };
     assert_eq!(simulate(Fault::EmptyDirectory.on(target, down), false), None);
     assert_eq!(simulate(Fault::Stop.on(target, down), false), None);

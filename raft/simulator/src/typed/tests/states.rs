@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use quorate::Replicated;
+use quorate::{Replicated, client::CallError};
 use serde::{Deserialize, Serialize};
 
 use super::short;
@@ -21,8 +21,8 @@ use crate::{
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Versioned {
     versions: Vec<u32>,
-    /// A planted bug: a number that differs in each replica.
-    local: Option<u64>,
+    /// With a planted bug, this differs in each replica.
+    local: u64,
 }
 
 impl Replicated for Versioned {
@@ -33,9 +33,7 @@ impl Replicated for Versioned {
     const VERSION: u32 = 5;
 
     fn apply(&mut self, version: u32) {
-        static NEXT: AtomicU64 = AtomicU64::new(0);
         assert!(version == 1 || self.versions.contains(&version), "{version} has not begun");
-        self.local = self.local.map(|_| NEXT.fetch_add(1, Ordering::Relaxed));
     }
 
     fn introduced_in(version: &u32) -> u32 {
@@ -47,46 +45,51 @@ impl Replicated for Versioned {
     }
 }
 
-struct Upgrading(Versioned);
+struct Upgrading {
+    has_bug: bool,
+}
 
 impl TypedWorkload for Upgrading {
     type State = Versioned;
 
     fn state(&self) -> Versioned {
-        self.0.clone()
+        static NEXT: AtomicU64 = AtomicU64::new(0);
+        let local = if self.has_bug { NEXT.fetch_add(1, Ordering::Relaxed) } else { 0 };
+        Versioned { versions: Vec::new(), local }
     }
 
-    fn next(&mut self, _client: usize, _now: Duration, random: &mut Random) -> Step<u32> {
-        Step::Call([1, 2, 5][random.index(3)])
+    fn run_client(&self, client: &SimulatedClient<Versioned>, random: &mut Random) -> Result<(), CallError> {
+        client.call([1, 2, 5][random.index(3)])
     }
 
-    fn check_end(&mut self, state: &Versioned) -> Result<(), String> {
+    fn check_end(&self, state: &Versioned) -> Result<(), String> {
         if state.versions == [2, 3, 4, 5] { Ok(()) } else { Err(format!("{:?} have begun", state.versions)) }
     }
 }
 
-fn simulate(state: Versioned, actions: Vec<Planned>) -> Report {
+fn simulate(has_bug: bool, actions: Vec<Planned>) -> Report {
     let mut plan = short(Simulation::new(1).faults(Faults::none()), 1).to_plan();
     plan.actions = actions;
-    run(plan, typed(Upgrading(state)), false)
+    run(plan, typed(Upgrading { has_bug }), false)
 }
 
 #[test]
 fn each_version_begins_once_and_before_its_commands() {
     let upgrade = Fault::Install { latest: true }.on(Target::Machine(2), Duration::from_millis(100));
     for actions in [Vec::new(), vec![Planned::new(Duration::from_millis(800), upgrade)]] {
-        assert_eq!(simulate(Versioned::default(), actions).violation, None);
+        assert_eq!(simulate(false, actions).violation, None);
     }
 }
 
 #[test]
 fn replicas_with_different_states_are_noticed() {
-    let report = simulate(Versioned { local: Some(0), ..Versioned::default() }, Vec::new());
+    let report = simulate(true, Vec::new());
     let Violation { guarantee, message, .. } = report.violation.expect("a bug was planted");
     assert_eq!(guarantee, Violation::EQUAL_STATES);
     assert!(
-        message.starts_with("the states first differ after command ")
-            && message.contains("`state.local` is "),
+        message.starts_with("the states first differ after ")
+            && message.contains("`state.local` is ")
+            && message.contains(" on n"),
         "{message}"
     );
 }
@@ -119,7 +122,7 @@ impl Replicated for Jobs {
 }
 
 /// Fills the state five times, and then sends this command.
-struct Working(usize, Change);
+struct Working(Change);
 
 impl TypedWorkload for Working {
     type State = Jobs;
@@ -128,20 +131,99 @@ impl TypedWorkload for Working {
         Jobs::default()
     }
 
-    fn next(&mut self, _client: usize, _now: Duration, _random: &mut Random) -> Step<Change> {
-        self.0 += 1;
-        Step::Call(if self.0 <= 5 { Change::Fill } else { self.1 })
+    fn run_client(&self, client: &SimulatedClient<Jobs>, _random: &mut Random) -> Result<(), CallError> {
+        for _ in 0..5 {
+            client.call(Change::Fill)?;
+        }
+        client.call(self.0)
     }
 }
 
 #[test]
 fn hash_maps_are_equal_until_a_command_depends_on_their_order() {
     let plan = short(Simulation::new(1).nodes(3).faults(Faults::none()), 2).clients(1).to_plan();
-    assert_eq!(run(plan.clone(), typed(Working(0, Change::Fill)), false).violation, None);
+    assert_eq!(run(plan.clone(), typed(Working(Change::Fill)), false).violation, None);
     let message =
-        run(plan, typed(Working(0, Change::Take)), false).violation.expect("a bug was planted").message;
+        run(plan, typed(Working(Change::Take)), false).violation.expect("a bug was planted").message;
     assert!(
-        message.contains(r#", which is "Take": `state.waiting["#) && message.contains("missing on m"),
+        message.starts_with(r#"after the command "Take", `state.waiting["#) && message.contains("`HashMap`"),
         "{message}"
     );
+}
+
+/// Each command uses the field `last` in one way. Snapshots do not have it.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Forgetful {
+    sum: u64,
+    #[serde(skip)]
+    last: Option<u64>,
+}
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+enum Use {
+    Set,
+    /// Computes it again if it is missing, like a cache.
+    Harmless,
+    InReply,
+    InQuery,
+    InState,
+    InTimer,
+    Unwrap,
+}
+
+impl Replicated for Forgetful {
+    type Command = Use;
+    type Reply = Option<u64>;
+
+    fn apply(&mut self, command: Use) -> Option<u64> {
+        match command {
+            Use::Set => self.last = Some(1),
+            Use::Harmless => self.sum += *self.last.get_or_insert(1),
+            Use::InReply | Use::InQuery => return self.last,
+            Use::InState => self.sum += self.last.unwrap_or_default(),
+            Use::InTimer => self.last = Some(2),
+            Use::Unwrap => self.sum += self.last.unwrap(),
+        }
+        None
+    }
+
+    fn query(&self, _command: &Use) -> Option<Option<u64>> {
+        Some(self.last)
+    }
+
+    fn advance_time(&mut self, _passed: Duration) {
+        self.sum += u64::from(self.last == Some(2));
+    }
+}
+
+struct Using(Use);
+
+impl TypedWorkload for Using {
+    type State = Forgetful;
+
+    fn state(&self) -> Forgetful {
+        Forgetful::default()
+    }
+
+    fn run_client(&self, client: &SimulatedClient<Forgetful>, _random: &mut Random) -> Result<(), CallError> {
+        client.call(Use::Set)?;
+        if matches!(self.0, Use::InQuery) { client.query(self.0) } else { client.call(self.0) }.map(drop)
+    }
+}
+
+#[test]
+fn a_field_that_snapshots_lack_is_found_without_a_fault_wherever_it_shows() {
+    let plan = short(Simulation::new(1).nodes(1).faults(Faults::none()), 1).clients(1).to_plan();
+    let violation = |command| run(plan.clone(), typed(Using(command)), false).violation;
+    assert_eq!(violation(Use::Harmless), None);
+    for (command, words) in [
+        (Use::InReply, r#"the reply to the command "InReply" is 1 on n1, but null after a restore"#),
+        (Use::InQuery, r#"the reply to the query "InQuery" is 1 on n1, but null after a restore"#),
+        (Use::InState, r#"after the command "InState", `state.sum` is 1 on n1, but 0 after a restore"#),
+        (Use::InTimer, "after `advance_time("),
+        (Use::Unwrap, r#"the command "Unwrap" is handled on n1, but panics"#),
+    ] {
+        let Violation { guarantee, message, .. } = violation(command).expect(words);
+        assert!(guarantee == "completeness of snapshots" && message.starts_with(words), "{message}");
+    }
 }

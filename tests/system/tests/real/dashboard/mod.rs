@@ -1,6 +1,5 @@
 //! The page that shows a cluster: who may read it, and that nobody can hold it up.
 
-mod browser;
 mod rendering;
 
 use std::{

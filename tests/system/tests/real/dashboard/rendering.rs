@@ -2,13 +2,10 @@
 //!
 //! `.ci/browser` runs this test. `QUORATE_SCREENSHOTS=DIRECTORY` keeps the pictures that the test has seen.
 
-use std::{env, fs, path::Path};
-
-use base64::{Engine as _, prelude::BASE64_STANDARD};
 use serde_json::json;
 
-use super::{browser::Browser, cluster_with_page};
-use crate::support::*;
+use super::cluster_with_page;
+use crate::{real::browser::Browser, support::*};
 
 /// Finds what a reader could not read: a list of complaints.
 const COMPLAINTS: &str = include_str!("complaints.js");
@@ -48,7 +45,7 @@ fn everything_on_the_page_can_be_read() {
             browser.evaluate(
                 "new Promise((drawn) => requestAnimationFrame(() => requestAnimationFrame(drawn)))",
             );
-            keep_screenshot(&mut browser, &format!("{name}-{scheme}"));
+            browser.keep_screenshot(&format!("{name}-{scheme}"));
             let complaints = browser.evaluate(COMPLAINTS);
             assert_eq!(complaints, json!([]), "{name}, {scheme}");
         }
@@ -76,12 +73,4 @@ fn expect_truth(browser: &mut Browser) {
     for [behind, _, applied, log] in &rows {
         assert!(number(behind) + number(applied) == committed && log.ends_with("KiB"), "{rows:?}");
     }
-}
-
-fn keep_screenshot(browser: &mut Browser, name: &str) {
-    let Some(folder) = env::var_os("QUORATE_SCREENSHOTS") else { return };
-    let picture = browser.call("Page.captureScreenshot", json!({ "captureBeyondViewport": true }));
-    let picture = BASE64_STANDARD.decode(picture["data"].as_str().unwrap()).unwrap();
-    fs::create_dir_all(&folder).unwrap();
-    fs::write(Path::new(&folder).join(name).with_extension("png"), picture).unwrap();
 }

@@ -101,14 +101,17 @@ fn commands_go_on_during_a_sync_and_the_log_stays_until_it_has_ended() {
 fn a_replica_does_not_quiesce_while_its_commits_wait_for_the_next_sync() {
     simulate(|| {
         let server = start_alone();
-        let hold = Step::Sync.hold(&directory(ADDRESS));
-        server.call(add("a")).unwrap();
+        let group = server.group("orders").start(state()).unwrap();
+        group.call(add("first")).unwrap();
         sleep(2 * SECOND);
-        server.call(add("a")).unwrap();
+        let hold = Step::Sync.hold(&directory(ADDRESS));
+        group.call(add("a")).unwrap();
+        sleep(2 * SECOND);
+        group.call(add("a")).unwrap();
         sleep(3 * SECOND);
-        assert!(!server.status().unwrap().is_quiesced);
+        assert!(!group.status().unwrap().is_quiesced);
         drop(hold);
-        eventually("it quiesces", || server.status()?.is_quiesced.then_some(()));
+        eventually("it quiesces", || group.status()?.is_quiesced.then_some(()));
     });
 }
 

@@ -1,13 +1,13 @@
 //! Compares the log's time with the true time of the simulation.
 
-use std::{ops::Range, time::Duration};
+use std::{cell::RefCell, ops::Range, time::Duration};
 
-use quorate::Replicated;
+use quorate::{Replicated, client::CallError};
 use quorate_simulator::{
     Faults, Random, Simulation,
     plan::{Action, Fault, NetworkConditions, NodeSettings, Plan, Planned, PowerLoss, Profile, Target},
     run,
-    typed::{Done, Step, TypedWorkload, typed},
+    typed::{SimulatedClient, TypedWorkload, typed},
 };
 use serde::{Deserialize, Serialize};
 
@@ -38,7 +38,7 @@ struct Timing {
     quiet: Range<Duration>,
     /// How much the log's time may fall behind during the run. `None` if faults can delay it without limit.
     loss: Option<Range<Duration>>,
-    readings: Vec<Reading>,
+    readings: RefCell<Vec<Reading>>,
 }
 
 /// The log's time of a command, with the true times of its request and its reply.
@@ -56,28 +56,23 @@ impl TypedWorkload for Timing {
         Stopwatch::default()
     }
 
-    fn next(&mut self, _client: usize, now: Duration, _random: &mut Random) -> Step<()> {
-        if self.readings.first().is_some_and(|first| self.quiet.contains(&(now - first.answered))) {
-            Step::Pause
-        } else {
-            Step::Call(())
+    fn run_client(&self, client: &SimulatedClient<Stopwatch>, _random: &mut Random) -> Result<(), CallError> {
+        let sent = client.now();
+        let first = self.readings.borrow().first().copied();
+        if first.is_none_or(|first| !self.quiet.contains(&(sent - first.answered))) {
+            let time = client.call(())?;
+            self.readings.borrow_mut().push(Reading { time, sent, answered: client.now() });
         }
+        Ok(())
     }
 
-    fn on_done(&mut self, done: Done<Stopwatch>) {
-        self.readings.extend(done.result.map(|time| Reading {
-            time,
-            sent: done.began,
-            answered: done.ended,
-        }));
-    }
-
-    fn check_end(&mut self, _state: &Stopwatch) -> Result<(), String> {
-        self.readings.sort();
+    fn check_end(&self, _state: &Stopwatch) -> Result<(), String> {
+        let mut readings = self.readings.take();
+        readings.sort();
         // A lease that is granted by one command must not have ended for a later one before its length has
         // passed.
-        let mut strictest = self.readings[0];
-        for later in &self.readings {
+        let mut strictest = readings[0];
+        for later in &readings {
             let earlier = strictest;
             if later.time > earlier.time
                 && later.time - earlier.time + earlier.sent > later.answered + RESOLUTION
@@ -89,7 +84,7 @@ impl TypedWorkload for Timing {
             }
         }
         let Some(allowed) = &self.loss else { return Ok(()) };
-        let (first, last) = (self.readings[0], self.readings[self.readings.len() - 1]);
+        let (first, last) = (readings[0], readings[readings.len() - 1]);
         assert!(last.sent >= first.answered + self.quiet.end, "{first:?}, {last:?}");
         let loss = (last.sent - first.answered).saturating_sub(last.time - first.time);
         if allowed.contains(&loss) { Ok(()) } else { Err(format!("the log's time has lost {loss:?}")) }
@@ -101,7 +96,7 @@ fn log_time_never_runs_ahead_without_clock_faults() {
     let settings = |simulation: Simulation| {
         simulation.faults(Faults { clocks: false, ..Faults::all() }).fault_phase(12 * SECOND).groups(0)
     };
-    let timing = || typed(Timing { quiet: 3 * SECOND..9 * SECOND, loss: None, readings: Vec::new() });
+    let timing = || typed(Timing { quiet: 3 * SECOND..9 * SECOND, loss: None, readings: RefCell::default() });
     Simulation::check(1..=3, settings, timing);
 }
 
@@ -118,7 +113,7 @@ fn check_loss(actions: Vec<(u32, Action)>, loss: Range<Duration>) {
         ..Profile::Mixed.draw(1, Some(3))
     };
     (plan.clients.count, plan.clients.pause, plan.clients.requests) = (1, SECOND, 10_000);
-    let timing = Timing { quiet: 5 * SECOND..70 * SECOND, loss: Some(loss), readings: Vec::new() };
+    let timing = Timing { quiet: 5 * SECOND..70 * SECOND, loss: Some(loss), readings: RefCell::default() };
     assert_eq!(run(plan, typed(timing), false).violation, None);
 }
 

@@ -9,6 +9,7 @@ use crate::{
     counts::Count,
     plan::{PowerLoss, Target},
     random::Random,
+    servers::names,
     servers::{
         Abort, Step,
         checks::{
@@ -126,7 +127,7 @@ pub(super) fn damage_both_zones(
     Err(cluster.context.violate(
         0,
         REPAIR,
-        format!("m{} runs with a log from which it could not start", at + 1),
+        format!("{} runs with a log from which it could not start", names::server(at)),
     ))
 }
 
@@ -262,7 +263,7 @@ fn expect_wait(
             return Err(cluster.context.violate(
                 group,
                 REPAIR,
-                format!("m{} does not say what is missing", at + 1),
+                format!("{} does not say what is missing", names::server(*at)),
             ));
         }
     }

@@ -24,6 +24,7 @@ use crate::{
     disk::Unsynced,
     plan::{Corruption, PowerLoss, Target},
     random::Random,
+    servers::names,
     servers::{
         Step,
         checks::{
@@ -131,8 +132,10 @@ fn is_survivable(
         Ok(log) if promises(&log) == promises(&intact) => log,
         read if is_first && is_whole && (read.is_ok() || !defect.spans_zones(&disk)) => {
             let (before, after) = (promises(&intact), read.as_ref().map(promises));
-            let message =
-                format!("{defect:?} alone changes the log of m{} from {before:?} to {after:?}", at + 1);
+            let message = format!(
+                "{defect:?} alone changes the log of {} from {before:?} to {after:?}",
+                names::server(at)
+            );
             return Err(hosts.context.violate(0, REPAIR, message));
         }
         Ok(_) | Err(_) => return Ok(false),

@@ -1,13 +1,13 @@
 //! A state machine with planted bugs, and clients that do not notice them.
 
-use std::{cell::Cell, time::Duration};
+use std::cell::Cell;
 
-use quorate::Replicated;
+use quorate::{Replicated, client::CallError};
 use quorate_simulator::{
     Random, Report,
     plan::Plan,
     run,
-    typed::{Done, Step, TypedWorkload, typed},
+    typed::{SimulatedClient, TypedWorkload, typed},
 };
 use serde::{Deserialize, Serialize};
 
@@ -46,13 +46,13 @@ thread_local! {
 struct Planted {
     bug: Bug,
     begun: usize,
-    has_reply: bool,
+    has_reply: Cell<bool>,
 }
 
 impl Planted {
     fn new(bug: Bug) -> Self {
         BEGUN.set(BEGUN.get() + 1);
-        Self { bug, begun: BEGUN.get(), has_reply: false }
+        Self { bug, begun: BEGUN.get(), has_reply: Cell::new(false) }
     }
 }
 
@@ -81,15 +81,15 @@ impl TypedWorkload for Planted {
 
     fn state(&self) -> Sum {
         let most = if self.bug == Bug::Panic { 300 } else { u64::MAX };
-        Sum { sum: 0, is_late: self.bug == Bug::AnotherAfterRestart && self.has_reply, most }
+        Sum { sum: 0, is_late: self.bug == Bug::AnotherAfterRestart && self.has_reply.get(), most }
     }
 
-    fn next(&mut self, _client: usize, _now: Duration, random: &mut Random) -> Step<u64> {
+    fn run_client(&self, client: &SimulatedClient<Sum>, random: &mut Random) -> Result<(), CallError> {
         let pauses = self.bug == Bug::Memory && self.begun.is_multiple_of(2);
-        if pauses && random.per_mille(500) { Step::Pause } else { Step::Call(1 + random.below(100)) }
-    }
-
-    fn on_done(&mut self, done: Done<Sum>) {
-        self.has_reply |= done.result.is_ok();
+        if !pauses || random.per_mille(500) {
+            client.call(1 + random.below(100))?;
+            self.has_reply.set(true);
+        }
+        Ok(())
     }
 }

@@ -1,12 +1,14 @@
 //! Chromium without a window, driven over two pipes: the protocol of its developer tools.
 
 use std::{
-    env,
+    env, fs,
     io::{BufRead as _, BufReader, Write as _},
     os::unix::process::CommandExt as _,
+    path::Path,
     process::{Child, ChildStdin, ChildStdout, Command, Stdio},
 };
 
+use base64::{Engine as _, prelude::BASE64_STANDARD};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -102,6 +104,15 @@ impl Browser {
         let mut result = self.call("Runtime.evaluate", parameters);
         assert!(result["exceptionDetails"].is_null(), "{result}");
         result["result"]["value"].take()
+    }
+
+    /// Stores a picture of the page in the folder `QUORATE_SCREENSHOTS`, if that is set.
+    pub(super) fn keep_screenshot(&mut self, name: &str) {
+        let Some(folder) = env::var_os("QUORATE_SCREENSHOTS") else { return };
+        let picture = self.call("Page.captureScreenshot", json!({ "captureBeyondViewport": true }));
+        let picture = BASE64_STANDARD.decode(picture["data"].as_str().unwrap()).unwrap();
+        fs::create_dir_all(&folder).unwrap();
+        fs::write(Path::new(&folder).join(name).with_extension("png"), picture).unwrap();
     }
 }
 

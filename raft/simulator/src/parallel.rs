@@ -1,0 +1,115 @@
+//! Runs several simulations at the same time, each on a thread of its own.
+
+use std::{
+    collections::VecDeque,
+    io::{self, IsTerminal as _, Write as _},
+    num::NonZero,
+    panic::resume_unwind,
+    sync::atomic::{AtomicBool, Ordering},
+    thread::{self, ScopedJoinHandle},
+};
+
+use parking_lot::{Condvar, Mutex};
+
+use crate::{
+    plan::Plan,
+    simulation::{Report, number_from_environment, run},
+    summary::CheckSummary,
+    typed::Typed,
+    violation::Violation,
+};
+
+/// The environment variable that limits the number of simulations that a process runs at the same time.
+const JOBS: &str = "QUORATE_JOBS";
+
+/// The number of simulations that run in this process, for all of its tests together.
+static RUNNING: Mutex<u64> = Mutex::new(0);
+static HAS_ENDED: Condvar = Condvar::new();
+
+/// The right to keep one core busy.
+pub(crate) struct Job(());
+
+impl Job {
+    /// Waits until fewer simulations run than the limit allows.
+    #[track_caller]
+    pub(crate) fn wait() -> Self {
+        let cores = thread::available_parallelism().map_or(1, NonZero::get) as u64;
+        let limit = number_from_environment(JOBS).unwrap_or(cores).max(1);
+        let mut running = RUNNING.lock();
+        HAS_ENDED.wait_while(&mut running, |running| *running >= limit);
+        *running += 1;
+        Self(())
+    }
+}
+
+impl Drop for Job {
+    fn drop(&mut self) {
+        *RUNNING.lock() -= 1;
+        HAS_ENDED.notify_one();
+    }
+}
+
+/// Executes plans until one causes a violation. Returns the first such plan in their order, even if a later
+/// one has failed sooner. Each workload is created on the thread that runs it.
+#[track_caller]
+pub(crate) fn run_all(
+    plans: impl Iterator<Item = Plan>,
+    workload: &(impl Fn() -> Typed + Sync),
+) -> Result<CheckSummary, Box<(Plan, Violation)>> {
+    let has_failed = &AtomicBool::new(false);
+    let progress = Progress::new();
+    let mut checked = CheckSummary::default();
+    let mut collect = |thread: ScopedJoinHandle<'_, (Plan, Report)>| {
+        let (plan, report) = thread.join().unwrap_or_else(|panic| resume_unwind(panic));
+        if let Some(violation) = report.violation {
+            return Err(Box::new((plan, violation)));
+        }
+        checked.add(&report);
+        progress.show(&checked.to_string());
+        Ok(())
+    };
+    thread::scope(|scope| {
+        let mut threads = VecDeque::new();
+        for plan in plans {
+            let job = Job::wait();
+            if has_failed.load(Ordering::Relaxed) {
+                break;
+            }
+            threads.push_back(scope.spawn(move || {
+                let report = run(plan.clone(), workload(), false);
+                has_failed.fetch_or(report.violation.is_some(), Ordering::Relaxed);
+                drop(job);
+                (plan, report)
+            }));
+            let finished = threads.iter().take_while(|thread| thread.is_finished()).count();
+            threads.drain(..finished).try_for_each(&mut collect)?;
+        }
+        threads.into_iter().try_for_each(&mut collect)
+    })?;
+    Ok(checked)
+}
+
+/// A line on the terminal, if there is one. Dropping this removes the line.
+pub(crate) struct Progress {
+    is_shown: bool,
+}
+
+impl Progress {
+    pub(crate) fn new() -> Self {
+        Self { is_shown: io::stderr().is_terminal() }
+    }
+
+    pub(crate) fn show(&self, text: &str) {
+        if self.is_shown {
+            // The cursor returns to where it was, so that the test runner writes over the line. The runner
+            // would hide the output of `eprint!`.
+            let _shown = io::stderr().write_all(format!("\x1b7{text}\x1b[K\x1b8").as_bytes());
+        }
+    }
+}
+
+impl Drop for Progress {
+    fn drop(&mut self) {
+        self.show("");
+    }
+}

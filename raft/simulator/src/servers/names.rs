@@ -1,0 +1,65 @@
+//! The names of servers and groups in traces and violations. They are those that real servers use.
+//!
+//! They are kept apart from [`Shared`](super::shared::Shared), because texts are also made while that is
+//! locked.
+
+use std::{cell::RefCell, collections::BTreeMap, net::IpAddr};
+
+use quorate::{
+    GroupId, NodeId,
+    internals::env::group::{MAIN_NAME, METADATA_NAME},
+};
+
+use super::hosts::ip;
+use crate::{os::Process, plan::Plan};
+
+thread_local! {
+    /// The id of the server on each machine that has one.
+    static SERVERS: RefCell<BTreeMap<IpAddr, NodeId>> = const { RefCell::new(BTreeMap::new()) };
+    static GROUPS: RefCell<BTreeMap<GroupId, String>> = const { RefCell::new(BTreeMap::new()) };
+}
+
+/// Begins with the initial members of a plan, and with the groups that always exist.
+pub(super) fn reset(plan: &Plan) {
+    SERVERS.set((1..=plan.voters).zip(1..).map(|(id, number)| (ip(0, number), NodeId(id))).collect());
+    GROUPS.take();
+    if plan.bare_nodes {
+        set_group(GroupId::DEFAULT, MAIN_NAME);
+    } else {
+        set_group(GroupId::METADATA, METADATA_NAME);
+        set_group(GroupId::MAIN, MAIN_NAME);
+    }
+}
+
+/// Records the id of the server on the machine with the index `host`, or that it has none yet.
+pub(crate) fn set_server(host: usize, id: Option<NodeId>) {
+    SERVERS.with_borrow_mut(|servers| match id {
+        Some(id) => servers.insert(ip(0, host + 1), id),
+        None => servers.remove(&ip(0, host + 1)),
+    });
+}
+
+pub(super) fn set_group(id: GroupId, name: &str) {
+    GROUPS.with_borrow_mut(|groups| groups.insert(id, name.to_owned()));
+}
+
+/// Returns the name of the server on the machine with the index `host`: its id, or its address until it has
+/// one.
+pub(super) fn server(host: usize) -> String {
+    server_at(ip(0, host + 1))
+}
+
+/// Returns the name of the server to which the running thread belongs.
+pub(super) fn current_server() -> String {
+    server_at(Process::current().machine().host())
+}
+
+fn server_at(address: IpAddr) -> String {
+    SERVERS
+        .with_borrow(|servers| servers.get(&address).map_or_else(|| address.to_string(), NodeId::to_string))
+}
+
+/// Returns the name of a group, or its number if no server has shown the name yet.
+pub(crate) fn group(id: GroupId) -> String {
+    GROUPS.with_borrow(|groups| groups.get(&id).cloned().unwrap_or_else(|| format!("#{}", id.0)))
+}

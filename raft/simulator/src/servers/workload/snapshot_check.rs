@@ -1,0 +1,139 @@
+//! Repeats each step of a user's state on a copy that was encoded and decoded, as by a snapshot.
+//!
+//! Running servers never notice what a snapshot lacks, and a plan needs luck to restore one at the right
+//! moment. The copy also has its hash maps in another order, so it shows whatever depends on that.
+
+use std::{
+    panic::{AssertUnwindSafe, catch_unwind},
+    time::Duration,
+};
+
+use bytes::Bytes;
+
+use super::comparison::first_difference;
+use crate::{
+    panics,
+    servers::names,
+    typed::{AnyState, AnyTypedWorkload},
+    violation::{BrokenGuarantee, Violation},
+};
+
+const COMPLETE_SNAPSHOTS: &str = "completeness of snapshots";
+
+/// How often a step is repeated to find out whether it is deterministic. A small hash map has few orders.
+const REPETITIONS: usize = 20;
+
+/// A call of a user's state.
+#[derive(Clone, Copy)]
+pub(super) enum Input<'a> {
+    Command(&'a Bytes),
+    Query(&'a Bytes),
+    Time(Duration),
+    Version(u32),
+    Epoch(u64),
+}
+
+impl Input<'_> {
+    /// Calls the state, and returns its reply if there is one.
+    pub(super) fn give_to(self, state: &mut dyn AnyState) -> Option<Bytes> {
+        match self {
+            Self::Command(command) => return Some(state.apply(command)),
+            Self::Query(command) => return state.query(command),
+            Self::Time(passed) => state.advance_time(passed),
+            Self::Version(version) => state.begin_version(version),
+            Self::Epoch(epoch) => state.begin_epoch(epoch),
+        }
+        None
+    }
+
+    pub(super) fn describe(self, workload: &dyn AnyTypedWorkload) -> String {
+        match self {
+            Self::Command(command) => format!("the command {}", workload.command_text(command)),
+            Self::Query(command) => format!("the query {}", workload.command_text(command)),
+            Self::Time(passed) => format!("`advance_time({passed:?})`"),
+            Self::Version(version) => format!("`begin_version({version})`"),
+            Self::Epoch(epoch) => format!("`begin_epoch({epoch})`"),
+        }
+    }
+}
+
+/// A step that a replica has taken.
+pub(super) struct TakenStep<'a> {
+    pub(super) workload: &'a dyn AnyTypedWorkload,
+    pub(super) before: &'a dyn AnyState,
+    pub(super) input: Input<'a>,
+    pub(super) after: &'a dyn AnyState,
+    pub(super) reply: Option<&'a Bytes>,
+}
+
+/// What a replica and a copy of it disagree about.
+#[derive(PartialEq, Eq)]
+struct Difference {
+    subject: String,
+    in_replica: String,
+    in_copy: String,
+}
+
+impl TakenStep<'_> {
+    /// Checks that the step has the same result in a state that was restored from a snapshot.
+    pub(super) fn check(&self) -> Result<(), BrokenGuarantee> {
+        let Some(difference) = self.repeat(|| self.before.restored()) else { return Ok(()) };
+        let is_deterministic = (0..REPETITIONS).all(|_| {
+            self.repeat(|| self.before.boxed_clone()).is_none()
+                && self.repeat(|| self.before.restored()).as_ref() == Some(&difference)
+        });
+        let Difference { subject, in_replica, in_copy } = difference;
+        let server = names::current_server();
+        if is_deterministic {
+            let message = format!(
+                "{subject} is {in_replica} on {server}, but {in_copy} after a restore from a snapshot: something \
+                 is missing from snapshots, such as a field with `#[serde(skip)]`"
+            );
+            return Err(BrokenGuarantee::new(COMPLETE_SNAPSHOTS, message));
+        }
+        let message = format!(
+            "{subject} is {in_replica} on {server}, but {in_copy} in an equal state: it must depend only on the \
+             state and the command, and not on the order of a `HashMap`, a clock or random numbers"
+        );
+        Err(BrokenGuarantee::new(Violation::DETERMINISM, message))
+    }
+
+    /// Takes the step in a copy of the state, and returns how the result differs.
+    fn repeat(&self, copy: impl FnOnce() -> Box<dyn AnyState>) -> Option<Difference> {
+        let compared = catch_unwind(AssertUnwindSafe(|| {
+            let mut copy = copy();
+            let reply = self.input.give_to(&mut *copy);
+            self.compare(&*copy, reply.as_ref())
+        }));
+        compared.unwrap_or_else(|_| {
+            Some(Difference {
+                subject: self.input.describe(self.workload),
+                in_replica: "handled".to_owned(),
+                in_copy: format!("panics ({})", panics::take().unwrap_or_default()),
+            })
+        })
+    }
+
+    fn compare(&self, copy: &dyn AnyState, reply: Option<&Bytes>) -> Option<Difference> {
+        let workload = self.workload;
+        let step = || self.input.describe(workload);
+        let digest = |reply: Option<&Bytes>| reply.map(|reply| workload.reply_digest(reply));
+        let (subject, in_replica, in_copy) = if self.reply != reply && digest(self.reply) != digest(reply) {
+            let text =
+                |reply: Option<&Bytes>| reply.map_or("missing".to_owned(), |it| workload.reply_text(it));
+            (format!("the reply to {}", step()), text(self.reply), text(reply))
+        } else if self.after.digest() != copy.digest() {
+            match first_difference(&self.after.encode(), &copy.encode()) {
+                Some((path, one, other)) => (format!("after {}, `{path}`", step()), one, other),
+                None => (format!("after {}, the digest", step()), "one".to_owned(), "another".to_owned()),
+            }
+        } else if self.after.next_deadline() != copy.next_deadline() {
+            let [one, other] = [self.after, copy].map(|state| format!("{:?}", state.next_deadline()));
+            (format!("after {}, `next_deadline`", step()), one, other)
+        } else {
+            let error = workload.check(copy.as_any()).err()?;
+            ("the workload's invariant".to_owned(), "kept".to_owned(), format!("violated ({error})"))
+        };
+        Some(Difference { subject, in_replica, in_copy })
+    }
+}

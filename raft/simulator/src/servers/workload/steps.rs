@@ -1,0 +1,68 @@
+//! Remembers the latest steps of a user's state, so that the story can end with the one that has failed.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::comparison::{differences, state_text};
+use crate::{trace::StateStep, violation::Violation};
+
+/// The maximum number of changes that are listed for a step.
+const CHANGES_MAX: usize = 8;
+
+/// The latest steps. They are only recorded together with a trace.
+#[derive(Default)]
+pub(in crate::servers) struct Steps {
+    latest: Option<Step>,
+    /// The latest command that a replica has applied before all others.
+    latest_command: Option<Step>,
+}
+
+/// One call of the state in one replica.
+pub(super) struct Step {
+    pub(super) at: Duration,
+    pub(super) server: String,
+    pub(super) input: String,
+    pub(super) is_new_command: bool,
+    /// The encoded state, unless it is on disk.
+    pub(super) before: Option<Bytes>,
+    /// The text of the reply, and the state, once the call has returned.
+    pub(super) end: Option<(Option<String>, Option<Bytes>)>,
+}
+
+impl Steps {
+    pub(super) fn begin(&mut self, step: Step) {
+        if let Some(earlier) = self.latest.replace(step).filter(|step| step.is_new_command) {
+            self.latest_command = Some(earlier);
+        }
+    }
+
+    pub(super) fn end(&mut self, reply: Option<String>, after: Option<Bytes>) {
+        if let Some(step) = &mut self.latest {
+            step.end = Some((reply, after));
+        }
+    }
+
+    /// Returns the step that has caused a violation. If something else has, returns the last command.
+    pub(in crate::servers) fn explain(self, violation: &Violation) -> Option<StateStep> {
+        // Each turn of a thread has its own time.
+        let has_failed =
+            self.latest.as_ref().is_some_and(|step| step.end.is_none() || step.at == violation.at);
+        let step = self.latest.filter(|step| has_failed || step.is_new_command).or(self.latest_command)?;
+        let (reply, after) = step.end.unwrap_or_default();
+        let changes = match (&step.before, &after) {
+            (Some(before), Some(after)) => differences(before, after),
+            _ => Vec::new(),
+        };
+        let describe = |(path, before, after)| format!("`{path}` was {before}, and is {after}");
+        Some(StateStep {
+            has_failed,
+            server: step.server,
+            input: step.input,
+            reply,
+            before: step.before.as_deref().and_then(state_text),
+            after: after.as_deref().and_then(state_text),
+            changes: changes.into_iter().take(CHANGES_MAX).map(describe).collect(),
+        })
+    }
+}

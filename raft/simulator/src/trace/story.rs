@@ -1,0 +1,132 @@
+//! What has happened in a simulation, in the terms of the user's program.
+
+use std::{fmt, time::Duration};
+
+use serde::Serialize;
+
+/// The text of a story has only this many of the latest events, and this many characters of a state.
+const EVENTS_MAX: usize = 20;
+const STATE_MAX: usize = 400;
+
+/// The requests of a workload's clients, their replies and the faults, and the step of the state at which a
+/// violation was seen. Its text is shortened, and [the page](super::html()) has all of it.
+#[derive(Debug, Default, Serialize)]
+pub struct Story {
+    events: Vec<Event>,
+    step: Option<StateStep>,
+    has_ended: bool,
+}
+
+#[derive(Debug, Serialize)]
+struct Event {
+    /// The time in seconds.
+    at: f64,
+    text: String,
+    is_request: bool,
+    /// When the client got its reply, and the text of that.
+    reply: Option<(f64, String)>,
+}
+
+/// One call of the user's state in one replica.
+#[derive(Debug, Serialize)]
+pub(crate) struct StateStep {
+    /// Whether it has caused the violation. Otherwise it is the last command before that.
+    pub(crate) has_failed: bool,
+    pub(crate) server: String,
+    pub(crate) input: String,
+    pub(crate) reply: Option<String>,
+    /// The state before and after it, unless that is on disk.
+    pub(crate) before: Option<String>,
+    pub(crate) after: Option<String>,
+    pub(crate) changes: Vec<String>,
+}
+
+impl Story {
+    /// Adds a fault, or what follows from one. Returns its number.
+    pub(crate) fn add_fault(&mut self, at: Duration, text: String) -> usize {
+        self.events.push(Event { at: at.as_secs_f64(), text, is_request: false, reply: None });
+        self.events.len() - 1
+    }
+
+    /// Adds to the text of an event.
+    pub(crate) fn amend(&mut self, event: usize, text: &str) {
+        self.events[event].text.push_str(text);
+    }
+
+    /// Adds a request, and returns its number.
+    pub(crate) fn add_request(&mut self, at: Duration, text: String) -> usize {
+        self.events.push(Event { at: at.as_secs_f64(), text, is_request: true, reply: None });
+        self.events.len() - 1
+    }
+
+    pub(crate) fn add_reply(&mut self, request: usize, at: Duration, text: String) {
+        self.events[request].reply = Some((at.as_secs_f64(), text));
+    }
+
+    /// Ends the story at the time of a violation. The simulation has gone on for a moment.
+    pub(crate) fn end(&mut self, at: Duration, step: Option<StateStep>) {
+        let end = at.as_secs_f64();
+        self.events.retain(|event| event.at <= end);
+        for event in &mut self.events {
+            event.reply = event.reply.take().filter(|(at, _)| *at <= end);
+        }
+        self.step = step;
+        self.has_ended = true;
+    }
+
+    /// Returns whether the story ends with a violation.
+    pub(crate) const fn has_ended(&self) -> bool {
+        self.has_ended
+    }
+}
+
+impl fmt::Display for Story {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (earlier, latest) = self.events.split_at(self.events.len().saturating_sub(EVENTS_MAX));
+        // A fault matters long after it has happened.
+        let faults: Vec<_> = earlier.iter().filter(|event| !event.is_request).collect();
+        let faults = &faults[faults.len().saturating_sub(EVENTS_MAX)..];
+        for fault in faults {
+            writeln!(f, "{fault}")?;
+        }
+        if earlier.len() > faults.len() {
+            writeln!(f, "{:>11}  ({} earlier lines are left out)", "…", earlier.len() - faults.len())?;
+        }
+        for event in latest {
+            writeln!(f, "{event}")?;
+        }
+        match &self.step {
+            Some(step) => write!(f, "\n{step}"),
+            None => Ok(()),
+        }
+    }
+}
+
+impl fmt::Display for Event {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:>9.3} s  {}", self.at, self.text)?;
+        match &self.reply {
+            Some((at, reply)) => write!(f, " → {reply} (at {at:.3} s)"),
+            None if self.is_request => f.write_str(" → no reply yet"),
+            None => Ok(()),
+        }
+    }
+}
+
+impl fmt::Display for StateStep {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let which = if self.has_failed { "the failing step" } else { "the last step" };
+        write!(f, "  {which}, on {}: {}", self.server, self.input)?;
+        match &self.reply {
+            Some(reply) => writeln!(f, " → {reply}")?,
+            None => writeln!(f)?,
+        }
+        for (name, state) in [("before:", &self.before), ("after: ", &self.after)] {
+            if let Some(state) = state {
+                let shown: String = state.chars().take(STATE_MAX).collect();
+                writeln!(f, "    {name} {shown}{}", if shown.len() < state.len() { "…" } else { "" })?;
+            }
+        }
+        self.changes.iter().try_for_each(|change| writeln!(f, "    {change}"))
+    }
+}

@@ -1,0 +1,91 @@
+//! The blocking code of clients.
+
+use quorate::GroupApi;
+
+use super::*;
+
+/// Runs a function as the task of each client.
+struct Tasks<F>(F);
+
+impl<F: Fn(&SimulatedClient<Counter>) -> Result<(), CallError> + 'static> TypedWorkload for Tasks<F> {
+    type State = Counter;
+
+    fn state(&self) -> Counter {
+        Counter::default()
+    }
+
+    fn run_client(&self, client: &SimulatedClient<Counter>, _random: &mut Random) -> Result<(), CallError> {
+        self.0(client)
+    }
+}
+
+fn calm(simulation: Simulation) -> Simulation {
+    short(simulation, 1).faults(Faults::none())
+}
+
+fn violation(task: impl Fn(&SimulatedClient<Counter>) -> Result<(), CallError> + 'static) -> Option<String> {
+    let report = run(calm(Simulation::new(1)).to_plan(), typed(Tasks(task)), false);
+    report.violation.map(|violation| violation.to_string())
+}
+
+/// Has a race: another client may add something between the two requests.
+fn make_even(counter: &impl GroupApi<Counter>) -> Result<(), CallError> {
+    let sum = counter.query(Command::Show)?;
+    let sum = counter.call(Command::Add(1 + (sum + 1) % 2))?;
+    assert!(sum % 2 == 0, "{sum} is odd");
+    Ok(())
+}
+
+#[test]
+fn a_race_between_two_requests_is_found_and_told() {
+    let task = |client: &SimulatedClient<Counter>| match client.number() {
+        0 => make_even(client),
+        _ => client.call(Command::Add(1)).map(drop),
+    };
+    let failure = calm(Simulation::new(1)).try_run(|| typed(Tasks(task))).expect_err("there is a race");
+    let text = failure.to_string();
+    assert!(failure.violation.message.starts_with("client 0 has panicked: "), "{text}");
+    for words in [
+        r#"client 0 queries "Show" → "#,
+        r#"client 1 calls {"Add":1} → "#,
+        "the last step, on n1",
+        "`state.sum` was",
+    ] {
+        assert!(text.contains(words), "{words} is missing: {text}");
+    }
+}
+
+#[test]
+fn an_endless_task_is_no_violation() {
+    let calls = |client: &SimulatedClient<Counter>| loop {
+        let _result = client.call(Command::Add(1));
+    };
+    assert_eq!(violation(calls), None);
+    let sleeps = |client: &SimulatedClient<Counter>| loop {
+        client.sleep(Duration::MAX);
+    };
+    assert_eq!(violation(sleeps), None);
+}
+
+#[test]
+fn a_task_in_progress_may_end_after_the_faults() {
+    let ended = Rc::new(Cell::new(0));
+    let counted = Rc::clone(&ended);
+    let task = move |client: &SimulatedClient<Counter>| {
+        let began = client.now();
+        client.sleep(Duration::from_secs(5));
+        assert!(client.now() >= began + Duration::from_secs(5));
+        while client.call(Command::Add(1)).is_err() {}
+        counted.update(|count| count + 1);
+        Ok(())
+    };
+    assert_eq!((violation(task), ended.get()), (None, 2));
+}
+
+#[test]
+fn a_wrong_group_and_a_query_that_writes_are_explained() {
+    let found = violation(|client| client.group::<Counter>(1).call(Command::Show).map(drop)).unwrap();
+    assert!(found.contains("there is no group 1") && found.contains("tests/clients.rs"), "{found}");
+    let found = violation(|client| client.query(Command::Add(1)).map(drop)).unwrap();
+    assert!(found.contains("use `call`"), "{found}");
+}
