@@ -70,6 +70,14 @@ fn describe_reply(group: usize, view: &View) -> String {
     reply.map(|(workload, reply)| workload.reply_text(reply)).unwrap_or_default()
 }
 
+/// Returns the name of an error. Its message would not fit into a line of the story.
+fn describe_error(error: &CallError) -> String {
+    let text = format!("{error:?}");
+    let name = text.split(':').next().unwrap_or_default();
+    let effect = if error.may_have_taken_effect() { ", but it may take effect" } else { "" };
+    format!("the error `{name}`{effect}")
+}
+
 /// Runs one task of a group's workload after another. `number` is that of the client in this group.
 pub(super) fn run_tasks(client: Client, group: usize, number: usize) {
     let Some(workload) = workload::get(group) else { return };
@@ -177,8 +185,7 @@ impl Client {
         if let Some(request) = told {
             let text = match &result {
                 Ok(view) => describe_reply(group, view),
-                Err(error) if error.may_have_taken_effect() => "an error, but it may take effect".to_owned(),
-                Err(_) => "an error".to_owned(),
+                Err(error) => describe_error(error),
             };
             context.tell(|story, now| story.add_reply(request, now, text));
         }
