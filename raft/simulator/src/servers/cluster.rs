@@ -70,6 +70,7 @@ impl ServerCluster {
         if workload::exists() {
             // Faults that only delay the bootstrap would show nothing about the user's state.
             self.expect(Self::why_unsettled)?;
+            self.context.lock().may_begin_tasks = true;
         }
         let mut previous = Duration::ZERO;
         for (number, planned) in plan.actions.iter().enumerate() {

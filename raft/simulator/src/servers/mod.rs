@@ -114,13 +114,13 @@ pub(crate) fn run(mut plan: Plan, workloads: Vec<Rc<dyn AnyTypedWorkload>>, keep
         Some(describe_failure(&outcome.result.err()?, has_workload).seen(outcome.elapsed, name_of(0), None))
     });
     trace.fold(outcome.digest);
-    trace.finish(names::group);
     if let Some(violation) = &violation {
-        trace.record(outcome.elapsed, None, What::Violation(violation.to_string()));
+        trace.record(violation.at, None, What::Violation(violation.to_string()));
         if let Some(story) = &mut trace.story {
             story.end(violation.at, steps.explain(violation));
         }
     }
+    trace.finish(names::group);
     Report { simulated: outcome.elapsed, counts, requests, trace, violation }
 }
 

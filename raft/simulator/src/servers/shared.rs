@@ -87,9 +87,9 @@ pub(crate) struct Shared {
     /// time.
     pub(super) reached: BTreeSet<(usize, u64, Duration)>,
     pub(super) steps: Steps,
-    /// The clients of a user's workload that are in a task, and whether they must begin no other.
+    /// The clients of a user's workload that are in a task, and whether they may begin another.
     pub(super) running_tasks: BTreeSet<ClientId>,
-    pub(super) are_tasks_ending: bool,
+    pub(super) may_begin_tasks: bool,
     pub(super) probe: Option<Probe>,
     /// For each client that has begun the probe, what it is waiting for, or `None` when it has finished.
     pub(super) probe_results: BTreeMap<ClientId, Option<String>>,

@@ -39,7 +39,7 @@ impl Replicated for Hall {
     }
 }
 
-/// One client buys seats. A second one begins after the leader was killed, and they take the same seat.
+/// Two clients that buy seats. One is so slow that the other takes its seat meanwhile.
 struct Buyers;
 
 impl TypedWorkload for Buyers {
@@ -101,6 +101,11 @@ fn the_page_begins_with_the_story_and_has_the_messages_one_click_away() {
             browser.keep_screenshot(&format!("trace-{view}-{width}"));
             assert_eq!(browser.evaluate("document.body.scrollWidth"), width, "the {view} is too wide");
         }
+        assert_eq!(
+            browser.evaluate("diagram.yOf(view.selected) > diagram.height / 2"),
+            true,
+            "nothing leads to it"
+        );
         assert_eq!(browser.evaluate("layout.columns"), json!(["n1", "n2", "n3"]));
         assert_eq!(
             browser.evaluate("diagram.xOf('n3') < diagram.right"),

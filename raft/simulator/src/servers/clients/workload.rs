@@ -85,9 +85,7 @@ pub(super) fn run_tasks(client: Client, group: usize, number: usize) {
     let mut random = Random::new(context.plan.seed, &format!("tasks of {id:?} at {:?}", context.now()));
     let thread = Rc::new(Thread { context: context.clone(), number, client: RefCell::new(client) });
     let may_begin = |shared: &Shared| {
-        shared.cluster.is_some()
-            && !shared.are_tasks_ending
-            && shared.requests < context.plan.clients.requests
+        shared.cluster.is_some() && shared.may_begin_tasks && shared.requests < context.plan.clients.requests
     };
     loop {
         context.lock().running_tasks.remove(&id);
@@ -100,7 +98,7 @@ pub(super) fn run_tasks(client: Client, group: usize, number: usize) {
 
 /// Lets the tasks in progress end, and no others begin. A task may be endless, so that is no violation.
 pub(in crate::servers) fn finish_tasks(cluster: &mut ServerCluster) -> Step {
-    cluster.context.lock().are_tasks_ending = true;
+    cluster.context.lock().may_begin_tasks = false;
     cluster.run_until(LAST_TASKS_TIME, |ServerCluster { context, .. }| {
         let shared = context.lock();
         shared.running_tasks.is_empty() || !may_go_on(&context.plan, &shared)

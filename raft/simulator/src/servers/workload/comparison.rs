@@ -143,27 +143,39 @@ fn differences_at(path: &str, one: &Value, other: &Value, is_ordered: bool) -> V
             keys.into_iter().flat_map(of_key).collect()
         }
         (Value::Array(one), Value::Array(other)) => {
-            // A set has its elements in any order. So look only at those that have no equal on the other
-            // side.
-            let [ones, others] = [(one, other), (other, one)].map(|(own, rest)| {
-                let mut rest: Vec<_> =
-                    rest.iter().filter(|_| !is_ordered).map(|it| text(it, false)).collect();
-                let mut has_equal = |value| {
-                    let own = text(value, false);
-                    rest.iter().position(|it| *it == own).map(|at| rest.swap_remove(at)).is_some()
+            let pair_up = |ones: Vec<(usize, &Value)>, others: Vec<(usize, &Value)>| -> Vec<Difference> {
+                let of_number = |number: usize| {
+                    let (one, other) = (ones.get(number), others.get(number));
+                    let position = one.or(other).map_or(0, |it| it.0);
+                    part(format!("{path}[{position}]"), one.map(|it| it.1), other.map(|it| it.1))
                 };
-                own.iter().enumerate().filter(|(_, value)| !has_equal(value)).collect::<Vec<_>>()
-            });
-            let of_number = |number: usize| {
-                let (one, other) = (ones.get(number), others.get(number));
-                let position = one.or(other).map_or(0, |it| it.0);
-                part(format!("{path}[{position}]"), one.map(|it| it.1), other.map(|it| it.1))
+                (0..ones.len().max(others.len())).flat_map(of_number).collect()
             };
-            (0..ones.len().max(others.len())).flat_map(of_number).collect()
+            let as_lists = pair_up(one.iter().enumerate().collect(), other.iter().enumerate().collect());
+            if is_ordered {
+                return as_lists;
+            }
+            // It may be a set, or a list from which something was removed. Take the shorter explanation.
+            let as_sets = pair_up(without_equal(one, other), without_equal(other, one));
+            if as_sets.len() < as_lists.len() { as_sets } else { as_lists }
         }
         (Value::Tag(_, one), Value::Tag(_, other)) => differences_at(path, one, other, is_ordered),
         _ => vec![(path.to_owned(), shown(Some(one)), shown(Some(other)))],
     }
+}
+
+/// Returns the elements of `own` that have no equal in `others`, with their positions.
+fn without_equal<'a>(own: &'a [Value], others: &[Value]) -> Vec<(usize, &'a Value)> {
+    let mut others: Vec<_> = others.iter().map(|value| text(value, false)).collect();
+    let mut found = Vec::new();
+    for (position, value) in own.iter().enumerate() {
+        let text = text(value, false);
+        match others.iter().position(|other| *other == text) {
+            Some(equal) => drop(others.swap_remove(equal)),
+            None => found.push((position, value)),
+        }
+    }
+    found
 }
 
 /// Returns how a path continues with a field, or with the key of a map.
@@ -233,6 +245,12 @@ mod tests {
         [("n1", one), ("n2", other)].into_iter().try_for_each(|(server, shop)| {
             states.compare(Key::default(), server.to_owned(), Digest::of(shop).unwrap(), || encode(shop).ok())
         })
+    }
+
+    #[test]
+    fn a_changed_element_among_equal_ones_has_its_own_position() {
+        let [one, other] = [[100, 100, 100], [76, 100, 100]].map(|accounts| encode(&accounts).unwrap());
+        assert_eq!(differences(&one, &other), [("state[0]".into(), "100".into(), "76".into())]);
     }
 
     #[test]

@@ -54,14 +54,19 @@ impl Steps {
             (Some(before), Some(after)) => differences(before, after),
             _ => Vec::new(),
         };
+        let before = step.before.as_deref().and_then(state_text);
+        let mut after = after.as_deref().and_then(state_text);
+        if after.is_some() && after == before {
+            after = Some("the same".to_owned());
+        }
         let describe = |(path, before, after)| format!("`{path}` was {before}, and is {after}");
         Some(StateStep {
             has_failed,
             server: step.server,
             input: step.input,
             reply,
-            before: step.before.as_deref().and_then(state_text),
-            after: after.as_deref().and_then(state_text),
+            before,
+            after,
             changes: changes.into_iter().take(CHANGES_MAX).map(describe).collect(),
         })
     }

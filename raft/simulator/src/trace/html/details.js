@@ -45,6 +45,7 @@ function stateTable(order) {
   const names = ["node", "role", "term", "leader", "committed", "durable", "applied", "snapshot"];
   const table = node("table", node("tr", ...names.map((name) => node("th", name))));
   for (const [id, now] of statesAfter(model, order)) {
+    if (!layout.nodes.has(id)) continue;
     const role = now.isPaused ? `${now.role}, paused` : now.role;
     const leader = now.leader ? `n${now.leader}` : "–";
     const cells = [id, role, now.term, leader, now.committed, now.durable, now.applied, now.snapshot];

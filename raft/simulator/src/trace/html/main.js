@@ -50,6 +50,8 @@ function moveTo(top) {
 /** Whether the list was moved by the diagram, which need not follow it then. */
 let isListMoved = false;
 list.element.addEventListener("scroll", () => {
+  // The browser forgets the position of a list that is hidden.
+  if (!element("story").hidden) return;
   if (isListMoved) isListMoved = false;
   else {
     const row = Math.min(list.top, layout.shown.length - 1);
@@ -322,7 +324,7 @@ function begin() {
   if (story) {
     document.querySelector("nav").hidden = false;
     showStory(false);
-    showsStory(!isLinked);
+    setShowsStory(!isLinked);
   }
 }
 
@@ -331,7 +333,7 @@ function counted(count, thing) {
 }
 
 /** Switches between the story and the diagram. */
-function showsStory(is) {
+function setShowsStory(is) {
   element("story").hidden = !is;
   element("tools").hidden = is;
   document.querySelector("main").hidden = is;
@@ -339,10 +341,10 @@ function showsStory(is) {
   element("to-messages").setAttribute("aria-current", !is);
   if (is) return history.replaceState(null, "", location.pathname);
   diagram.resize();
-  moveTo(view.top);
+  moveTo(view.selected === null ? 0 : layout.places[view.selected] - diagram.span * 0.8);
 }
 
-element("to-story").addEventListener("click", () => showsStory(true));
-element("to-messages").addEventListener("click", () => showsStory(false));
+element("to-story").addEventListener("click", () => setShowsStory(true));
+element("to-messages").addEventListener("click", () => setShowsStory(false));
 
 begin();

@@ -31,7 +31,7 @@ class Overview {
       }
     });
     for (const order of view.matches.slice(0, 2000)) bar(0, width, order, order, colors.paused);
-    for (const record of layout.model.records.slice(-50)) {
+    for (const record of layout.model.records.slice(-2000)) {
       if (record.kind === "violation") {
         pen.fillStyle = colors.bad;
         pen.fillRect(0, Math.min(height - 3, yOf(record.order) - 1), width, 3);

@@ -11,7 +11,7 @@ function showStory(showsAll) {
   const head = node("tr", ...["seconds", "what happens", "reply", "at"].map((name) => node("th", name)));
   const parts = [node("h2", "What the clients did"), node("table", head, ...shown.map(eventRow))];
   if (shown.length < events.length) {
-    const all = node("button", `Show ${events.length - shown.length} earlier requests`);
+    const all = node("button", `Show ${counted(events.length - shown.length, "earlier request")}`);
     all.addEventListener("click", () => showStory(true));
     parts.splice(1, 0, all);
   }
