@@ -76,6 +76,8 @@ struct Processes<S> {
     /// The token of each process that has read the file, and the number that it will write. They outlive a
     /// restore, because the process need not notice that.
     unwritten: RefCell<BTreeMap<usize, (Token, u64)>>,
+    /// The same for the token of each process that believes that it holds the lock.
+    holders: RefCell<BTreeMap<usize, Token>>,
 }
 
 fn lock() -> String {
@@ -83,6 +85,13 @@ fn lock() -> String {
 }
 
 impl<S: Replicated<Command = Command, Reply = Option<Token>>> Processes<S> {
+    fn enter_queue(&self, client: &SimulatedClient<S>) -> Result<Token, CallError> {
+        let before = self.file.borrow().greatest;
+        let token = client.call(Command::Queue { lock: lock(), lease: LEASE })?.expect("it gets a place");
+        assert!(token > before, "the new token {token:?} is not greater than {before:?}");
+        Ok(token)
+    }
+
     /// The holder reads the file, and writes the next number to it. It does not contact the cluster for that.
     /// Returns whether the file has admitted it.
     fn increment(&self, client: &SimulatedClient<S>, token: Token, random: &mut Random) -> bool {
@@ -120,20 +129,28 @@ impl<S: Replicated<Command = Command, Reply = Option<Token>>> TypedWorkload for 
     }
 
     fn run_client(&self, client: &SimulatedClient<S>, random: &mut Random) -> Result<(), CallError> {
-        self.write(client.number());
-        let before = self.file.borrow().greatest;
-        let token = client.call(Command::Queue { lock: lock(), lease: LEASE })?.expect("it gets a place");
-        assert!(token > before, "the new token {token:?} is not greater than {before:?}");
-        // What the process believes can be outdated.
-        let mut has_lock = false;
+        let process = client.number();
+        self.write(process);
+        let held = self.holders.borrow().get(&process).copied();
+        let token = match held {
+            Some(token) => token,
+            None => self.enter_queue(client)?,
+        };
         while !random.per_mille(CRASHES) {
             pause(client, PAUSES, random);
+            // What the process believes can be outdated, and an error does not change it.
+            let has_lock = self.holders.borrow().contains_key(&process);
             let goes_on = match random.below(8) {
-                0 => client.call(Command::Renew { lock: lock(), token })?.is_some(),
-                1 if has_lock => return client.call(Command::Leave { lock: lock(), token }).map(drop),
+                0 => client.call(Command::Renew { lock: lock(), token }) != Ok(None),
+                1 if has_lock => {
+                    self.holders.borrow_mut().remove(&process);
+                    return client.call(Command::Leave { lock: lock(), token }).map(drop);
+                }
                 _ if has_lock => self.increment(client, token, random),
                 _ => {
-                    has_lock = client.query(Command::Holder { lock: lock() })? == Some(token);
+                    if client.query(Command::Holder { lock: lock() }) == Ok(Some(token)) {
+                        self.holders.borrow_mut().insert(process, token);
+                    }
                     true
                 }
             };
@@ -141,6 +158,7 @@ impl<S: Replicated<Command = Command, Reply = Option<Token>>> TypedWorkload for 
                 break;
             }
         }
+        self.holders.borrow_mut().remove(&process);
         Ok(())
     }
 
@@ -152,7 +170,13 @@ impl<S: Replicated<Command = Command, Reply = Option<Token>>> TypedWorkload for 
 
 fn processes<S>(state: S, fencing: Fencing, totals: &Arc<Totals>) -> Processes<S> {
     let file = File { fence: Fence::default(), fencing, greatest: Token::default(), number: 0, writes: 0 };
-    Processes { file: RefCell::new(file), totals: Arc::clone(totals), state, unwritten: RefCell::default() }
+    Processes {
+        file: RefCell::new(file),
+        totals: Arc::clone(totals),
+        state,
+        unwritten: RefCell::default(),
+        holders: RefCell::default(),
+    }
 }
 
 fn short(simulation: Simulation) -> Simulation {

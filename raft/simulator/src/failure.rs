@@ -163,6 +163,10 @@ impl fmt::Display for Failure {
         // A run in which nothing went wrong would only mislead.
         if let Some(story) = self.report.trace.story().filter(|story| story.has_ended()) {
             writeln!(f, "\n{story}")?;
+        } else {
+            for planned in &plan.actions {
+                writeln!(f, "{:>9.3} s  {}", planned.at.as_secs_f64(), planned.action)?;
+            }
         }
         writeln!(
             f,
@@ -178,12 +182,9 @@ impl fmt::Display for Failure {
         let what = match (left, plan.network.lost + plan.clients.lost) {
             (0, 0) => "no fault is needed",
             (0, _) => "only connections have to break",
-            _ => "these faults are needed:",
+            _ => "the faults above are needed",
         };
         writeln!(f, "  servers: {}, clients: {}; {what}", plan.voters, plan.clients.count)?;
-        for planned in &plan.actions {
-            writeln!(f, "    {}", planned.action)?;
-        }
         if let Some(directory) = &self.directory {
             writeln!(f, "  look at it: {}", directory.join("trace.html").display())?;
         }

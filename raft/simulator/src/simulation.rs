@@ -7,7 +7,7 @@ use super::{
     failure::Failure,
     faults::Faults,
     parallel::{Job, Progress, run_all},
-    plan::{Plan, Profile, check_size},
+    plan::{Plan, Profile, check_size, draw_for_workload},
     servers,
     summary::CheckSummary,
     trace::Trace,
@@ -129,10 +129,7 @@ impl Simulation {
         if let Some(plan) = &self.plan {
             return plan.clone();
         }
-        let mut plan = self.profile.draw(self.seed, self.nodes);
-        if self.profile == Profile::Mixed {
-            plan.keep_to_faults();
-        }
+        let mut plan = draw_for_workload(self.profile, self.seed, self.nodes);
         self.faults.restrict(&mut plan);
         if let Some(fault_phase) = self.fault_phase {
             plan.fault_phase = fault_phase;

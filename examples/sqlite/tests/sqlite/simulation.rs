@@ -1,8 +1,14 @@
 //! The database in simulated clusters, which are updated from the first version of the program meanwhile.
 
-use std::{cell::{Cell, RefCell}, collections::BTreeSet, path::Path, time::Duration};
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeSet,
+    path::Path,
+    time::Duration,
+};
 
-use quorate::{client::CallError, 
+use quorate::{
+    client::CallError,
     state::{Commit, DatabaseError, DatabaseSnapshot, Digest, OnDisk, OnDiskStateMachine},
 };
 use quorate_simulator::{
@@ -47,7 +53,11 @@ impl TypedWorkload for Transfers {
         OnDisk::new(Database::open)
     }
 
-    fn run_client(&self, client: &SimulatedClient<OnDisk<Database>>, random: &mut Random) -> Result<(), CallError> {
+    fn run_client(
+        &self,
+        client: &SimulatedClient<OnDisk<Database>>,
+        random: &mut Random,
+    ) -> Result<(), CallError> {
         if !self.has_schema.get() {
             assert_eq!(text(client.call(execute(SCHEMA))?), "");
             self.has_schema.set(true);
@@ -63,7 +73,8 @@ impl TypedWorkload for Transfers {
                 self.sent.set(number);
                 let [from, to, amount] = [3, 4, 90].map(|end| random.below(end) as i64);
                 let parameters = [number, from, to, amount].map(Value::Integer).into();
-                let reply = client.call(Command::Execute(Sql { parameters, ..sql(TRANSFER, random.number()) }))?;
+                let reply =
+                    client.call(Command::Execute(Sql { parameters, ..sql(TRANSFER, random.number()) }))?;
                 let numbers = if reply.is_ok() { &self.acknowledged } else { &self.failed };
                 numbers.borrow_mut().insert(number);
             }
@@ -85,7 +96,9 @@ impl TypedWorkload for Transfers {
                 numbers.split_whitespace().map(|number| number.parse().unwrap()).collect();
             assert!(numbers.is_sorted_by(|a, b| a < b), "a transfer was made twice");
             let numbers = BTreeSet::from_iter(numbers);
-            assert!(self.acknowledged.borrow().is_subset(&numbers) && self.failed.borrow().is_disjoint(&numbers));
+            assert!(
+                self.acknowledged.borrow().is_subset(&numbers) && self.failed.borrow().is_disjoint(&numbers)
+            );
         }
         Ok(())
     }

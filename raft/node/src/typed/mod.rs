@@ -248,7 +248,8 @@ pub trait Replicated: Clone + Serialize + DeserializeOwned + Send + 'static {
     }
 
     /// Answers a command that only reads the state. Return `None` for all commands that change it. By
-    /// default, this returns `None` for every command.
+    /// default, this returns `None` for every command. Equal states must give equal replies, or a client's
+    /// result depends on the server that it asks, and a watch sees changes that have not happened.
     ///
     /// Programs read the state this way with `Group::query` or `Handle::query_command`.
     /// The command is not written to the log, and only the reply is sent to a program in another process.

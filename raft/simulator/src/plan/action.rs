@@ -451,10 +451,17 @@ impl fmt::Display for Target {
 
 impl fmt::Display for Action {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let name = |number| Some(Target::Machine(number).to_string());
         match self {
-            Self::Fault { target, fault, lasts } => f.write_str(&fault.describe(&target.to_string(), *lasts)),
+            Self::Fault { target, fault, lasts } => {
+                f.write_str(&fault.describe(&target.to_string(), name, *lasts))
+            }
             Self::Endure { target, fault } => {
-                write!(f, "{}, until a client is served", fault.describe(&target.to_string(), Duration::ZERO))
+                write!(
+                    f,
+                    "{}, until a client is served",
+                    fault.describe(&target.to_string(), name, Duration::ZERO)
+                )
             }
             Self::CatchUp => f.write_str("a follower catches up over a slow link"),
             Self::Congest(congestion) => write!(f, "the leader's busy link is delayed: {congestion:?}"),

@@ -130,16 +130,28 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// Describes how this happens to a server, and for how long unless that is zero.
-    pub(crate) fn describe(self, server: &str, lasts: Duration) -> String {
+    /// Describes how this happens to a server, and for how long unless that is zero. `name` returns the name of the
+    /// server on the machine with a number, if there is one.
+    pub(crate) fn describe(
+        self,
+        server: &str,
+        name: impl Fn(u64) -> Option<String>,
+        lasts: Duration,
+    ) -> String {
+        let peer = |number| name(number).unwrap_or_else(|| "an unused machine".to_owned());
         let text = match self {
             Self::Isolate(Direction::Both) => format!("{server} is cut off from the other servers"),
             Self::Isolate(Direction::Inbound) => format!("{server} receives nothing from the other servers"),
             Self::Isolate(Direction::Outbound) => format!("{server} does not reach the other servers"),
             Self::Unreachable => format!("{server} is cut off from servers and clients"),
-            Self::Partition(side) => format!("a partition cuts off {server} and the machines {side:#b}"),
-            Self::Cut(peer) => format!("{server} does not reach n{peer}"),
-            Self::Firewall(Some(peer)) => format!("a firewall separates {server} from n{peer}"),
+            Self::Partition(side) => {
+                let others = (0..64).filter(|bit| side >> bit & 1 == 1).filter_map(|bit| name(bit + 1));
+                let others = others.filter(|other| !server.ends_with(other));
+                let side: Vec<_> = [server.to_owned()].into_iter().chain(others).collect();
+                format!("a partition has {} on one side", side.join(" and "))
+            }
+            Self::Cut(other) => format!("{server} does not reach {}", peer(other)),
+            Self::Firewall(Some(other)) => format!("a firewall separates {server} from {}", peer(other)),
             Self::Firewall(None) => format!("a firewall separates {server} from the other servers"),
             Self::SlowLinks => format!("the links of {server} are slow"),
             Self::SlowClientLinks => format!("the links from {server} to clients are slow"),
@@ -168,7 +180,9 @@ impl Fault {
             Self::RestoreDirectory => format!("{server} gets an old copy of its directory, and is down"),
             Self::ClockRate(rate) => format!("the clock of {server} runs at {} %", 100 + rate / 10_000),
             Self::ClockJump => return format!("the clock of {server} jumps forward by {lasts:?}"),
-            Self::OmitInitialMember(other) => format!("the list of members on {server} lacks n{other}"),
+            Self::OmitInitialMember(other) => {
+                format!("the list of members on {server} lacks {}", peer(other))
+            }
             Self::Install { latest: true } => format!("{server} gets the new program, and is down"),
             Self::Install { latest: false } => format!("{server} gets the old program, and is down"),
             Self::Move { .. } => format!("{server} gets another address, and is down"),

@@ -27,7 +27,7 @@ pub use action::{
 };
 pub use conditions::{ClientSettings, DiskSettings, NetworkConditions};
 pub use corruption::Corruption;
-pub(crate) use drawing::settings::for_catching_up;
+pub(crate) use drawing::{draw_for_workload, settings::for_catching_up};
 pub use fault::{Congestion, Direction, Fault, PowerLoss};
 pub use load::{Load, SlowPart};
 pub use pipeline::{HungRead, Pipeline, PipelineRequests, Waiting};
@@ -97,13 +97,6 @@ impl Plan {
         let is_of_clock =
             |action| matches!(action, &Action::Fault { fault: Fault::ClockRate(_) | Fault::ClockJump, .. });
         !self.actions.iter().any(|planned| is_of_clock(&planned.action))
-    }
-
-    /// Leaves out what tests only the library, and takes much of the time: encrypted connections, and the
-    /// actions that measure its progress or damage its files.
-    pub(crate) fn keep_to_faults(&mut self) {
-        self.secrets = false;
-        self.actions.retain(|planned| matches!(planned.action, Action::Fault { .. } | Action::Admin { .. }));
     }
 
     /// Gives the plan exactly `count` named groups, on the machines of all initial members. A workload needs

@@ -160,16 +160,22 @@ fn execute_counted(
     context.note(format!("#{number} {text}"));
     // A fault is told when its server is known.
     let is_fault = matches!(planned.action, Action::Fault { .. });
-    let told = if is_fault { None } else { context.tell(|story, now| story.add_fault(now, text)) };
-    let result = action();
+    let result = if is_fault { action() } else { tell_action(context, text, action) };
     let skipped = if let Err(Abort::Skipped(reason)) = result { Some(reason) } else { None };
     context.lock().counts.count_action(&planned.action, skipped);
     let Some(reason) = skipped else { return result };
     context.note(format!("#{number} is skipped: {reason}"));
-    if let Some(event) = told {
+    Ok(())
+}
+
+/// Executes an action, and tells the story of it.
+fn tell_action(context: &Context, text: String, action: impl FnOnce() -> Step) -> Step {
+    let told = context.tell(|story, now| story.add_fault(now, text));
+    let result = action();
+    if let (Some(event), Err(Abort::Skipped(reason))) = (told, &result) {
         context.tell(|story, _| story.amend(event, &format!(" (skipped, because {reason})")));
     }
-    Ok(())
+    result
 }
 
 /// Skips an action for this reason, unless the condition holds.

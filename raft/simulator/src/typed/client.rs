@@ -82,7 +82,7 @@ impl<S: State> SimulatedClient<S> {
         SimulatedClient::new(Rc::clone(&self.thread), number)
     }
 
-    /// Returns the number of this client. The clients of each workload are counted from 0.
+    /// Returns the number of this client. They are counted from 0, beginning with those of the first group.
     #[must_use]
     pub fn number(&self) -> usize {
         self.thread.number()

@@ -100,7 +100,8 @@ pub trait TypedWorkload: 'static {
     /// Other threads run only while this one is in a method of `client`. So do not use the threads, channels,
     /// sleep or clocks of `std`, and do not hold a lock or a borrow of a `RefCell` across such a method.
     ///
-    /// When the faults are over, the tasks in progress get ten more seconds, and then stop where they are.
+    /// No task begins after the faults have ended, or after 400 commands. Those in progress get ten more seconds
+    /// and 200 more commands, and then stop where they are, like a program that crashes.
     ///
     /// # Errors
     /// An error only ends this task. Requests fail during faults, so it is no violation.
@@ -121,8 +122,8 @@ pub trait TypedWorkload: 'static {
         let _ = taken;
     }
 
-    /// Checks the state of a replica. It is called after each command, and whenever time has passed or a
-    /// version has begun. It gets the state itself, or the view of a state on disk. It is not called for the
+    /// Checks the state of a replica. It is called after each command and each other call of the
+    /// state, also for copies of it. It gets the state itself, or the view of a state on disk. It is not called for the
     /// state of an earlier program.
     ///
     /// # Errors
@@ -132,7 +133,7 @@ pub trait TypedWorkload: 'static {
         Ok(())
     }
 
-    /// Checks the state at the end. All faults are over then, all clients have finished, and all members have
+    /// Checks the state at the end. All faults are over then, the clients have stopped, and all members have
     /// the same state.
     ///
     /// # Errors

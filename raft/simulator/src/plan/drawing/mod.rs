@@ -127,6 +127,25 @@ pub(super) fn expected(profile: Profile) -> Vec<Count> {
 
 /// Returns the plan of a profile for this seed.
 pub(super) fn draw(profile: Profile, seed: u64, initial_members: Option<u64>) -> Plan {
+    draw_with(profile, seed, initial_members, |_| true)
+}
+
+/// Does the same for a user's workload. The default profile then leaves out what tests only the library, and
+/// takes much of the time: encrypted connections, and the actions that measure progress or damage files.
+pub(crate) fn draw_for_workload(profile: Profile, seed: u64, initial_members: Option<u64>) -> Plan {
+    if profile != Profile::Mixed {
+        return draw(profile, seed, initial_members);
+    }
+    let is_kept = |action: &Action| matches!(action, Action::Fault { .. } | Action::Admin { .. });
+    Plan { secrets: false, ..draw_with(profile, seed, initial_members, is_kept) }
+}
+
+fn draw_with(
+    profile: Profile,
+    seed: u64,
+    initial_members: Option<u64>,
+    is_kept: fn(&Action) -> bool,
+) -> Plan {
     if profile == Profile::Heavy {
         return heavy::draw(seed, initial_members.unwrap_or(3));
     }
@@ -184,6 +203,7 @@ pub(super) fn draw(profile: Profile, seed: u64, initial_members: Option<u64>) ->
     if profile == Profile::Mixed {
         actions.extend(draw_congestion(&plan));
     }
+    actions.retain(|planned| is_kept(&planned.action));
     if actions.iter().any(|planned| matches!(planned.action, Action::CatchUp | Action::Congest(_))) {
         plan.on_disk = false;
         plan.nodes = settings::for_catching_up();

@@ -6,16 +6,16 @@ use std::{collections::BTreeSet, time::Duration};
 use super::repairs::check_repairs_last;
 use crate::{
     plan::ClientRoute,
-    servers::names,
     servers::{
         Step, api, clients,
         cluster::ServerCluster,
         hosts::{Host, Hosts},
         ledger::{LATEST, View},
+        names,
         operators::failures::check_skips,
         program::Status,
         scenarios::{divergence::check_digests, health::await_health},
-        shared::{ClientId, ProbeKind},
+        shared::{ClientId, ProbeKind, name_of},
         workload::{self, check_workloads},
     },
 };
@@ -83,7 +83,7 @@ pub(in crate::servers) fn why_group_unsettled(
 ) -> Option<String> {
     let state = &hosts.context.lock().groups[group];
     let Some(overview) = status.group(group) else {
-        return state.is_wanted.then(|| format!("no group {group}"));
+        return state.is_wanted.then(|| format!("no group {}", name_of(group)));
     };
     let is_placed = !hosts.context.plan.groups[group - 1].voters.is_empty();
     let replicas_min = if is_placed { 1 } else { status.voters.len().min(3) };
@@ -139,10 +139,12 @@ pub(in crate::servers) fn why_diverged(hosts: &Hosts, group: usize) -> Option<St
     let is_upgraded = hosts.iter().all(|host| !host.is_wanted || host.options.is_latest);
     let servers: Option<BTreeSet<_>> =
         hosts.statuses().find_map(|status| Some(status.group(group)?.servers.iter().cloned().collect()));
+    let name = name_of(group);
     let mut first: Option<View> = None;
     hosts.wanted().into_iter().find_map(|at| {
         let host: &Host = &hosts[at];
-        let has_replica = host.options.is_learner || servers.as_ref().is_none_or(|servers| servers.contains(&host.address()));
+        let has_replica = host.options.is_learner
+            || servers.as_ref().is_none_or(|servers| servers.contains(&host.address()));
         let output = host.running.as_ref()?.output.lock();
         let sample = output.samples.get(&group).and_then(|samples| samples.front());
         let is_right = match sample.filter(|sample| sample.incarnation == incarnation) {
@@ -158,7 +160,10 @@ pub(in crate::servers) fn why_diverged(hosts: &Hosts, group: usize) -> Option<St
         };
         let view = sample.map(|sample| &sample.contents.view);
         (!is_right).then(|| {
-            format!("{} has {view:?} in group {group} of {servers:?}; clients saw {latest}, and another has {first:?}", names::server(at))
+            format!(
+                "{} has {view:?} in {name} of {servers:?}; clients saw {latest}, and another has {first:?}",
+                names::server(at)
+            )
         })
     })
 }

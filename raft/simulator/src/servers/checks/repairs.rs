@@ -9,11 +9,11 @@ use crate::{
     counts::Count,
     disk::SimulatedFileSystem,
     plan::PowerLoss,
-    servers::names,
     servers::{
         Step,
         cluster::ServerCluster,
         hosts::{Directory, Host, Hosts, RESTART_AFTER},
+        names,
         operators::Operators,
         program::{Exit, Status},
         require,

@@ -17,11 +17,11 @@ use super::workload::describe;
 use crate::{
     counts::Count,
     os,
-    servers::names,
     servers::{
         api::{Handle, RemoteClient, Request},
         history::{MONOTONIC_READS, TimeSample, check_rules},
         ledger::{Command, View},
+        names,
         shared::{ClientId, Context, name_of},
     },
     trace::What,

@@ -22,7 +22,7 @@ use super::{
     ledger::{Command, View},
     network::proxy_address,
     program::Program,
-    shared::{ClientId, Context, Probe, ProbeKind, Shared, group_name},
+    shared::{ClientId, Context, Probe, ProbeKind, Shared, group_name, name_of},
 };
 use crate::{
     os::{self, Machine},
@@ -111,8 +111,8 @@ struct Client {
     context: Context,
     id: ClientId,
     program: ClientProgram,
-    /// For a client of the user's workload: its group, and its number there.
-    place: Option<(usize, usize)>,
+    /// For a client of the user's workload: the group of that workload.
+    own_group: Option<usize>,
     random: Random,
     /// The server in whose process a local client runs.
     server: Option<Arc<Program>>,
@@ -145,7 +145,7 @@ impl Client {
             context: context.clone(),
             id,
             program,
-            place: workload::place(&context.plan, id.number),
+            own_group: workload::group_of(&context.plan, id.number),
             random,
             server,
             connection: None,
@@ -162,8 +162,8 @@ impl Client {
             let (context, latest) = (self.context.clone(), Arc::clone(&self.latest));
             os::spawn("health check", move || check_health(&context, &latest));
         }
-        if let Some((group, number)) = self.place {
-            return workload::run_tasks(self, group, number);
+        if let Some(group) = self.own_group {
+            return workload::run_tasks(self, group);
         }
         let requests_max = self.context.plan.clients.requests;
         loop {
@@ -205,7 +205,7 @@ impl Client {
         let pause = self.context.plan.clients.pause;
         match self.program.behavior {
             ClientBehavior::Idle => self.random.duration(Duration::from_secs(3), Duration::from_secs(40)),
-            _ if self.place.is_some() && self.random.per_mille(800) => {
+            _ if self.own_group.is_some() && self.random.per_mille(800) => {
                 self.random.duration(Duration::ZERO, pause / 10)
             }
             _ if self.server.is_some() => self.random.duration(Duration::ZERO, 3 * pause),
@@ -276,17 +276,17 @@ impl Client {
             ProbeKind::Lease => vec![("a lease".to_owned(), Box::new(Caller::check_lease))],
             ProbeKind::Notification => vec![("a watch".to_owned(), Box::new(Caller::check_notification))],
         };
-        let own = self.place.map(|(group, _)| group);
+        let own = self.own_group;
         for group in probe.groups.iter().filter(|group| own.is_none_or(|own| own == **group)) {
             for (name, check) in &checks {
-                let mut waits_for = format!("{name} in group {group}");
+                let mut waits_for = format!("{name} in {}", name_of(*group));
                 while self.publish(probe, Some(waits_for)) {
                     let error = match self.caller(*group).map(|caller| check(&caller)) {
                         Some(Ok(view)) if !view.is_foreign => break,
                         Some(Err(error)) => error.to_string(),
                         _ => "it has no handle of the group".to_owned(),
                     };
-                    waits_for = format!("{name} in group {group} ({error})");
+                    waits_for = format!("{name} in {} ({error})", name_of(*group));
                     os::sleep(POLL);
                 }
             }
@@ -414,7 +414,7 @@ impl Client {
             servers.truncate(1);
         }
         let addresses: Vec<_> = servers.into_iter().map(|(_, address)| address).collect();
-        let cluster = cluster.filter(|_| self.place.is_some() || self.random.per_mille(500));
+        let cluster = cluster.filter(|_| self.own_group.is_some() || self.random.per_mille(500));
         let client = api::connect(&self.context.plan, &addresses, cluster, self.context.plan.clients.timeout);
         self.connection = Some(Connection {
             client,

@@ -32,10 +32,10 @@ const IMPATIENT: u32 = 150;
 const LAST_TASKS_TIME: Duration = Duration::from_secs(10);
 const LAST_TASKS_COMMANDS: u64 = 200;
 
-/// Returns the group of the client with this number, and its number in that group. The clients of the main
-/// group come first, and then those of each named one. Returns `None` without a workload.
-pub(super) fn place(plan: &Plan, number: usize) -> Option<(usize, usize)> {
-    workload::exists().then(|| (number / plan.clients.count, number % plan.clients.count))
+/// Returns the group whose workload has the client with this number. The clients of the main group come first,
+/// and then those of each named one. Returns `None` without a workload.
+pub(super) fn group_of(plan: &Plan, number: usize) -> Option<usize> {
+    workload::exists().then(|| number / plan.clients.count)
 }
 
 /// Describes a request for the trace, with its reply if there is one.
@@ -78,12 +78,13 @@ fn describe_error(error: &CallError) -> String {
     format!("the error `{name}`{effect}")
 }
 
-/// Runs one task of a group's workload after another. `number` is that of the client in this group.
-pub(super) fn run_tasks(client: Client, group: usize, number: usize) {
+/// Runs one task of a group's workload after another.
+pub(super) fn run_tasks(client: Client, group: usize) {
     let Some(workload) = workload::get(group) else { return };
     let (context, id) = (client.context.clone(), client.id);
     let mut random = Random::new(context.plan.seed, &format!("tasks of {id:?} at {:?}", context.now()));
-    let thread = Rc::new(Thread { context: context.clone(), number, client: RefCell::new(client) });
+    let thread =
+        Rc::new(Thread { context: context.clone(), number: id.number, client: RefCell::new(client) });
     let may_begin = |shared: &Shared| {
         shared.cluster.is_some() && shared.may_begin_tasks && shared.requests < context.plan.clients.requests
     };

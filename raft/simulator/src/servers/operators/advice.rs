@@ -13,12 +13,12 @@ use super::{Operators, begin_operation};
 use crate::{
     counts::Count,
     plan::{AdminOp, Via},
-    servers::names,
     servers::{
         api::Bootstrap,
         checks::repairs::Repairs,
         cluster::ServerCluster,
         hosts::{Directory, Host, Hosts},
+        names,
         program::Exit,
     },
 };

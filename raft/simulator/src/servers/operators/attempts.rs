@@ -9,10 +9,10 @@ use super::{Attempt, Goal, Job, Operators, effects::EFFECT};
 use crate::{
     counts::Count,
     plan::{PowerLoss, Via},
-    servers::names,
     servers::{
         api::{self, AdminRequest},
         hosts::{Directory, Hosts, RESTART_AFTER},
+        names,
         shared::name_of,
     },
 };

@@ -23,12 +23,12 @@ use crate::{
     os::{self, Process},
     plan::{Bug, PowerLoss, Target},
     random::Random,
-    servers::names,
     servers::{
         Step, TICK,
         clients::{Clients, OneShot},
         hosts::Hosts,
         ledger::Command,
+        names,
         program::STATUS_INTERVAL,
         shared::{Context, name_of},
     },

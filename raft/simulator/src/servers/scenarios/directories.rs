@@ -15,7 +15,6 @@ use super::damage::places::Defect;
 use crate::{
     disk::SimulatedFileSystem,
     random::Random,
-    servers::names,
     servers::{
         Abort, Step,
         api::{Bootstrap, DIRECTORY},
@@ -25,7 +24,7 @@ use crate::{
         },
         cluster::ServerCluster,
         hosts::{Directory, Hosts},
-        require,
+        names, require,
         shared::ProbeKind,
     },
 };

@@ -24,7 +24,6 @@ use crate::{
     disk::SimulatedFileSystem,
     os,
     plan::{AdminOp, PowerLoss, Target, Via},
-    servers::names,
     servers::{
         Abort, Step,
         api::{self, Bootstrap, DIRECTORY},
@@ -33,7 +32,7 @@ use crate::{
         history::History,
         hosts::{Directory, Host, Hosts, RESTART_AFTER},
         ledger::Command,
-        require,
+        names, require,
         shared::{Context, ProbeKind},
         workload,
     },

@@ -17,7 +17,6 @@ use super::slowness::store;
 use crate::{
     os,
     plan::{Congestion, Direction, Fault, NetworkConditions, PowerLoss, Target, for_catching_up},
-    servers::names,
     servers::{
         Step,
         api::{Request, session_limits},
@@ -26,7 +25,7 @@ use crate::{
         injector::UNTIL_ENDED,
         ledger::Command,
         load::Blob,
-        require, workload,
+        names, require, workload,
     },
 };
 

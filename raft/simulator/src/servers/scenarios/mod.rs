@@ -58,7 +58,7 @@ use super::{
     hosts::{Host, Hosts},
     names,
     operators::begin_operation,
-    require,
+    require, tell_action,
 };
 use crate::{
     counts::Count,
@@ -132,9 +132,15 @@ pub(super) fn execute(cluster: &mut ServerCluster, group: usize, action: &Action
 fn inject(cluster: &mut ServerCluster, group: usize, target: Target, fault: Fault, lasts: Duration) -> Step {
     let at = cluster.hosts.resolve(group, target)?;
     let role = if cluster.hosts.leader_of(group) == Some(at) { "the leader " } else { "" };
-    cluster.context.tell(|story, now| {
-        story.add_fault(now, fault.describe(&format!("{role}{}", names::server(at)), lasts))
-    });
+    let name = |number: u64| {
+        let at = usize::try_from(number).ok()?.checked_sub(1)?;
+        cluster.hosts.get(at).filter(|host| host.is_wanted).map(|_| names::server(at))
+    };
+    let text = fault.describe(&format!("{role}{}", names::server(at)), name, lasts);
+    tell_action(&cluster.context.clone(), text, || inject_at(cluster, at, fault, lasts))
+}
+
+fn inject_at(cluster: &mut ServerCluster, at: usize, fault: Fault, lasts: Duration) -> Step {
     match fault {
         Fault::Crash(power) => cluster.hosts.crash(at, power, lasts),
         Fault::CrashAll => {

@@ -6,12 +6,12 @@ use quorate::GroupId;
 
 use crate::{
     plan::{AdminOp, Fault, PowerLoss, Target, Via},
-    servers::names,
     servers::{
         Abort, Step,
         api::Bootstrap,
         cluster::ServerCluster,
         hosts::Hosts,
+        names,
         operators::{Goal, begin_operation},
         require,
         shared::ProbeKind,

@@ -8,7 +8,7 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{CONTEXT, UserState, get};
+use super::{CONTEXT, UserState, get, steps::Steps};
 use crate::{
     Random, panics,
     violation::{BrokenGuarantee, Violation},
@@ -48,6 +48,8 @@ impl UserState {
             let texts: Vec<_> = commands.iter().filter_map(text).collect();
             let message =
                 format!("{}, with the commands {}", panics::take().unwrap_or_default(), texts.join(", "));
+            // No step of the replica is to blame.
+            context.lock().steps = Steps::default();
             context.report(self.group, Err(BrokenGuarantee::new(Violation::NO_PANIC, message)));
         }
     }

@@ -175,12 +175,24 @@ impl Replica {
         }
     }
 
-    fn note_applied(&self, command: &Bytes, reply: &Bytes) {
-        if self.context.lock().trace.keeps_records() {
-            let (command, reply) = (self.workload.command_text(command), self.workload.reply_text(reply));
-            let (now, text) = (self.context.now(), format!("{} applies {command}: {reply}", self.name()));
-            self.context.lock().trace.annotate(now, What::Action(text));
+    /// Adds a command or a new version to the trace.
+    fn note(&self, input: Input<'_>, reply: Option<&Bytes>) {
+        if !self.context.lock().trace.keeps_records() {
+            return;
         }
+        let what = match (input, reply) {
+            (Input::Command(command), Some(reply)) => {
+                format!(
+                    "applies {}: {}",
+                    self.workload.command_text(command),
+                    self.workload.reply_text(reply)
+                )
+            }
+            (Input::Version(version), _) => format!("begins version {version}"),
+            _ => return,
+        };
+        let (now, text) = (self.context.now(), format!("{} {what}", self.name()));
+        self.context.lock().trace.annotate(now, What::Action(text));
     }
 
     /// Lets the workload check the state after a change.
@@ -260,9 +272,7 @@ impl UserState {
         replica.begin_step(input, before.is_some(), || Some(state.encode()));
         let reply = input.give_to(state);
         replica.end_step(reply.as_ref(), || Some(state.encode()));
-        if let (Input::Command(command), Some(reply)) = (input, &reply) {
-            replica.note_applied(command, reply);
-        }
+        replica.note(input, reply.as_ref());
         replica.check(state.as_any());
         if let Some(before) = &before {
             let workload = &*replica.workload;

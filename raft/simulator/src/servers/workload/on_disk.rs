@@ -109,10 +109,13 @@ impl<const VERSION: u32> OnDiskStateMachine for UserDatabase<VERSION> {
         let view = self.record.contents.apply(&command);
         if let Command::User(.., command) = command {
             let replica = Replica::new(self.group);
-            let is_new = replica.as_ref().is_some_and(|replica| replica.reach(&view, view.time));
-            replica.iter().for_each(|replica| replica.begin_step(Input::Command(&command), is_new, || None));
+            if let Some(replica) = &replica {
+                replica.begin_step(Input::Command(&command), replica.reach(&view, view.time), || None);
+            }
             let reply = self.user()?.apply(&command)?;
-            replica.iter().for_each(|replica| replica.end_step(Some(&reply), || None));
+            if let Some(replica) = &replica {
+                replica.end_step(Some(&reply), || None);
+            }
             programs::compare_reply(self.group, &view, &command, &reply);
             self.applied = Some((command, reply.clone()));
             return Ok(View { user_reply: Some(reply), ..view });
@@ -160,7 +163,7 @@ impl<const VERSION: u32> OnDiskStateMachine for UserDatabase<VERSION> {
         comparison::compare(self.group, &self.record.contents, cause, || view.digest().ok()?, || None);
         if let Some(replica) = Replica::new(self.group) {
             if let Some((command, reply)) = &applied {
-                replica.note_applied(command, reply);
+                replica.note(Input::Command(command), Some(reply));
             }
             replica.check(view.as_any());
         }

@@ -9,6 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use quorate::state::Digest;
 
 use super::comparison::first_difference;
 use crate::{
@@ -67,22 +68,24 @@ pub(super) struct TakenStep<'a> {
 }
 
 /// What a replica and a copy of it disagree about.
-#[derive(PartialEq, Eq)]
-struct Difference {
+struct Disagreement {
     subject: String,
     in_replica: String,
     in_copy: String,
+    /// The digests of the copy's reply and state, and its deadline. Unlike the texts, these are equal for equal
+    /// results.
+    result: (Option<Digest>, Option<Digest>, Option<Duration>),
 }
 
 impl TakenStep<'_> {
     /// Checks that the step has the same result in a state that was restored from a snapshot.
     pub(super) fn check(&self) -> Result<(), BrokenGuarantee> {
-        let Some(difference) = self.repeat(|| self.before.restored()) else { return Ok(()) };
+        let Some(found) = self.repeat(|| self.before.restored()) else { return Ok(()) };
         let is_deterministic = (0..REPETITIONS).all(|_| {
             self.repeat(|| self.before.boxed_clone()).is_none()
-                && self.repeat(|| self.before.restored()).as_ref() == Some(&difference)
+                && self.repeat(|| self.before.restored()).is_some_and(|again| again.result == found.result)
         });
-        let Difference { subject, in_replica, in_copy } = difference;
+        let Disagreement { subject, in_replica, in_copy, .. } = found;
         let server = names::current_server();
         if is_deterministic {
             let message = format!(
@@ -99,25 +102,26 @@ impl TakenStep<'_> {
     }
 
     /// Takes the step in a copy of the state, and returns how the result differs.
-    fn repeat(&self, copy: impl FnOnce() -> Box<dyn AnyState>) -> Option<Difference> {
+    fn repeat(&self, copy: impl FnOnce() -> Box<dyn AnyState>) -> Option<Disagreement> {
         let compared = catch_unwind(AssertUnwindSafe(|| {
             let mut copy = copy();
             let reply = self.input.give_to(&mut *copy);
             self.compare(&*copy, reply.as_ref())
         }));
         compared.unwrap_or_else(|_| {
-            Some(Difference {
+            Some(Disagreement {
                 subject: self.input.describe(self.workload),
                 in_replica: "handled".to_owned(),
                 in_copy: format!("panics ({})", panics::take().unwrap_or_default()),
+                result: (None, None, None),
             })
         })
     }
 
-    fn compare(&self, copy: &dyn AnyState, reply: Option<&Bytes>) -> Option<Difference> {
+    fn compare(&self, copy: &dyn AnyState, reply: Option<&Bytes>) -> Option<Disagreement> {
         let workload = self.workload;
         let step = || self.input.describe(workload);
-        let digest = |reply: Option<&Bytes>| reply.map(|reply| workload.reply_digest(reply));
+        let digest = |reply: Option<&Bytes>| reply.and_then(|reply| workload.reply_digest(reply));
         let (subject, in_replica, in_copy) = if self.reply != reply && digest(self.reply) != digest(reply) {
             let text =
                 |reply: Option<&Bytes>| reply.map_or("missing".to_owned(), |it| workload.reply_text(it));
@@ -134,6 +138,7 @@ impl TakenStep<'_> {
             let error = workload.check(copy.as_any()).err()?;
             ("the workload's invariant".to_owned(), "kept".to_owned(), format!("violated ({error})"))
         };
-        Some(Difference { subject, in_replica, in_copy })
+        let result = (digest(reply), copy.digest(), copy.next_deadline());
+        Some(Disagreement { subject, in_replica, in_copy, result })
     }
 }

@@ -9,7 +9,6 @@ use crate::{
     counts::Count,
     plan::{PowerLoss, Target},
     random::Random,
-    servers::names,
     servers::{
         Abort, Step,
         checks::{
@@ -19,7 +18,7 @@ use crate::{
         clients::Caller,
         cluster::ServerCluster,
         hosts::RESTART_AFTER,
-        require, workload,
+        names, require, workload,
     },
 };
 

@@ -24,7 +24,6 @@ use crate::{
     disk::Unsynced,
     plan::{Corruption, PowerLoss, Target},
     random::Random,
-    servers::names,
     servers::{
         Step,
         checks::{
@@ -33,6 +32,7 @@ use crate::{
         },
         cluster::ServerCluster,
         hosts::{Host, Hosts},
+        names,
     },
 };
 
