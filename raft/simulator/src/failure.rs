@@ -18,7 +18,7 @@ const RUNS: u64 = 2000;
 const SHRINK_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// How often a plan is run again in the hope that a violation repeats which does not depend on the seed alone.
-const ATTEMPTS: usize = 10;
+const ATTEMPTS: usize = 5;
 
 const NOT_REPEATABLE: &str = "this failure does not repeat exactly, so something does not depend on the seed alone. Look in the state \
     and the workload for `SystemTime`, `Instant`, random numbers, the order of a `HashMap`, statics and threads";
@@ -58,7 +58,9 @@ impl Failure {
     /// trace if its second argument is true. Nothing is written to the disk.
     pub fn explain(original: Plan, violation: Violation, run: &dyn Fn(&Plan, bool) -> Report) -> Self {
         let until = processor_time() + SHRINK_TIME_MAX;
-        let shrunk = shrink(original.clone(), violation, RUNS, |plan| {
+        // A search among plans that all go well would use up the whole time.
+        let repeats = (0..ATTEMPTS).any(|_| run(&original, false).violation.is_some());
+        let shrunk = shrink(original.clone(), violation, if repeats { RUNS } else { 0 }, |plan| {
             if processor_time() < until { run(plan, false).violation } else { None }
         });
         let is_cut_short = processor_time() >= until;
@@ -66,7 +68,7 @@ impl Failure {
         let once = shrunk.violation;
         let is_repeatable = report.violation.as_ref() == Some(&once);
         for _ in 0..ATTEMPTS {
-            if report.violation.is_some() || processor_time() >= until {
+            if report.violation.is_some() || !repeats || is_cut_short {
                 break;
             }
             report = run(&shrunk.plan, true);
@@ -154,20 +156,23 @@ impl std::error::Error for Failure {}
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { violation, original, plan, runs, .. } = self;
-        let (planned, left) = (original.actions.len(), plan.actions.len());
-        writeln!(f, "{violation}")?;
+        writeln!(f, "{}", self.violation)?;
         if !self.is_repeatable {
             writeln!(f, "  {NOT_REPEATABLE}")?;
         }
-        // A run in which nothing went wrong would only mislead.
+        // The trace of a run in which nothing went wrong would only mislead.
         if let Some(story) = self.report.trace.story().filter(|story| story.has_ended()) {
             writeln!(f, "\n{story}")?;
-        } else {
-            for planned in &plan.actions {
-                writeln!(f, "{:>9.3} s  {}", planned.at.as_secs_f64(), planned.action)?;
-            }
+            self.describe_plan(f)?;
         }
+        write!(f, "  run it again: {}", self.replay())
+    }
+}
+
+impl Failure {
+    fn describe_plan(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { original, plan, runs, .. } = self;
+        let (planned, left) = (original.actions.len(), plan.actions.len());
         writeln!(
             f,
             "  seed {}, {}: shrunk from {planned} actions to {left} in {runs} runs",
@@ -182,12 +187,12 @@ impl fmt::Display for Failure {
         let what = match (left, plan.network.lost + plan.clients.lost) {
             (0, 0) => "no fault is needed",
             (0, _) => "only connections have to break",
-            _ => "the faults above are needed",
+            _ => "it needs the faults above, or some of them",
         };
         writeln!(f, "  servers: {}, clients: {}; {what}", plan.voters, plan.clients.count)?;
-        if let Some(directory) = &self.directory {
-            writeln!(f, "  look at it: {}", directory.join("trace.html").display())?;
+        match &self.directory {
+            Some(directory) => writeln!(f, "  look at it: {}", directory.join("trace.html").display()),
+            None => Ok(()),
         }
-        write!(f, "  run it again: {}", self.replay())
     }
 }

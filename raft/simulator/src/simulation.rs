@@ -447,6 +447,7 @@ mod tests {
         assert!(failure.violation.message.contains("just so"), "{failure}");
         let text = failure.to_string();
         assert!(text.contains("does not repeat") && text.contains("`SystemTime`"), "{text}");
+        assert_eq!(failure.runs, 0, "it has searched for a plan that fails again");
     }
 
     #[test]

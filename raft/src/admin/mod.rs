@@ -298,8 +298,8 @@ impl Admin {
     /// operations, this one ends with this program.
     ///
     /// The backup shows all groups as they were at one instant after this call. For that, commands wait for a
-    /// moment. It comes from the server in this process, or else from a follower if one can be reached. If
-    /// that fails meanwhile, the backup starts again.
+    /// moment, or until a state on disk has finished its sync. It comes from the server in this process, or
+    /// else from a follower if one can be reached. If that fails meanwhile, the backup starts again.
     ///
     /// The file gets its final name only when all of it is durable. Links are followed, and a pipe or a
     /// device is written to. If some groups cannot be saved, the others are, and the operation fails with

@@ -160,7 +160,8 @@ impl Client {
         query: Option<Consistency>,
     ) -> Result<View, CallError> {
         let Some(mut caller) = self.caller(group) else { fail("the group of a workload was removed") };
-        if self.random.per_mille(IMPATIENT) {
+        let is_impatient = self.random.per_mille(IMPATIENT);
+        if is_impatient {
             caller.timeout = Duration::from_millis(1 << self.random.below(9));
         }
         let context = &self.context;
@@ -184,6 +185,9 @@ impl Client {
         if let Some(request) = told {
             let text = match &result {
                 Ok(view) => describe_reply(group, view),
+                Err(error) if is_impatient => {
+                    format!("{} (its timeout was {:?})", describe_error(error), caller.timeout)
+                }
                 Err(error) => describe_error(error),
             };
             context.tell(|story, now| story.add_reply(request, now, text));

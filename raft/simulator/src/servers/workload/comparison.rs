@@ -187,7 +187,7 @@ fn selector(key: &Value) -> String {
 }
 
 fn shown(value: Option<&Value>) -> String {
-    value.map_or_else(|| "missing".to_owned(), |value| text(value, true).chars().take(VALUE_MAX).collect())
+    value.map_or_else(|| "absent".to_owned(), |value| text(value, true).chars().take(VALUE_MAX).collect())
 }
 
 /// Returns a text that is the same for equal values. Maps are sorted, and so are lists unless they are
@@ -260,6 +260,6 @@ mod tests {
         let changed = compared(&one, &shop(&[("tea", 1), ("jam", 3)]));
         assert_eq!(changed.unwrap_err(), "`state.orders[7][1][1]` is 2 on n1, and 3 on n2");
         let missing = compared(&one, &shop(&[("jam", 2)]));
-        assert_eq!(missing.unwrap_err(), r#"`state.orders[7][0]` is ["tea", 1] on n1, and missing on n2"#);
+        assert_eq!(missing.unwrap_err(), r#"`state.orders[7][0]` is ["tea", 1] on n1, and absent on n2"#);
     }
 }

@@ -124,7 +124,7 @@ impl TakenStep<'_> {
         let digest = |reply: Option<&Bytes>| reply.and_then(|reply| workload.reply_digest(reply));
         let (subject, in_replica, in_copy) = if self.reply != reply && digest(self.reply) != digest(reply) {
             let text =
-                |reply: Option<&Bytes>| reply.map_or("missing".to_owned(), |it| workload.reply_text(it));
+                |reply: Option<&Bytes>| reply.map_or("absent".to_owned(), |it| workload.reply_text(it));
             (format!("the reply to {}", step()), text(self.reply), text(reply))
         } else if self.after.digest() != copy.digest() {
             match first_difference(&self.after.encode(), &copy.encode()) {
