@@ -56,7 +56,7 @@ fn homes(root: &Source, layers: &[&str]) -> BTreeMap<String, String> {
             module = roots(path)[0];
         }
         let names = line.split(|c: char| !c.is_alphanumeric() && c != '_');
-        for name in names.filter(|name| !layers.contains(name)) {
+        for name in names.filter(|name| !name.is_empty() && !layers.contains(name)) {
             homes.insert(name.to_owned(), module.to_owned());
         }
     }
