@@ -95,8 +95,8 @@ pub struct Options {
     /// groups. While a follower catches up, these files stay too, up to this size.
     pub catch_up_log_bytes: u64,
 
-    /// The time after a commit at which a state on disk is told to sync, rounded up to whole ticks. Nothing
-    /// that was acknowledged depends on this, because the log has the commands. Default: 1 s.
+    /// How long a state on disk may keep a commit without a sync, rounded up to whole ticks. A crash loses no
+    /// acknowledged command meanwhile, because the log has it. Default: 1 s.
     ///
     /// If this is too small, the disk gets many small syncs, for each group that has commands. If it is too
     /// large, each sync has much to write, and the syncs of the log wait behind it on the same disk.

@@ -256,7 +256,9 @@ impl Contents {
     pub(super) fn advance_time(&mut self, passed: Duration) {
         self.clock += passed;
         self.broken_timer.into_iter().for_each(failures::fail_in_timer);
-        self.user.iter_mut().for_each(|user| user.advance_time(&self.view, self.clock, passed));
+        if let Some(user) = &mut self.user {
+            user.advance_time(&self.view, self.clock, passed);
+        }
         self.compare_user(Cause::Time);
         self.view.has_lease &= self.clock < self.lease_end;
     }

@@ -158,7 +158,7 @@ fn execute_counted(
         group => format!("in {}, {}", name_of(group), planned.action),
     };
     context.note(format!("#{number} {text}"));
-    // A fault is told when its server is known.
+    // `inject` adds a fault to the story, after it has chosen the server.
     let is_fault = matches!(planned.action, Action::Fault { .. });
     let result = if is_fault { action() } else { tell_action(context, text, action) };
     let skipped = if let Err(Abort::Skipped(reason)) = result { Some(reason) } else { None };

@@ -180,29 +180,7 @@ fn draw_with(
     };
     let mut guards = Random::new(seed, "guards of groups");
     plan.groups.iter_mut().for_each(|group| group.keeps_guard = guards.per_mille(150));
-    let kinds: Vec<_> = mix(profile).iter().flat_map(|(kind, weight)| vec![*kind; *weight]).collect();
-    let mut actions = Vec::new();
-    for _ in 0..3 + random.below(10) {
-        // Many of the faults must happen during the bootstrap, which takes only the first seconds.
-        let latest = if random.per_mille(250) { Duration::from_secs(3) } else { plan.fault_phase };
-        let at = random.duration(Duration::ZERO, latest);
-        let [first, second] = [(); 2].map(|()| kinds[random.index(kinds.len())]);
-        let kind = if is_likely_possible(first, &plan) { first } else { second };
-        let group = if matches!(kind, Kind::GroupOp | Kind::MoveReplicas | Kind::Outage | Kind::Quiet) {
-            (1 + random.index(plan.groups.len())).min(plan.groups.len())
-        } else {
-            random.index(plan.groups.len() + 1)
-        };
-        Drawing { plan: &plan, random: &mut random, actions: &mut actions, at, group }.draw(kind);
-    }
-    // Damage meets the actions of every profile.
-    if random.per_mille(300) && !plan.bare_nodes {
-        let at = random.duration(Duration::ZERO, plan.fault_phase);
-        Drawing { plan: &plan, random: &mut random, actions: &mut actions, at, group: 0 }.draw(Kind::Corrupt);
-    }
-    if profile == Profile::Mixed {
-        actions.extend(draw_congestion(&plan));
-    }
+    let mut actions = draw_actions(profile, &plan, &mut random);
     actions.retain(|planned| is_kept(&planned.action));
     if actions.iter().any(|planned| matches!(planned.action, Action::CatchUp | Action::Congest(_))) {
         plan.on_disk = false;
@@ -212,6 +190,34 @@ fn draw_with(
     actions.sort_by_key(|planned| planned.at);
     plan.actions = actions;
     plan
+}
+
+/// Draws the actions that a profile is about, in any order.
+fn draw_actions(profile: Profile, plan: &Plan, random: &mut Random) -> Vec<Planned> {
+    let kinds: Vec<_> = mix(profile).iter().flat_map(|(kind, weight)| vec![*kind; *weight]).collect();
+    let mut actions = Vec::new();
+    for _ in 0..3 + random.below(10) {
+        // Many of the faults must happen during the bootstrap, which takes only the first seconds.
+        let latest = if random.per_mille(250) { Duration::from_secs(3) } else { plan.fault_phase };
+        let at = random.duration(Duration::ZERO, latest);
+        let [first, second] = [(); 2].map(|()| kinds[random.index(kinds.len())]);
+        let kind = if is_likely_possible(first, plan) { first } else { second };
+        let group = if matches!(kind, Kind::GroupOp | Kind::MoveReplicas | Kind::Outage | Kind::Quiet) {
+            (1 + random.index(plan.groups.len())).min(plan.groups.len())
+        } else {
+            random.index(plan.groups.len() + 1)
+        };
+        Drawing { plan, random, actions: &mut actions, at, group }.draw(kind);
+    }
+    // Damage meets the actions of every profile.
+    if random.per_mille(300) && !plan.bare_nodes {
+        let at = random.duration(Duration::ZERO, plan.fault_phase);
+        Drawing { plan, random, actions: &mut actions, at, group: 0 }.draw(Kind::Corrupt);
+    }
+    if profile == Profile::Mixed {
+        actions.extend(draw_congestion(plan));
+    }
+    actions
 }
 
 /// Returns whether the initial cluster is large or small enough for an action. If not, it is drawn less

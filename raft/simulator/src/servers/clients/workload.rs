@@ -81,7 +81,8 @@ fn describe_error(error: &CallError) -> String {
 /// Runs one task of a group's workload after another.
 pub(super) fn run_tasks(client: Client, group: usize) {
     let Some(workload) = workload::get(group) else { return };
-    let (context, id) = (client.context.clone(), client.id);
+    let context = client.context.clone();
+    let id = client.id;
     let mut random = Random::new(context.plan.seed, &format!("tasks of {id:?} at {:?}", context.now()));
     let thread =
         Rc::new(Thread { context: context.clone(), number: id.number, client: RefCell::new(client) });

@@ -139,7 +139,10 @@ struct Replica {
 impl Replica {
     /// Returns `None` in a process that was killed. Its threads still run for a moment.
     fn new(group: usize) -> Option<Self> {
-        let context = CONTEXT.with_borrow(Clone::clone).filter(|_| Process::current().is_alive())?;
+        if !Process::current().is_alive() {
+            return None;
+        }
+        let context = CONTEXT.with_borrow(Clone::clone)?;
         Some(Self { context, workload: get(group)?, group })
     }
 
@@ -170,7 +173,8 @@ impl Replica {
 
     fn end_step(&self, reply: Option<&Bytes>, encode: impl FnOnce() -> Option<Bytes>) {
         if self.records_steps() {
-            let (reply, after) = (reply.map(|reply| self.workload.reply_text(reply)), encode());
+            let reply = reply.map(|reply| self.workload.reply_text(reply));
+            let after = encode();
             self.context.lock().steps.end(reply, after);
         }
     }
@@ -191,7 +195,8 @@ impl Replica {
             (Input::Version(version), _) => format!("begins version {version}"),
             _ => return,
         };
-        let (now, text) = (self.context.now(), format!("{} {what}", self.name()));
+        let now = self.context.now();
+        let text = format!("{} {what}", self.name());
         self.context.lock().trace.annotate(now, What::Action(text));
     }
 
