@@ -42,7 +42,8 @@ pub(crate) struct ReplicaSlot {
     pub(crate) group: GroupId,
     pub(crate) name: String,
     pub(super) state_type: StateType,
-    pub(super) config: GroupConfig,
+    /// Groups that were started together share this.
+    pub(super) config: Arc<GroupConfig>,
     /// Only a start locks this. The initial state need not be `Sync`.
     pub(super) open: Mutex<Box<OpenState>>,
     status: Mutex<SlotStatus>,
@@ -94,7 +95,7 @@ type OpenState = dyn Fn(StateDir) -> Result<Box<dyn UserState>, DatabaseError> +
 
 impl ReplicaSlot {
     /// Returns an empty slot. Each of its replicas begins with the state `initial`.
-    pub(crate) fn new<S: State>(group: GroupId, name: &str, config: GroupConfig, initial: S) -> Self {
+    pub(crate) fn new<S: State>(group: GroupId, name: &str, config: Arc<GroupConfig>, initial: S) -> Self {
         Self::of(group, name, StateType::of::<S>(), config, Box::new(move |dir| initial.clone().open_in(dir)))
     }
 
@@ -104,14 +105,14 @@ impl ReplicaSlot {
         // This group is nearly always idle, and never quiesces.
         config.raft.heartbeat_ticks = config.raft.heartbeat_ticks.max(config.raft.election_ticks / 4);
         let open = move |_| Ok(Box::new(Arc::clone(&cache)) as _);
-        Self::of(GroupId::METADATA, METADATA_NAME, StateType::of_metadata(), config, Box::new(open))
+        Self::of(GroupId::METADATA, METADATA_NAME, StateType::of_metadata(), Arc::new(config), Box::new(open))
     }
 
     fn of(
         group: GroupId,
         name: &str,
         state_type: StateType,
-        config: GroupConfig,
+        config: Arc<GroupConfig>,
         open: Box<OpenState>,
     ) -> Self {
         Self {

@@ -110,7 +110,7 @@ impl StartingServer {
     /// Starts the server. `state` is the initial state of the main group.
     pub(super) fn start<R: State>(mut self, state: R) -> Result<Server<R>, ServerError> {
         let conditions = Conditions::new(self.settings.logger.clone());
-        let slot = Arc::new(ReplicaSlot::new(GroupId::MAIN, MAIN_NAME, self.main_config(), state));
+        let slot = Arc::new(ReplicaSlot::new(GroupId::MAIN, MAIN_NAME, Arc::new(self.main_config()), state));
         let mut threads = self.open(Arc::clone(&slot), &conditions)?;
         let replicas = Arc::clone(&threads.replicas);
         let pool = Arc::clone(&threads.peers.pool);

@@ -130,9 +130,10 @@ impl GroupBuilder {
         // Otherwise the group would be created, and then wait for this replica.
         self.replicas.check_config(&self.config)?;
         let groups = self.find_or_create(type_name::<R>())?;
+        let config = Arc::new(self.config);
         let open = |(name, group): (&String, GroupId)| {
             let slot =
-                self.replicas.register(ReplicaSlot::new(group, name, self.config.clone(), state(name)))?;
+                self.replicas.register(ReplicaSlot::new(group, name, Arc::clone(&config), state(name)))?;
             match slot.ended() {
                 None => Ok(Group::local(slot, &self.pool)),
                 Some(CloseReason::GroupRemoved) => Err(ServerError::GroupRemoved { group: name.clone() }),

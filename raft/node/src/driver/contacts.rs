@@ -50,6 +50,7 @@ impl Contacts {
             }
         } else if raw.membership().contains(node) {
             // Record only members. Otherwise a non-member could fill the memory with any number of ids.
+            self.heard.reserve_exact(1);
             self.heard.push(Contact { node, tick: now, is_down: false, applied: None });
         }
     }
@@ -67,7 +68,7 @@ impl Contacts {
 
     /// Returns the time since the last message from each member, in whole ticks.
     pub(super) fn last_heard(&self, context: &Context) -> Vec<(NodeId, Duration)> {
-        let mut times = Vec::new();
+        let mut times = Vec::with_capacity(self.heard.len());
         for contact in &self.heard {
             let ticks = u32::try_from(context.now() - contact.tick).unwrap_or(u32::MAX);
             times.push((contact.node, context.options.tick.saturating_mul(ticks)));

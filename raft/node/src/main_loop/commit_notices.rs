@@ -16,7 +16,7 @@ use crate::consensus::{Envelope, LogIndex, Message, NodeId};
 #[derive(Default)]
 pub(crate) struct CommitNotices {
     /// The latest notice for each follower.
-    held: Vec<Envelope>,
+    pub(super) held: Vec<Envelope>,
     /// When they must be sent. `None` if there are none.
     due: Option<Duration>,
     /// The followers whose clients wait for a commit, and its least index.
@@ -68,11 +68,6 @@ impl CommitNotices {
     /// Returns when notices must be sent, if any are held.
     pub(crate) const fn due(&self) -> Option<Duration> {
         self.due
-    }
-
-    /// Returns all notices that are held.
-    pub(crate) fn into_held(self) -> Vec<Envelope> {
-        self.held
     }
 }
 

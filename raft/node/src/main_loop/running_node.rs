@@ -241,6 +241,7 @@ impl RunningNode {
             // A server may have thousands of quiesced nodes, which should not keep the room of their largest
             // batch.
             self.driver.shrink_to_fit();
+            self.notices.held.shrink_to_fit();
             self.applier.queue.with_jobs(VecDeque::shrink_to_fit);
             if let WriteMode::Thread(task) = &self.writer {
                 task.queue.with_jobs(VecDeque::shrink_to_fit);
@@ -291,7 +292,7 @@ impl RunningNode {
         let has_failed = !matches!(reason, StopReason::Requested | StopReason::Removed);
         if matches!(reason, StopReason::Requested) {
             info!(logger, "{reason}");
-            self.driver.outbox.extend(mem::take(&mut self.notices).into_held());
+            self.driver.outbox.extend(mem::take(&mut self.notices).held);
             // If the transport panics now, there is nothing left to do about it.
             let _sent = self.send_messages().and_then(|()| self.flush_messages());
             self.driver.writes.sync_commit_index();

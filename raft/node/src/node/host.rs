@@ -253,8 +253,10 @@ impl Host {
             fetcher.prefetch(driver.dispatch.last.index.next(), driver.raw.hard_state().commit)?;
             driver.storage_reads.fetcher.get_or_init(|| fetcher);
         }
-        let report_sync = to_loop.reporter(|()| Event::Control(Control::Synced));
-        applier.syncer = Some(Syncer::new(Arc::clone(&inner.syncers), report_sync));
+        if applier.is_durable {
+            let report = to_loop.reporter(|()| Event::Control(Control::Synced));
+            applier.syncer = Some(Syncer::new(Arc::clone(&inner.syncers), report));
+        }
         let metrics = Arc::clone(&inner.metrics);
         let applier =
             ApplyTask::new(applier, shared.applier_reporter(), metrics, transport.group(), applying.0);

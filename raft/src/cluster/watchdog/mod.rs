@@ -67,7 +67,8 @@ struct Timers {
     disk: StallTimer,
     leader_link: StallTimer,
     background_reads: StallTimer,
-    replicas: BTreeMap<GroupId, ReplicaMonitor>,
+    /// The values are boxed, because the nodes of a tree whose keys come in order stay half empty.
+    replicas: BTreeMap<GroupId, Box<ReplicaMonitor>>,
 }
 
 /// The servers that cannot do their part, as far as this one knows.
@@ -204,7 +205,7 @@ impl Check<'_> {
         self.unhealthy.in_groups.entry(group).or_default().insert(server.node_id());
     }
 
-    fn replicas(&mut self, monitors: &mut BTreeMap<GroupId, ReplicaMonitor>) {
+    fn replicas(&mut self, monitors: &mut BTreeMap<GroupId, Box<ReplicaMonitor>>) {
         let Watchdog { metadata, replicas, .. } = self.watchdog;
         let own = metadata.server;
         let slots = replicas.slots();

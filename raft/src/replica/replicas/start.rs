@@ -99,7 +99,7 @@ impl Replicas {
             is_digest_due: false,
             _alive: alive,
         });
-        let GroupConfig { mut raft, node: mut options } = slot.config.clone();
+        let GroupConfig { mut raft, node: mut options } = GroupConfig::clone(&slot.config);
         if let Some(limits) = options.overrides.session_limits {
             machine.sessions.set_limits(limits);
         }
