@@ -198,6 +198,7 @@ impl Certificates {
         let key = PrivateKeyDer::from_pem_slice(key)
             .map_err(|error| TlsError::NotPem { what: "node's key", reason: error.to_string() })?;
 
+        #[allow(deprecated, reason = "ring has no post-quantum key exchange, but the others need cmake")]
         let provider = Arc::new(ring::default_provider());
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider));
         let verifier = verifier.build().map_err(unusable)?;
