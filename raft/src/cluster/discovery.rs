@@ -32,12 +32,11 @@ const PAUSE: (Duration, Duration) = (Duration::from_millis(200), Duration::from_
 pub(crate) struct Discovery {
     metadata: Arc<MetadataStore>,
     peers: Arc<Peers>,
-    pool: Arc<ConnectionPool>,
 }
 
 impl Discovery {
-    pub(crate) fn new(metadata: &Arc<MetadataStore>, peers: &Arc<Peers>, pool: &Arc<ConnectionPool>) -> Self {
-        Self { metadata: Arc::clone(metadata), peers: Arc::clone(peers), pool: Arc::clone(pool) }
+    pub(crate) fn new(metadata: &Arc<MetadataStore>, peers: &Arc<Peers>) -> Self {
+        Self { metadata: Arc::clone(metadata), peers: Arc::clone(peers) }
     }
 
     /// Returns if a server says that this one, at `address`, was removed. The program has given the `seeds`.
@@ -50,7 +49,7 @@ impl Discovery {
                 tick().await;
             }
             let addresses = seeds.iter().chain(&hints).cloned().collect();
-            let Some(found) = discover(&self.pool, &self.metadata, address, addresses).await else {
+            let Some(found) = discover(&self.peers.pool, &self.metadata, address, addresses).await else {
                 return;
             };
             if !found.is_subset(&hints) {

@@ -147,6 +147,14 @@ impl StartingServer {
         // So the server knows its groups and the other servers as soon as it has started.
         let _applied = replica.local_barrier().wait(Duration::from_secs(1));
         let metadata = Arc::new(MetadataStore::new(Arc::clone(&replicas.metadata), replica));
+        // This is no error, because a cluster may have shrunk, or be restored from a backup.
+        if self.settings.mode.addresses().len() > 1 && metadata.latest_addresses().len() == 1 {
+            warn!(
+                conditions.logger(),
+                "this server is alone in its cluster, so nothing is replicated. Its directory was used before, and the \
+                 addresses in `cluster` add no member: start the others with `join`, or all with empty directories"
+            );
+        }
 
         let repair_metrics = Arc::clone(&repairer.metrics);
         let dispatcher = self
@@ -207,13 +215,13 @@ impl StartingServer {
 
         let observer = Arc::clone(&reporter);
         watchdog.start(&mut threads.watchdog, &directory, move || observer.refresh_status())?;
-        Repairs::new(metadata, replicas, peers, &peers.pool, conditions, repairer, mode.addresses().to_vec())
+        Repairs::new(metadata, replicas, peers, conditions, repairer, mode.addresses().to_vec())
             .start(&mut threads.repairs, scrubber(&config))?;
 
         let placement = PlacementController::new(metadata, replicas, &verifier, conditions);
         let membership = MembershipController::new(metadata, replicas, peers, named);
         let upgrader = Upgrader::new(metadata, replicas, peers, replicas.versions(), named);
-        let discovery = Discovery::new(metadata, peers, &peers.pool);
+        let discovery = Discovery::new(metadata, peers);
         let priorities =
             threads.priorities.insert(PriorityController::new(metadata, replicas, peers)).clone();
         let dir_id = directory.identity().dir_id;

@@ -49,8 +49,9 @@ impl Contacts {
                 known.applied = applied;
             }
         } else if raw.membership().contains(node) {
-            // Record only members. Otherwise a non-member could fill the memory with any number of ids.
+            // A server may have thousands of these lists, and most have two entries.
             self.heard.reserve_exact(1);
+            // Record only members. Otherwise a non-member could fill the memory with any number of ids.
             self.heard.push(Contact { node, tick: now, is_down: false, applied: None });
         }
     }

@@ -18,7 +18,6 @@ use std::{
 pub(crate) use self::{peers::RemotePeers, rebuild::Rebuilder, source::RepairSource};
 use super::{MetadataStore, PROBE_TIMEOUT, Peers, Workers};
 use crate::{
-    client::ConnectionPool,
     consensus::{LogIndex, NodeId, StorageError},
     env::Instant,
     group::GroupId,
@@ -50,7 +49,6 @@ pub(crate) struct Repairs {
     metadata: Arc<MetadataStore>,
     replicas: Arc<Replicas>,
     peers: Arc<Peers>,
-    pool: Arc<ConnectionPool>,
     conditions: Conditions,
     repairer: Repairer,
     /// The addresses that the program has given.
@@ -67,7 +65,6 @@ impl Repairs {
         metadata: &Arc<MetadataStore>,
         replicas: &Arc<Replicas>,
         peers: &Arc<Peers>,
-        pool: &Arc<ConnectionPool>,
         conditions: &Conditions,
         repairer: Repairer,
         seeds: Vec<String>,
@@ -76,7 +73,6 @@ impl Repairs {
             metadata: Arc::clone(metadata),
             replicas: Arc::clone(replicas),
             peers: Arc::clone(peers),
-            pool: Arc::clone(pool),
             conditions: conditions.clone(),
             repairer,
             seeds,
@@ -112,7 +108,7 @@ impl Repairs {
         let mut waiting = Vec::new();
         let mut is_underway = false;
         for groups in groups.chunks(GROUPS_PER_ROUND) {
-            let peers = RemotePeers::new(&self.pool, &self.metadata, &self.seeds);
+            let peers = RemotePeers::new(&self.peers.pool, &self.metadata, &self.seeds);
             for (group, progress) in self.repairer.round(log, groups, &peers) {
                 match progress {
                     RepairState::Repaired => self.finish(group),
