@@ -262,9 +262,12 @@ impl Observer {
             let leader = leader.map(|leader| self.group.server_of(leader));
             self.record(shared, node.id, What::Role { term, role, leader });
         }
-        if let Call::Applied(index) = call {
+        // A node that starts from a snapshot has applied that, without a further call.
+        if matches!(call, Call::Added | Call::Applied(_)) {
             let applied = shared.checker.applied.entry((self.host, self.group)).or_default();
-            *applied = (*index).max(*applied);
+            *applied = raw.applied().max(*applied);
+        }
+        if let Call::Applied(index) = call {
             self.record(shared, node.id, What::Applied(*index));
         }
     }

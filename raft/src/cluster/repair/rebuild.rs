@@ -15,7 +15,7 @@ use super::state_copy;
 use crate::{
     admin::{AdminError, BlockedOn, RefusalCause, refused, rpc},
     cluster::{MetadataStore, OPERATION_TIMEOUT, PROBE_TIMEOUT, Peers, RESPONSE_TIMEOUT, Verifier, retry},
-    consensus::LogIndex,
+    consensus::{LogIndex, NodeId},
     env::Instant,
     group::GroupId,
     health::Conditions,
@@ -137,8 +137,10 @@ impl Rebuilder {
         let failed = |reason: &str| refusal(RefusalCause::NotPossible, reason);
         let replica = if group == GroupId::METADATA { None } else { self.replicas.running(group) };
         let replica = replica.ok_or_else(|| failed("it does not run there"))?;
-        self.check_rebuild(&replica, from).map_err(|error| refusal(error.cause(), &error.to_string()))?;
+        let source =
+            self.check_rebuild(&replica, from).map_err(|error| refusal(error.cause(), &error.to_string()))?;
         blocked_on.set(format!("{server} receives the state of {from}"));
+        block_on(timeout(RESPONSE_TIMEOUT, self.hand_over(&replica, source)));
         let not_running = || failed("it does not run there, or does not start again: see the log");
         let suspended = self.replicas.suspend(group).ok_or_else(not_running)?;
         self.replace_state(&suspended, &replica, from).map_err(|error| failed(&error.to_string()))?;
@@ -152,23 +154,36 @@ impl Rebuilder {
     }
 
     /// Checks that the source runs, and that the group keeps its majority while `replica` does not vote. A
-    /// group with only two voters has to wait in any case.
-    fn check_rebuild(&self, replica: &Replica, from: ServerId) -> Result<(), RebuildError> {
+    /// group with only two voters has to wait in any case. Returns the id of the source's replica.
+    fn check_rebuild(&self, replica: &Replica, from: ServerId) -> Result<NodeId, RebuildError> {
         let membership = replica.node.status().core.membership;
-        if !membership.members().any(|node| ServerId::of(node) == from) {
+        let Some(source) = membership.members().find(|node| ServerId::of(*node) == from) else {
             return Err(RebuildError::NoReplica(from));
-        }
+        };
         let request = rpc::GetReplicaStatus(replica.group);
         let running =
             block_on(self.peers.call_all(membership.members().map(ServerId::of), request, PROBE_TIMEOUT));
-        let source = running.get(&from).ok_or(RebuildError::NotRunning(from))?;
-        if source.failure.is_some() {
+        let status = running.get(&from).ok_or(RebuildError::NotRunning(from))?;
+        if status.failure.is_some() {
             return Err(RebuildError::StateFailed(from));
         }
         let is_running = |node| node != replica.id() && running.contains_key(&ServerId::of(node));
         let voters = &membership.voters;
         let is_needed = voters.nodes().count() > 2 && !voters.is_quorum(is_running);
-        if is_needed { Err(RebuildError::NoMajority) } else { Ok(()) }
+        if is_needed { Err(RebuildError::NoMajority) } else { Ok(source) }
+    }
+
+    /// Brings `source` up to date before `replica` stops. If the group needs the vote of `replica`, the source
+    /// learns of no commit afterwards, and so would have no copy that is new enough. A step that fails only
+    /// makes that more likely.
+    async fn hand_over(&self, replica: &Replica, source: NodeId) {
+        let _has_leader = replica.read_barrier().await;
+        // A replica that follows never applies more than its leader.
+        let _transferred = replica.node.transfer_leader(source).await;
+        // A sole voter still leads, and would go on committing.
+        let _paused = replica.node.pause_commands(RESPONSE_TIMEOUT).await;
+        let catch_up = rpc::CanExport(vec![replica.group]);
+        let _is_current = self.peers.call(ServerId::of(source), catch_up, RESPONSE_TIMEOUT).await;
     }
 
     /// Stores the state of the server `from` as the snapshot of a replica that has stopped.

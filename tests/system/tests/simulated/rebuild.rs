@@ -3,7 +3,7 @@
 use quorate::admin::{Operation, ReplicaRole};
 use quorate_simulator::{
     disk::{self, Fault},
-    os::Process,
+    os::{Link, Process},
 };
 
 use crate::support::*;
@@ -65,4 +65,40 @@ fn a_restart_that_lacks_a_file_descriptor_is_repeated() {
             first.run(|server| server.call(add("a"))).unwrap();
         }
     });
+}
+
+/// Rebuilds the leader of two servers again and again, while clients write.
+fn rebuild_the_leader_of_two(is_source_a_learner: bool) {
+    let two = [ON_MACHINES[0], ON_MACHINES[1]];
+    let starts = [1, 2].map(|number| start_on_machine::<Words>(&machine(number), move |it| it.cluster(two)));
+    let _servers = starts.map(|start| start.join().unwrap().unwrap());
+    if is_source_a_learner {
+        admin(&two).demote(two[1]).wait(TIMEOUT).unwrap();
+    }
+    os().set_default_link(Link { min_latency: MILLISECOND, max_latency: 4 * MILLISECOND, ..Link::default() });
+    let writers = machine(3).start_process("clients");
+    for _ in 0..4 {
+        writers.spawn("writer", move || {
+            let client = client::<Words>(&two);
+            while client.call(add("a")).is_ok() {}
+        });
+    }
+    for _ in 0..5 {
+        admin(&two).group("main").transfer(two[0]).wait(TIMEOUT).unwrap();
+        sleep(100 * MILLISECOND);
+        admin(&two).group("main").replica(two[0]).rebuild_from(two[1]).wait(TIMEOUT).unwrap();
+    }
+    writers.kill();
+}
+
+/// A leader that stops may have applied entries whose commit the other server does not know. That cannot commit them
+/// alone, and so has no copy that is new enough.
+#[test]
+fn the_leader_of_two_voters_is_rebuilt_under_load() {
+    simulate(|| rebuild_the_leader_of_two(false));
+}
+
+#[test]
+fn the_only_voter_is_rebuilt_from_a_read_replica_under_load() {
+    simulate(|| rebuild_the_leader_of_two(true));
 }

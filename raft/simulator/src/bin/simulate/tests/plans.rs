@@ -44,9 +44,16 @@ stored! {
     /// A power failure brought back the marker of a call that had returned. After a second one, the server
     /// blamed that call for ending the process.
     power_failure_revives_a_marker,
+    /// A rebuild stopped the leader of two voters before the other one knew the last commit. Each further
+    /// attempt stopped it again before the next election.
+    rebuild_waits_for_a_commit_without_a_quorum,
+    /// The only voter stopped for its rebuild right after its election, before its learner knew of a commit.
+    rebuilt_sole_voter_leaves_its_learner_behind,
     /// A recovery kept a state on disk that contained a lost entry. A new server applied the log without it,
     /// and so differed.
     recovered_state_has_a_lost_entry,
+    /// A server started from a snapshot after which nothing was committed. The checker took it for behind.
+    server_is_current_with_only_its_snapshot,
     /// A repair waited for the answer of a server that was replaced.
     torn_write_waits_for_a_lost_server,
     /// One server lost its directory and took over. Meanwhile a power failure cut off a write on another one.
