@@ -592,3 +592,26 @@ fn reason_to_skip(outcome: &RpcResult) -> Option<CallError> {
         _ => None,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Weak;
+
+    use super::{super::cluster_pin::ClusterPin, *};
+    use crate::tcp::TcpOptions;
+
+    #[test]
+    fn a_refusal_as_busy_does_not_show_that_a_server_works_again() {
+        let pool =
+            ConnectionPool::new(TcpOptions::default(), Weak::new(), ClusterPin::of_server(None), Vec::new);
+        let server = pool.to("a:7000");
+        let mut state = RouterState::default();
+        let mut is_avoided_after = |response| {
+            state.record(&server, &Ok(response), true, Duration::ZERO);
+            state.errors.order_of(&server.address) > 0
+        };
+        assert!(is_avoided_after(Response::refused(RefusalReason::ReadTimeout)));
+        assert!(is_avoided_after(Response::refused(RefusalReason::Busy)));
+        assert!(!is_avoided_after(Response::Read { results: Vec::new(), index: 1 }));
+    }
+}

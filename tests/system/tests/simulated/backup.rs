@@ -162,8 +162,9 @@ fn counts_in_backup(is_leader_cut_off: bool) -> [u64; 2] {
 /// A leader that the backup cannot reach does not pause its commands, so the backup must try again until it can.
 #[test]
 fn a_backup_shows_all_groups_at_one_instant() {
-    for is_leader_cut_off in [false, true] {
-        simulate(|| {
+    // In some seeds, that server also leads the metadata. Then the backup waits before it copies anything.
+    for (is_leader_cut_off, seeds) in [(false, 1), (true, 4)] {
+        simulate_seeds(seeds, || {
             let [first, second] = counts_in_backup(is_leader_cut_off);
             assert!(second > 0 && (second..=second + 1).contains(&first), "{first} and {second} at once");
         });

@@ -25,9 +25,15 @@ thread_local! {
 /// operating system and all log messages.
 #[track_caller]
 pub(crate) fn simulate(test: impl Fn()) {
+    simulate_seeds(1, test);
+}
+
+/// Like [`simulate`], with at least `count` seeds, for a race that only some of them cause.
+#[track_caller]
+pub(crate) fn simulate_seeds(count: u64, test: impl Fn()) {
     let number = |name| env::var(name).map_or(1, |text| text.parse::<u64>().expect("it is a number"));
     let (first, keep_trace) = (number("QUORATE_SEED"), env::var_os("QUORATE_TRACE").is_some());
-    for seed in first..first + number("QUORATE_SEEDS") {
+    for seed in first..first + number("QUORATE_SEEDS").max(count) {
         let outcome = run(Config { seed, time_limit: TIME_LIMIT, keep_trace }, &test);
         outcome.trace.iter().for_each(|line| println!("{line}"));
         let name = thread::current().name().unwrap_or_default().to_owned();
@@ -95,12 +101,15 @@ pub(crate) fn machine(number: u8) -> Machine {
 /// Like [`simulate`], for a test that provokes panics in its own process.
 #[track_caller]
 pub(crate) fn simulate_with_panics(test: impl Fn()) {
-    simulate(|| {
-        Process::current().allow_panics();
-        // If the test itself panics, the simulation fails, but does not keep the message.
-        if let Err(payload) = std::panic::catch_unwind(std::panic::AssertUnwindSafe(&test)) {
-            println!("{}", quorate::internals::panic_message(&*payload));
-            std::panic::resume_unwind(payload);
-        }
-    });
+    simulate(|| with_panics(&test));
+}
+
+/// Runs a part of a simulated test that provokes panics in its own process.
+pub(crate) fn with_panics(test: impl Fn()) {
+    Process::current().allow_panics();
+    // If the test itself panics, the simulation fails, but does not keep the message.
+    if let Err(payload) = std::panic::catch_unwind(std::panic::AssertUnwindSafe(&test)) {
+        println!("{}", quorate::internals::panic_message(&*payload));
+        std::panic::resume_unwind(payload);
+    }
 }

@@ -167,6 +167,22 @@ fn reads_that_are_awaited_in_turn_leave_a_blocked_server_without_pauses() {
     });
 }
 
+/// The query that hangs keeps its room in the window, so that a full batch of its connection never gets its turn.
+#[test]
+fn a_state_that_has_hung_for_long_refuses_reads_before_they_wait_for_the_window() {
+    simulate(|| {
+        let _server = Costly::default().serve(|_| {});
+        let mut connection = burst(quorate::internals::Load::Query, Cost::Millis(8_000), 1);
+        sleep(4 * SECOND);
+        // A batch of 64 linearizable reads of the whole state of the main group: see `docs/wire-format.md`.
+        connection.send(1, &[&[1, 0, 1, 1, 64][..], &[2; 64], &[0, 0]].concat()).unwrap();
+        let (id, response) = takes_ms(0..50, || connection.receive().unwrap());
+        assert_eq!(id, 1);
+        assert_contains(&format!("{response:?}"), "ReadTimeout");
+        assert!(connection.receive_load().unwrap());
+    });
+}
+
 /// A known limit: a client cannot tell a query that hangs on one server from one that is slow on all.
 #[test]
 fn background_reads_stay_with_their_server_after_timeouts() {

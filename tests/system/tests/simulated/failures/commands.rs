@@ -184,9 +184,10 @@ fn a_server_keeps_running_and_its_leadership_continues_after_a_skip() {
     });
 }
 
+/// The new replica may start before the controller that stores the skips has seen its placement.
 #[test]
 fn new_server_with_a_fixed_program_does_not_apply_a_skipped_command() {
-    simulate_with_panics(|| {
+    let test = || {
         let (site, servers) = Site::new([BUGGY; 3]);
         let start_group = |server: &Server<List>, state| {
             let group = server.group("list").configure(|config| config.node.compact_after_bytes = usize::MAX);
@@ -200,5 +201,6 @@ fn new_server_with_a_fixed_program_does_not_apply_a_skipped_command() {
         let group = start_group(&fourth, FIXED);
         wait_until("it has a replica of the group", || group.status().is_some());
         assert_eq!([numbers(&fourth), numbers(&group)], [[1, 2], [1, 2]]);
-    });
+    };
+    simulate_seeds(6, || with_panics(test));
 }
