@@ -33,6 +33,7 @@ mod fencing_tokens;
 mod groups;
 mod guest;
 mod health;
+mod known_limitations;
 mod large_data;
 mod leader_failure;
 mod leader_priority;
