@@ -14,8 +14,10 @@ use std::{
 use futures_util::TryStreamExt as _;
 use openraft::{
     Config, EntryPayload, RaftTypeConfig, SnapshotPolicy,
-    impls::{BoxedErrorSource, InlineBatch, TokioRuntime, Vote, leader_id_std::LeaderId},
-    raft::{ClientWriteResult, responder::Responder},
+    impls::{
+        BoxedErrorSource, ChangeMembers, InlineBatch, Membership, TokioRuntime, Vote, leader_id_std::LeaderId,
+    },
+    raft::{ClientWriteResult, WriteOption, responder::Responder},
     type_config::alias::DefaultEntryOf,
 };
 use quorate_benches::load::Load;
@@ -46,7 +48,9 @@ impl RaftTypeConfig for Types {
     type Term = u64;
     type LeaderId = LeaderId<u64, u64>;
     type Vote = Vote<Self::LeaderId>;
-    type Payload = EntryPayload<Command, u64, ()>;
+    type Membership = Membership<u64, ()>;
+    type MembershipEdit = ChangeMembers<u64, ()>;
+    type Payload = EntryPayload<Command, Self::Membership>;
     type Entry = DefaultEntryOf<Self>;
     type Responder<T>
         = Callback<T>
@@ -204,7 +208,8 @@ async fn load_in_batches(leader: Raft, batches: usize, size: usize, time: Durati
     let mut now = Instant::now();
     while load.is_before(now, time) || !under_way.is_empty() {
         while under_way.len() < batches && load.is_before(now, time) {
-            let proposed = leader.client_write_many(iter::repeat_n(Command, size)).await?;
+            let proposed =
+                leader.client_write_many(iter::repeat_n(Command, size), WriteOption::default()).await?;
             under_way.push_back((now, proposed));
         }
         let Some((asked, mut outcomes)) = under_way.pop_front() else { break };
