@@ -21,6 +21,11 @@ impl<L: Lockstep> Groups<L> {
         let groups = (0..count.max(1)).map(|_| make()).collect::<Result<_, _>>()?;
         Ok(Self { groups, latest: 0 })
     }
+
+    /// Returns the groups.
+    pub fn groups(&self) -> &[L] {
+        &self.groups
+    }
 }
 
 impl<L: Lockstep> Lockstep for Groups<L> {
@@ -58,21 +63,5 @@ impl<L: Lockstep> Lockstep for Groups<L> {
             }
         }
         sums
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::lockstep::Cluster;
-
-    #[test]
-    fn each_batch_goes_to_another_group() {
-        let mut groups = Groups::new(3, || Cluster::new(3)).unwrap();
-        for _ in 0..6 {
-            groups.commit(2, b"four").unwrap();
-        }
-        assert!(groups.groups.iter().all(|group| group.applied()[0].entries == 4));
-        assert_eq!(groups.applied(), [Applied { entries: 12, bytes: 48 }; 3]);
     }
 }

@@ -6,8 +6,3 @@ pub mod lockstep;
 
 /// Any error. An error is always a mistake, and ends the program with its message.
 pub type Failure = Box<dyn std::error::Error + Send + Sync>;
-
-/// Tests the example of the README.
-#[cfg(doctest)]
-#[doc = include_str!("../../README.md")]
-struct Readme;

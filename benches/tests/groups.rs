@@ -1,0 +1,16 @@
+//! The workload with many groups.
+
+use quorate_core_benches::{
+    groups::Groups,
+    lockstep::{Applied, Cluster, Lockstep},
+};
+
+#[test]
+fn each_batch_goes_to_another_group() {
+    let mut groups = Groups::new(3, || Cluster::new(3)).unwrap();
+    for _ in 0..6 {
+        groups.commit(2, b"four").unwrap();
+    }
+    assert!(groups.groups().iter().all(|group| group.applied()[0].entries == 4));
+    assert_eq!(groups.applied(), [Applied { entries: 12, bytes: 48 }; 3]);
+}
