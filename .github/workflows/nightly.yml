@@ -14,6 +14,9 @@ jobs:
     runs-on: ubuntu-latest
     steps:
       - uses: actions/checkout@v5
+        with:
+          # `.ci/rolling-update` needs the latest release.
+          fetch-depth: 0
       - run: .ci/prepare-ubuntu
       # It takes several hours. GitHub ends a job after six, so stop in time to upload the failed runs.
       - run: .ci/nightly
