@@ -1,6 +1,10 @@
 //! Replicated [Maelstrom](https://github.com/jepsen-io/maelstrom) nodes: they offer any [`Replicated`] state
 //! as a linearizable service.
 //!
+//! **This is the adapter of the Raft library Quorate.** To replicate the state of your own program, begin with
+//! the crate `quorate`: `cargo doc --open -p quorate`. `RawNode` is in [`quorate_consensus`], and the main
+//! loop in [`quorate_node`].
+//!
 //! A node of the library [`maelstrom`] answers each request from its own state. With this crate, the same
 //! request enum is applied to a state that is replicated on all nodes, with the consensus protocol Raft. So
 //! the nodes behave like a single one, and each request is a transaction.

@@ -4,55 +4,35 @@
 //! You write a type for the state, and the commands that change it. The library does the rest:
 //!
 //! ```no_run
-//! use std::collections::VecDeque;
-//!
 //! use quorate::{Replicated, Server};
 //! use serde::{Deserialize, Serialize};
 //!
 //! #[derive(Clone, Default, Serialize, Deserialize)]
-//! struct Queue(VecDeque<String>);
+//! struct Counter(u64);
 //!
-//! #[derive(Serialize, Deserialize)]
-//! enum Command {
-//!     Add(String),
-//!     Take,
-//! }
+//! impl Replicated for Counter {
+//!     type Command = u64;
+//!     type Reply = u64;
 //!
-//! impl Replicated for Queue {
-//!     type Command = Command;
-//!     type Reply = Option<String>;
-//!
-//!     fn apply(&mut self, command: Command) -> Option<String> {
-//!         match command {
-//!             Command::Add(job) => {
-//!                 self.0.push_back(job);
-//!                 None
-//!             }
-//!             Command::Take => self.0.pop_front(),
-//!         }
+//!     fn apply(&mut self, amount: u64) -> u64 {
+//!         self.0 = self.0.saturating_add(amount);
+//!         self.0
 //!     }
 //! }
 //!
 //! fn main() -> Result<(), Box<dyn std::error::Error>> {
-//!     // The same lines on all three machines, except for the address in `listen`.
-//!     let server = Server::builder("data")
-//!         .listen("10.0.0.1:7000")
-//!         .secret_file("cluster.secret")?
-//!         .cluster(["10.0.0.1:7000", "10.0.0.2:7000", "10.0.0.3:7000"])
-//!         .start(Queue::default())?;
-//!
-//!     // Takes effect exactly once, whichever server leads.
-//!     server.call(Command::Add("paint the fence".into()))?;
-//!     // Sees the effect of every command that was answered before, on any server.
-//!     println!("{:?}", server.read(|queue| queue.0.clone())?);
-//!
-//!     // At SIGTERM or Ctrl-C, the server hands over its leadership and stops.
+//!     let server = Server::builder("data").listen("127.0.0.1:7001").start(Counter::default())?;
+//!     // This returns when the command is on the disks of a majority, and was applied.
+//!     let starts = server.call(1)?;
+//!     println!("This is start number {starts}. Stop the server with Ctrl-C.");
 //!     Ok(server.run_until_signal()?)
 //! }
 //! ```
 //!
-//! Each machine adds a job. So the first one prints `["paint the fence"]`, and the last one prints it three
-//! times. If one machine fails, the other two continue. In `Cargo.toml`:
+//! This is a cluster of one server, whose counter survives in the folder `data`. For three machines, begin
+//! with empty folders. Give each its own address in [`listen`](ServerBuilder::listen), and all the same
+//! [`secret_file`](ServerBuilder::secret_file) and [`cluster`](ServerBuilder::cluster). If one of them fails,
+//! the other two continue. In `Cargo.toml`:
 //!
 //! ```toml
 //! quorate = { path = "../quorate/raft" } # in your clone; there is no release yet
@@ -137,9 +117,3 @@ pub use self::{
     },
     server::{Server, ServerBuilder},
 };
-
-/// Compiles the program in the README as a test.
-#[cfg(doctest)]
-// The README is in another place in the published package, and Cargo knows where.
-#[doc = include_str!(concat!("../", env!("CARGO_PKG_README")))]
-struct Readme;

@@ -105,6 +105,32 @@ fn links_between_documents_resolve() {
     expect_none(&offences, "these links lead nowhere");
 }
 
+/// Returns the folder of the package to which a file belongs.
+fn package_of(path: &Path) -> Option<&Path> {
+    path.ancestors().find(|folder| repository().join(folder).join("Cargo.toml").exists())
+}
+
+#[test]
+fn the_readmes_of_published_crates_link_only_to_their_own_files() {
+    let is_published = |page: &&PathBuf| {
+        let manifest = fs::read_to_string(repository().join(page.with_file_name("Cargo.toml")));
+        page.ends_with("README.md") && manifest.is_ok_and(|manifest| manifest.contains("\"/README.md\""))
+    };
+    let documents = documents();
+    let pages: Vec<_> = documents.iter().filter(is_published).collect();
+    assert!(pages.len() > 10, "the crates are not where they are looked for");
+    let mut offences = Vec::new();
+    for page in pages {
+        for link in links(&read(page)) {
+            let Some(target) = target(page, link.split('#').next().unwrap()) else { continue };
+            if package_of(&plain(&target)) != package_of(page) {
+                offences.push(format!("{}: {link}", page.display()));
+            }
+        }
+    }
+    expect_none(&offences, "a package does not contain these files: name them without a link");
+}
+
 /// Rustdoc cannot link to the files of the repository, so comments name them by their paths.
 #[test]
 fn files_that_documents_and_comments_name_exist() {
@@ -139,14 +165,9 @@ fn part(text: &str, first: &str, last: &str) -> String {
 }
 
 #[test]
-fn readme_and_crate_docs_match_the_quickstart_example() {
-    let state = |path| part(&read(path), "#[derive(Clone, Default, Serialize, Deserialize)]", "}");
-    let machine = |path| part(&read(path), "impl Replicated for Queue {", "}");
-    let program = |path| part(&read(path), "use std::collections::VecDeque;", "```");
-    for shown in ["README.md", "raft/src/lib.rs"] {
-        assert_eq!(state(shown), state("examples/quickstart.rs"), "{shown}");
-        assert_eq!(machine(shown), machine("examples/quickstart.rs"), "{shown}");
-    }
+fn the_readmes_and_the_documentation_show_the_same_server() {
+    let program = |path| part(&read(path), "use quorate::{Replicated, Server};", "```");
+    assert_eq!(program("README.md"), program("raft/README.md"));
     assert_eq!(program("README.md"), program("raft/src/lib.rs"));
 }
 
