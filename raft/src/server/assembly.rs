@@ -169,16 +169,8 @@ impl StartingServer {
             metrics.add(transport.metrics());
         }
         let main = Group::local(slot, &pool);
-        Ok(Server {
-            main,
-            metadata,
-            replicas,
-            pool,
-            reporter,
-            dispatcher,
-            metrics,
-            threads: Arc::new(Mutex::new(threads)),
-        })
+        let threads = Arc::new(Mutex::new(threads));
+        Ok(Server { main, metadata, replicas, pool, reporter, dispatcher, metrics, threads })
     }
 
     /// Builds all controllers, and starts their threads and loops.

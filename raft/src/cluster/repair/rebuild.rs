@@ -182,8 +182,11 @@ impl Rebuilder {
         let _transferred = replica.node.transfer_leader(source).await;
         // A sole voter still leads, and would go on committing.
         let _paused = replica.node.pause_commands(RESPONSE_TIMEOUT).await;
-        let catch_up = rpc::CanExport(vec![replica.group]);
-        let _is_current = self.peers.call(ServerId::of(source), catch_up, RESPONSE_TIMEOUT).await;
+        // The source answers this when it has applied all that is committed.
+        let _is_current = self
+            .peers
+            .call(ServerId::of(source), rpc::CanExport(vec![replica.group]), RESPONSE_TIMEOUT)
+            .await;
     }
 
     /// Stores the state of the server `from` as the snapshot of a replica that has stopped.
