@@ -39,17 +39,12 @@ pub(crate) struct Skipper {
 }
 
 impl Skipper {
-    pub(crate) fn new(
-        metadata: &Arc<MetadataStore>,
-        replicas: &Arc<Replicas>,
-        peers: &Arc<Peers>,
-        failures: Arc<Failures>,
-    ) -> Self {
+    pub(crate) fn new(metadata: &Arc<MetadataStore>, replicas: &Arc<Replicas>, peers: &Arc<Peers>) -> Self {
         Self {
             metadata: Arc::clone(metadata),
             replicas: Arc::clone(replicas),
             peers: Arc::clone(peers),
-            failures,
+            failures: Arc::clone(&replicas.failures),
         }
     }
 
@@ -134,7 +129,7 @@ impl Skipper {
     ) -> Result<Vec<NodeId>, Rejection> {
         let members = self.check_not_applied(group, index)?;
         let Some(round) = round else { return Ok(members) };
-        if let Err(error) = self.failures.skips().promise(group, index, round) {
+        if let Err(error) = self.failures.skips.promise(group, index, round) {
             let server = self.metadata.server;
             return Err(Rejection::InProgress(format!("{server} cannot write to its directory ({error})")));
         }
@@ -192,7 +187,7 @@ impl Skipper {
         loop {
             for (group, failure) in self.failures.halted() {
                 self.replicas.learn_skips(group);
-                let may_restart = match self.failures.skips().is_skipped(group, failure.index) {
+                let may_restart = match self.failures.skips.is_skipped(group, failure.index) {
                     Some(true) => failure.method == Method::Apply,
                     Some(false) => failure.cause == FailureCause::Promise,
                     None => false,
@@ -221,7 +216,7 @@ impl Skipper {
     /// by the next call.
     async fn try_to_unblock(&self) {
         for (group, failure) in self.failures.halted() {
-            let promised = self.failures.skips().of(group).promises.remove(&failure.index);
+            let promised = self.failures.skips.of(group).promises.remove(&failure.index);
             if let Some(round) = promised
                 && failure.cause == FailureCause::Promise
             {

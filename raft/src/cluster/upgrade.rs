@@ -52,14 +52,13 @@ impl Upgrader {
         metadata: &Arc<MetadataStore>,
         replicas: &Arc<Replicas>,
         peers: &Arc<Peers>,
-        versions: Arc<Versions>,
         conditions: &Conditions,
     ) -> Self {
         Self {
             metadata: Arc::clone(metadata),
             replicas: Arc::clone(replicas),
             peers: Arc::clone(peers),
-            versions,
+            versions: Arc::clone(&replicas.versions),
             conditions: conditions.clone(),
         }
     }

@@ -75,7 +75,8 @@ pub(super) const TEXT_BYTES: usize = 1_000;
 
 /// What the replicas on a server share to handle failures.
 pub(crate) struct Failures {
-    pub(super) skips: Skips,
+    /// The commands that are skipped on this server, and its promises.
+    pub(crate) skips: Skips,
     pub(super) applying: Arc<ApplyingFile>,
     /// The replicas that are halted.
     halted: Mutex<BTreeMap<GroupId, Arc<Failure>>>,
@@ -123,11 +124,6 @@ impl Failures {
     /// Returns the replicas that are halted.
     pub(crate) fn halted(&self) -> BTreeMap<GroupId, Arc<Failure>> {
         self.halted.lock().clone()
-    }
-
-    /// Returns the commands that are skipped on this server, and its promises.
-    pub(crate) const fn skips(&self) -> &Skips {
-        &self.skips
     }
 
     /// Returns up to which index the group's replica may have applied commands before this start.

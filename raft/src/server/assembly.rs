@@ -147,14 +147,7 @@ impl StartingServer {
         // So the server knows its groups and the other servers as soon as it has started.
         let _applied = replica.local_barrier().wait(Duration::from_secs(1));
         let metadata = Arc::new(MetadataStore::new(Arc::clone(&replicas.metadata), replica));
-        // This is no error, because a cluster may have shrunk, or be restored from a backup.
-        if self.settings.mode.addresses().len() > 1 && metadata.latest_addresses().len() == 1 {
-            warn!(
-                conditions.logger(),
-                "this server is alone in its cluster, so nothing is replicated. Its directory was used before, and the \
-                 addresses in `cluster` add no member: start the others with `join`, or all with empty directories"
-            );
-        }
+        self.warn_if_alone(&metadata);
 
         let repair_metrics = Arc::clone(&repairer.metrics);
         let dispatcher = self
@@ -173,6 +166,19 @@ impl StartingServer {
         Ok(Server { main, metadata, replicas, pool, reporter, dispatcher, metrics, threads })
     }
 
+    /// This is no error, because a cluster may have shrunk, or be restored from a backup.
+    fn warn_if_alone(&self, metadata: &MetadataStore) {
+        let names_others =
+            self.settings.mode.addresses().iter().any(|it| self.address.0.as_ref() != Some(it));
+        if names_others && metadata.latest_addresses().len() == 1 {
+            warn!(
+                self.settings.logger,
+                "this server is alone in its cluster, so nothing is replicated. Its directory was used before, so \
+                 `cluster` and `join` add no member: let the others join it, or start with empty directories"
+            );
+        }
+    }
+
     /// Builds all controllers, and starts their threads and loops.
     fn start_controllers(
         self,
@@ -185,8 +191,8 @@ impl StartingServer {
         let Settings { config, mode, dropped_lines, .. } = settings;
         let Threads { replicas, peers, .. } = threads;
         let named = &with_server_id(conditions, metadata);
-        let verifier = Arc::new(Verifier::new(metadata, replicas, peers, replicas.digests()));
-        let skipper = Arc::new(Skipper::new(metadata, replicas, peers, replicas.failures()));
+        let verifier = Arc::new(Verifier::new(metadata, replicas, peers));
+        let skipper = Arc::new(Skipper::new(metadata, replicas, peers));
         let registrar = Arc::new(Registrar::new(metadata, peers, named));
         let rebuilder = Rebuilder::new(metadata, replicas, peers, &verifier, conditions);
         let watchdog =
@@ -212,7 +218,7 @@ impl StartingServer {
 
         let placement = PlacementController::new(metadata, replicas, &verifier, conditions);
         let membership = MembershipController::new(metadata, replicas, peers, named);
-        let upgrader = Upgrader::new(metadata, replicas, peers, replicas.versions(), named);
+        let upgrader = Upgrader::new(metadata, replicas, peers, named);
         let discovery = Discovery::new(metadata, peers);
         let priorities =
             threads.priorities.insert(PriorityController::new(metadata, replicas, peers)).clone();
@@ -279,7 +285,7 @@ impl StartingServer {
             config.verify_interval,
             conditions,
         )?;
-        replicas.failures().skips().learn(GroupId::MAIN, 0, &self.info.skipped);
+        replicas.failures.skips.learn(GroupId::MAIN, 0, &self.info.skipped);
         Ok(Threads {
             #[cfg(feature = "dashboard")]
             dashboard: None,

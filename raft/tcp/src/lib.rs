@@ -21,7 +21,7 @@
 //!   [`TcpOptions::timeout`].
 //! - A main loop writes small messages directly if the connection accepts them without blocking. One thread
 //!   writes the rest for all peers, and reads all that arrives.
-//! - The queue of each peer is limited. When it is full, the oldest messages are dropped. If a peer cannot be
+//! - The queue of each peer is limited. When it is full, new messages are dropped. If a peer cannot be
 //!   reached, its queue is emptied after each attempt to connect. Votes, heartbeats and answers overtake the
 //!   entries that wait.
 //! - If a peer's connection to this node has ended, and this node cannot connect to the peer either, the peer

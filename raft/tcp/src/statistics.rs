@@ -80,7 +80,7 @@ reasons! {
 reasons! {
     /// Why a message to a peer was dropped.
     pub(super) Dropped {
-        /// The queue was full, so the oldest messages were dropped.
+        /// The queue was full.
         QueueFull = 0 "queue_full",
         /// There was no connection, or it broke before the message was sent.
         Disconnected = 1 "disconnected",

@@ -29,7 +29,7 @@ impl Reporter {
     fn collect(&self, out: &mut Encoder<'_>) {
         self.replicas.main_status().collect(out);
         self.replicas.main().session_usage().collect(out);
-        self.replicas.collect_host(out);
+        self.replicas.main().node.collect_host(out);
         let mut leading = 0;
         let mut following = 0;
         let mut stopped = 0;

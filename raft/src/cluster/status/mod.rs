@@ -136,6 +136,7 @@ impl Reporter {
             replicas_without_digest: self.verifier.replicas_without_digest(),
             failures: self
                 .replicas
+                .failures
                 .halted()
                 .into_values()
                 .take(FAILURES_MAX)

@@ -24,10 +24,10 @@ use crate::{
     metadata::ServerId,
     metrics::Encoder,
     node::{
-        Completion, Failure, Host, NodeStatus, Outcome, StartError, StateError, StopReason, Ticket,
+        Completion, Host, NodeStatus, Outcome, StartError, StateError, StopReason, Ticket,
         internals::check_settings,
     },
-    protocol::{Topology, VersionSupport},
+    protocol::Topology,
     state::StateDirs,
     tcp::TcpTransport,
     transport::Transport as _,
@@ -47,9 +47,9 @@ pub(crate) struct Runtime {
 pub(crate) struct Replicas {
     /// Says which replicas must run.
     pub(crate) metadata: Arc<MetadataCache>,
-    versions: Arc<Versions>,
-    digests: Arc<Digests>,
-    failures: Arc<Failures>,
+    pub(crate) versions: Arc<Versions>,
+    pub(crate) digests: Arc<Digests>,
+    pub(crate) failures: Arc<Failures>,
     /// The groups that the program has started, the main group, and that of the metadata.
     slots: RwLock<BTreeMap<GroupId, Arc<ReplicaSlot>>>,
     main: Arc<ReplicaSlot>,
@@ -103,40 +103,6 @@ impl Replicas {
         })
     }
 
-    /// Returns the versions of the states, for the constructor of a controller.
-    pub(crate) fn versions(&self) -> Arc<Versions> {
-        Arc::clone(&self.versions)
-    }
-
-    /// Returns the digests of the states, for the constructor of a controller.
-    pub(crate) fn digests(&self) -> Arc<Digests> {
-        Arc::clone(&self.digests)
-    }
-
-    /// Returns the failures of the states, for the constructor of a controller.
-    pub(crate) fn failures(&self) -> Arc<Failures> {
-        Arc::clone(&self.failures)
-    }
-
-    /// Returns the version at which the group's replica on this server applies commands.
-    pub(crate) fn state_version(&self, group: GroupId) -> u32 {
-        self.versions.active(group)
-    }
-
-    /// Returns why the group's replica on this server is halted, if it is.
-    pub(crate) fn failure_of(&self, group: GroupId) -> Option<Arc<Failure>> {
-        self.failures.of(group)
-    }
-
-    /// Returns the groups whose replicas on this server are halted, and why.
-    pub(crate) fn halted(&self) -> BTreeMap<GroupId, Arc<Failure>> {
-        self.failures.halted()
-    }
-
-    pub(crate) fn version_support(&self, groups: &[GroupId]) -> Vec<VersionSupport> {
-        self.versions.support(groups)
-    }
-
     /// Returns a number that changes when a read in the background ends, if any are in progress, and how many
     /// are.
     pub(crate) fn background_reads(&self) -> (Option<u64>, usize) {
@@ -154,18 +120,13 @@ impl Replicas {
         self.failures.applying.forget(|group| groups.was_removed(group));
     }
 
-    /// Adds the metrics of the threads that all replicas share.
-    pub(crate) fn collect_host(&self, out: &mut Encoder<'_>) {
-        self.main().node.collect_host(out);
-    }
-
     /// Adds the totals of all groups.
     pub(crate) fn collect_groups(&self, out: &mut Encoder<'_>) {
         let node = &self.main().node;
         let help = "Log entries that the replicas of groups on this server have applied";
         out.counter("quorate_group_entries_applied", help, node.group_entries_applied());
         let help = "Replicas on this server, including that of the main group, that no longer apply commands because their states have failed";
-        out.gauge("quorate_groups_failed", help, self.halted().len() as u64);
+        out.gauge("quorate_groups_failed", help, self.failures.halted().len() as u64);
     }
 
     /// Returns the settings of the main group.

@@ -178,11 +178,10 @@ impl Peer {
         Ok(is_current.then_some(open))
     }
 
-    /// Queues a message for [`send_queued`](Self::send_queued). Returns the messages that were dropped to
-    /// make room.
-    pub(super) fn enqueue(&self, queued: Queued) -> Vec<Queued> {
+    /// Queues a message for [`send_queued`](Self::send_queued). Returns it if the queue is full.
+    pub(super) fn enqueue(&self, queued: Queued) -> Option<Queued> {
         let dropped = self.queue.lock().push(queued, self.max_queue_bytes);
-        self.drop_messages(Dropped::QueueFull, dropped.len());
+        self.drop_messages(Dropped::QueueFull, dropped.is_some().into());
         dropped
     }
 

@@ -3,13 +3,20 @@
 //!
 //! Entries may need seconds to cross a link, so all other messages overtake them. Otherwise one group that
 //! catches up would delay the votes and heartbeats of all groups.
+//!
+//! If several groups catch up, their windows together exceed the queue, and some appends are dropped. The
+//! follower would reject the appends after such a gap, and the leader repeats those before it. They could
+//! fill most of the link, so the queue allows neither gaps nor duplicates in the appends for a follower.
 
-use std::collections::VecDeque;
+use std::{
+    collections::{BTreeMap, VecDeque},
+    ops::Range,
+};
 
 use bytes::Bytes;
 
 use crate::{
-    consensus::{Envelope, Message, Proposal},
+    consensus::{Envelope, LogIndex, Message, NodeId, Proposal, Term},
     group::GroupId,
 };
 
@@ -26,17 +33,21 @@ pub(crate) struct GroupMessage {
 /// What waits in a queue.
 pub(crate) enum Queued {
     Message(GroupMessage),
-    /// It is never dropped to make room, because then all groups that the two servers share would wake up.
+    /// It is added even to a full queue. Without it, all groups that the two servers share would wake up.
     ServerHeartbeat(Bytes),
 }
 
-/// A bounded queue. When it is full, the oldest messages are dropped, because newer Raft messages replace
-/// older ones.
+/// A bounded queue. When it is full, new messages are dropped.
 #[derive(Default)]
 pub(crate) struct Queue {
     control: Lane,
     entries: Lane,
+    /// The last entry of the appends that wait for each follower.
+    last_entries: BTreeMap<Follower, LogIndex>,
 }
+
+/// The receiver of an append, and the term of its leader.
+type Follower = (GroupId, NodeId, Term);
 
 /// Messages that are sent in their order.
 #[derive(Default)]
@@ -46,30 +57,43 @@ struct Lane {
 }
 
 impl Queue {
-    /// Adds a message, and returns the older ones that were dropped to stay within `max_bytes`. The new one
-    /// is always kept.
-    pub(crate) fn push(&mut self, queued: Queued, max_bytes: usize) -> Vec<Queued> {
+    /// Adds a message, or returns it if there is no room within `max_bytes`. An append is ignored unless it
+    /// continues those that wait for its follower.
+    pub(crate) fn push(&mut self, queued: Queued, max_bytes: usize) -> Option<Queued> {
+        let append = queued.as_append();
+        if let Some((follower, span)) = &append
+            && self.last_entries.get(follower).is_some_and(|last| !span.contains(last))
+        {
+            return None;
+        }
         let lane = if queued.has_entries() { &mut self.entries } else { &mut self.control };
         let bytes = queued.bytes();
-        let mut dropped = Vec::new();
-        while lane.bytes + bytes > max_bytes
-            && let Some(oldest) = lane.waiting.iter().position(|it| matches!(it, Queued::Message(_)))
-        {
-            dropped.extend(lane.remove(oldest));
+        // A large message may exceed the limit. Otherwise, smaller ones could always take its room.
+        let needed = bytes.min(max_bytes / 32);
+        if lane.bytes + needed > max_bytes && matches!(queued, Queued::Message(_)) {
+            return Some(queued);
         }
         lane.bytes += bytes;
         lane.waiting.push_back(queued);
-        dropped
+        if let Some((follower, span)) = append {
+            self.last_entries.insert(follower, span.end);
+        }
+        None
     }
 
     /// Removes the message that is to be sent next. Messages with entries stay, unless there is room for
     /// them.
     pub(crate) fn pop(&mut self, has_room: bool) -> Option<Queued> {
-        if self.control.waiting.is_empty() && has_room {
-            self.entries.remove(0)
-        } else {
-            self.control.remove(0)
+        let lane =
+            if self.control.waiting.is_empty() && has_room { &mut self.entries } else { &mut self.control };
+        let queued = lane.waiting.pop_front()?;
+        lane.bytes -= queued.bytes();
+        if let Some((follower, span)) = queued.as_append()
+            && self.last_entries.get(&follower) == Some(&span.end)
+        {
+            self.last_entries.remove(&follower);
         }
+        Some(queued)
     }
 
     /// Returns the number of waiting messages, and their size in bytes.
@@ -78,13 +102,14 @@ impl Queue {
     }
 }
 
-impl Lane {
-    fn remove(&mut self, position: usize) -> Option<Queued> {
-        self.waiting.remove(position).inspect(|queued| self.bytes -= queued.bytes())
-    }
-}
-
 impl Queued {
+    /// If this is an append with entries, returns its follower, and the span from its previous entry to its last.
+    fn as_append(&self) -> Option<(Follower, Range<LogIndex>)> {
+        let Self::Message(GroupMessage { group, envelope }) = self else { return None };
+        let Message::AppendRequest { previous, entries, .. } = &envelope.message else { return None };
+        Some(((*group, envelope.to, envelope.term), previous.index..entries.last_id()?.index))
+    }
+
     fn has_entries(&self) -> bool {
         let Self::Message(GroupMessage { envelope, .. }) = self else { return false };
         matches!(envelope.message, Message::AppendRequest { .. } | Message::Propose { .. })

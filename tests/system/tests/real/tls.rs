@@ -56,7 +56,7 @@ fn nodes_with_certificates_of_one_authority_talk() {
     let (one, two) = (Endpoint::new(1, authority.options(1)), Endpoint::new(2, authority.options(2)));
     one.connect(2, &two);
     two.connect(1, &one);
-    let large = append(1, 2, 50, 100_000);
+    let large = append(1, 2, 1..51, 100_000);
     one.send(large.clone());
     one.send(notice(1, 2, 7));
     two.send(notice(2, 1, 8));

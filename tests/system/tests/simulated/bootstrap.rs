@@ -151,9 +151,12 @@ fn a_server_that_was_a_cluster_of_one_warns_that_a_list_adds_no_member() {
         drop(start_new());
         drop(start_new());
         drop(start_one(server(used).logger(log.logger())));
+        drop(start_one(server(used).cluster([used]).logger(log.logger())));
         assert_eq!(log.count("alone in its cluster"), 0);
-        let _alone = start_one(server(used).cluster([used, "127.0.0.1:7999"]).logger(log.logger()));
-        wait_until("it warns", || log.count("alone in its cluster") == 1);
+        drop(start_one(server(used).cluster([used, "127.0.0.1:7999"]).logger(log.logger())));
+        assert_eq!(log.count("alone in its cluster"), 1);
+        drop(start_one(server(used).join("127.0.0.1:7999").logger(log.logger())));
+        assert_eq!(log.count("alone in its cluster"), 2);
     });
 }
 

@@ -1,6 +1,8 @@
 //! Servers with large commands or states, on slow links.
 
-use quorate::Server;
+use std::time::Duration;
+
+use quorate::{Server, ServerBuilder};
 use quorate_simulator::os::Link;
 
 use crate::support::*;
@@ -38,6 +40,46 @@ fn server_that_returns_is_not_ready_while_its_snapshot_arrives() {
             returned.run(|server| server.server_status().readiness_failures().count() == 0)
         });
         assert_eq!(returned.run(|server| server.status().unwrap().counters.snapshots_restored), 1);
+    });
+}
+
+/// Together, the windows of the groups are four times as large as the leader's queue for that server.
+#[test]
+fn server_that_is_behind_in_many_groups_catches_up_at_the_speed_of_its_link() {
+    const COMMAND_BYTES: usize = 32 << 10;
+    const COMMANDS: usize = 24;
+    const GROUPS: usize = 8;
+    const LINK_TIME: Duration = Duration::from_secs(10);
+    let configure = |builder: ServerBuilder<Words>| {
+        builder.configure(|config| {
+            config.raft.max_message_bytes = COMMAND_BYTES;
+            config.raft.max_inflight_bytes = 8 * COMMAND_BYTES;
+            config.tcp.max_queue_bytes = 16 * COMMAND_BYTES;
+        })
+    };
+    let names = || (0..GROUPS).map(|number| format!("g{number}"));
+    let start_groups = move |server: &Server<Words>| -> Vec<_> {
+        names().map(|name| place_on(server, &name, &ON_MACHINES)).collect()
+    };
+    simulate(|| {
+        let servers = cluster_on_machines(configure);
+        let [groups, ..] = servers.each_ref().map(|server| server.run(start_groups));
+        for name in names() {
+            admin(&ON_MACHINES).group(name).transfer(ON_MACHINES[0]).wait(TIMEOUT).unwrap();
+        }
+        servers[2].run(Server::stop).unwrap();
+        let word = "x".repeat(COMMAND_BYTES);
+        for group in &groups {
+            (0..COMMANDS).for_each(|_| _ = group.call(add(&word)).unwrap());
+        }
+        throttle_servers((GROUPS * COMMANDS * COMMAND_BYTES) as u64 / LINK_TIME.as_secs());
+        let returned = start_on_machine(&servers[2].process.machine(), configure).join().unwrap().unwrap();
+        takes(LINK_TIME * 9 / 10..LINK_TIME * 3 / 2, || {
+            for group in returned.run(start_groups) {
+                let copies = group.with_timeout(10 * LINK_TIME).query(count(&word));
+                assert_eq!(copies, Ok(COMMANDS as u64));
+            }
+        });
     });
 }
 

@@ -2,6 +2,7 @@
 
 use std::{
     io::{Read as _, Write as _},
+    ops::Range,
     str::FromStr,
     sync::Arc,
     time::Duration,
@@ -217,10 +218,11 @@ pub(crate) fn notice(from: u64, to: u64, number: u64) -> Envelope {
 }
 
 /// An append of `count` entries of `size` bytes.
-pub(crate) fn append(from: u64, to: u64, count: u64, size: usize) -> Envelope {
+pub(crate) fn append(from: u64, to: u64, indexes: Range<u64>, size: usize) -> Envelope {
+    let previous = if indexes.start > 1 { EntryId::new(1, indexes.start - 1) } else { EntryId::ZERO };
     let entry = |index| Entry::command(EntryId::new(1, index), Bytes::from(vec![7; size]));
-    let entries = Entries::try_from((1..=count).map(entry).collect::<Vec<_>>()).unwrap();
-    envelope(from, to, Message::AppendRequest { previous: EntryId::ZERO, entries, commit: LogIndex(0) })
+    let entries = Entries::try_from(indexes.map(entry).collect::<Vec<_>>()).unwrap();
+    envelope(from, to, Message::AppendRequest { previous, entries, commit: LogIndex(0) })
 }
 
 pub(crate) fn snapshot(from: u64, to: u64, index: u64, data: impl Into<SnapshotData>) -> Envelope {

@@ -1,5 +1,7 @@
 //! Peers that come, go, move and fail, and what is queued for them.
 
+use quorate::consensus::{Envelope, Term};
+
 use super::*;
 
 #[test]
@@ -7,8 +9,13 @@ fn messages_arrive_whole_and_in_order() {
     simulate(|| {
         os().set_default_link(Link { min_latency: MILLISECOND, max_latency: MILLISECOND, ..Link::default() });
         let (one, two) = Endpoint::pair(&defaults());
+        let mut next = 1;
         let message = |number: u64| match number % 3 {
-            0 => append(1, 2, number % 7, 10_000),
+            0 => {
+                let indexes = next..next + number % 7;
+                next = indexes.end;
+                append(1, 2, indexes, 10_000)
+            }
             _ => notice(1, 2, number),
         };
         let sent: Vec<_> = (0..200).map(message).collect();
@@ -25,14 +32,16 @@ fn messages_arrive_whole_and_in_order() {
 }
 
 #[test]
-fn full_queue_drops_the_oldest_messages_and_reports_it() {
+fn full_queue_drops_new_messages_and_reports_it() {
     simulate(|| {
         // Each message counts as 128 bytes, in addition to its contents.
         const QUEUE_MESSAGES_MAX: u64 = (1 << 20) / 128;
         let (one, two) = apart(TcpOptions { max_queue_bytes: 1 << 20, ..defaults() }, defaults());
         stall();
+        let mut index = 0;
         wait_until("the queue is full", || {
-            one.send(append(1, 2, 1, 100 << 10));
+            index += 1;
+            one.send(append(1, 2, index..index + 1, 100 << 10));
             one.peer(2).dropped("queue_full") > 0
         });
         assert_eq!(one.peer(2).queue_messages, 10);
@@ -42,7 +51,7 @@ fn full_queue_drops_the_oldest_messages_and_reports_it() {
         assert!(one.record(|record| record.unreachable.contains(&N2)));
         os().unblock_all();
         sleep(TICK);
-        assert!(lanes(&two.messages()).1.into_iter().eq(&notices[10..]));
+        assert!(lanes(&two.messages()).1.into_iter().eq(&notices[..notices.len() - 10]));
     });
 }
 
@@ -70,8 +79,10 @@ fn messages_for_a_full_connection_arrive_later_whole_and_in_order() {
         simulate(|| {
             let (one, two) = apart(tcp.clone(), tcp.clone());
             stall();
-            let pair =
-                |number: u16| [append(1, 2, 3, 5_000 + usize::from(number)), notice(1, 2, number.into())];
+            let pair = |number: u16| {
+                let first = 1 + 3 * u64::from(number);
+                [append(1, 2, first..first + 3, 5_000 + usize::from(number)), notice(1, 2, number.into())]
+            };
             let sent: Vec<_> = (0..100).flat_map(pair).collect();
             sent.chunks(2).for_each(|pair| one.send_all(pair.to_vec()));
             sleep(TICK);
@@ -91,13 +102,29 @@ fn queue_is_bounded_in_bytes_too() {
         let listener = TcpListener::bind(ANY_PORT).unwrap();
         one.transport.set_peer(N2, listener.local_addr().unwrap().to_string());
         let _caller = listener.accept().unwrap();
-        (0..5).for_each(|_| one.send(append(1, 2, 1, 30_000)));
-        let peer = one.peer(2);
-        assert_eq!((peer.queue_messages, peer.dropped("queue_full")), (3, 2));
-        assert!(peer.queue_bytes <= 100_000);
-        // A message that is larger than the limit stays, alone.
-        one.send(append(1, 2, 1, 200_000));
-        assert_eq!((one.peer(2).queue_messages, one.peer(2).dropped("queue_full")), (1, 5));
+        (1..=3).for_each(|index| one.send(append(1, 2, index..index + 1, 30_000)));
+        assert!((90_000..100_000).contains(&one.peer(2).queue_bytes));
+        // One message may exceed the limit, so that a large one gets its turn too.
+        one.send(append(1, 2, 4..5, 200_000));
+        assert_eq!((one.peer(2).queue_messages, one.peer(2).dropped("queue_full")), (4, 0));
+        one.send(append(1, 2, 5..6, 1));
+        assert_eq!((one.peer(2).queue_messages, one.peer(2).dropped("queue_full")), (4, 1));
+    });
+}
+
+#[test]
+fn appends_that_wait_for_a_follower_have_no_gaps_and_no_duplicates() {
+    simulate(|| {
+        let (one, two) = apart(defaults(), defaults());
+        let of = |indexes| append(1, 2, indexes, 100);
+        let of_next_term = Envelope { term: Term(2), ..of(1..2) };
+        let (duplicate, after_gap, empty, overlapping) = (of(3..5), of(6..7), of(7..7), of(4..6));
+        let expected = [of(1..3), of(3..5), empty.clone(), overlapping.clone(), of_next_term.clone()];
+        one.send_all(vec![of(1..3), of(3..5), duplicate, after_gap, empty, overlapping, of_next_term]);
+        assert_eq!(two.receive(expected.len()), expected);
+        // What has been sent may be lost, so it can be sent again.
+        one.send(of(1..3));
+        assert_eq!(two.receive(1), [of(1..3)]);
     });
 }
 
@@ -105,7 +132,7 @@ fn queue_is_bounded_in_bytes_too() {
 fn message_that_is_too_large_for_the_peer_is_dropped_alone() {
     simulate(|| {
         let (one, two) = apart(defaults(), TcpOptions { max_message_bytes: 10_000, ..defaults() });
-        one.send(append(1, 2, 1, 20_000));
+        one.send(append(1, 2, 1..2, 20_000));
         one.send(notice(1, 2, 7));
         assert_eq!(two.receive(1), [notice(1, 2, 7)]);
         assert_eq!((one.peer(2).dropped("too_large"), one.peer(2).connections), (1, 1));

@@ -21,7 +21,7 @@ fn votes_and_heartbeats_do_not_wait_behind_the_entries_of_another_group() {
         let vote = Message::PreVoteRequest { last: EntryId::ZERO, priority: 0, committed: None };
         // One append needs 84 ms.
         takes(16 * 83 * MILLISECOND..16 * 86 * MILLISECOND, || {
-            one.send_all(vec![append(1, 2, 1, 1 << 20); 16]);
+            one.send_all((1..=16).map(|index| append(1, 2, index..index + 1, 1 << 20)).collect());
             for message in [heartbeat, vote] {
                 sleep(20 * MILLISECOND);
                 sender.send(envelope(1, 2, message));
@@ -40,7 +40,7 @@ fn large_message_crosses_a_slow_link_whatever_the_timeouts_are() {
             os().set_default_link(Link { bytes_per_second: 200_000, buffer_bytes, ..Link::default() });
             let [one, two] = timeouts.map(|seconds| TcpOptions { timeout: seconds * SECOND, ..defaults() });
             let (one, two) = apart(one, two);
-            one.send(append(1, 2, 1, 1_000_000));
+            one.send(append(1, 2, 1..2, 1_000_000));
             takes(5 * SECOND..5 * SECOND + TICK, || two.receive(1));
             assert_eq!(one.peer(2).connections, 1);
         });
@@ -101,8 +101,8 @@ fn entries_of_all_groups_cross_a_link_in_their_order() {
         let (one, two) = apart(defaults(), defaults());
         let sender = one.replica(GroupId(2), 1);
         let receiver = two.replica(GroupId(2), 2);
-        one.send(append(1, 2, 1, 1_250_000));
-        sender.send(append(1, 2, 1, 1));
+        one.send(append(1, 2, 1..2, 1_250_000));
+        sender.send(append(1, 2, 1..2, 1));
         takes(SECOND..SECOND + TICK, || receiver.receive(1));
     });
 }
