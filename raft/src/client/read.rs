@@ -50,6 +50,8 @@ pub(super) struct Reader {
     pub(super) read: Read,
     /// The caller owns the closure, so that no thread of the client runs the `Drop` of what it has captured.
     closure: Option<Weak<Closure>>,
+    /// Whether no other server can answer, because it is a closure on a state on disk.
+    pub(super) needs_replica: bool,
     /// Whether it continues until the state has changed as expected.
     waits: bool,
     pub(super) options: ReadOptions,
@@ -138,6 +140,7 @@ impl Reader {
             route: Arc::clone(&group.route),
             queue: Arc::clone(&group.session.queue),
             read,
+            needs_replica: S::IS_ON_DISK && closure.is_some(),
             closure,
             waits,
             options,

@@ -229,6 +229,13 @@ impl Route for GroupRoute {
                 });
                 *batch.first().task.lock() = Some(task);
             }
+            // A skip, a repair or a rebuild restarts the replica.
+            Ok(Destination::Remote(_))
+                if reader.needs_replica && self.slot.as_ref().is_some_and(|slot| slot.is_listed()) =>
+            {
+                let error = CallError::ReadTimedOut("this server's replica is not running".into());
+                on_outcomes(vec![ReadOutcome::Retry(error)]);
+            }
             Ok(Destination::Remote(router)) => {
                 let ReadOptions { consistency, in_background } = options;
                 let request = GroupRequest::Read { reads: Batch(batch.reads()), consistency, in_background };

@@ -29,7 +29,7 @@ use crate::{
     health::{Conditions, Kind},
     metadata::{MemberChange, MetadataCommand, ServerId},
     protocol::VersionSupport,
-    replica::{Replicas, Versions},
+    replica::Replicas,
     sessions::SystemCommand,
     task::timeout,
     util::backoff::Backoff,
@@ -43,7 +43,6 @@ pub(crate) struct Upgrader {
     metadata: Arc<MetadataStore>,
     replicas: Arc<Replicas>,
     peers: Arc<Peers>,
-    versions: Arc<Versions>,
     conditions: Conditions,
 }
 
@@ -58,7 +57,6 @@ impl Upgrader {
             metadata: Arc::clone(metadata),
             replicas: Arc::clone(replicas),
             peers: Arc::clone(peers),
-            versions: Arc::clone(&replicas.versions),
             conditions: conditions.clone(),
         }
     }
@@ -85,7 +83,7 @@ impl Upgrader {
     /// Returns the groups that this server leads, and whose state its program supports in a later version
     /// than the active one. Leaves out those that cannot begin a version because of a failure.
     fn outdated_groups(&self) -> Vec<GroupId> {
-        let mut outdated = self.versions.outdated();
+        let mut outdated = self.replicas.versions.outdated();
         outdated.retain(|group| {
             self.replicas.get(*group).is_some_and(|replica| replica.leads() && replica.failed_at().is_none())
         });
@@ -100,7 +98,7 @@ impl Upgrader {
         if !self.metadata.sync().await {
             return Some("the metadata have no leader".to_owned());
         }
-        let versions = &self.versions;
+        let versions = &self.replicas.versions;
         let groups = self.outdated_groups();
         let known = versions.support(&groups).into_iter().map(|support| support.known);
         let mut agreed: BTreeMap<GroupId, u32> = groups.iter().copied().zip(known).collect();
@@ -142,7 +140,7 @@ impl Upgrader {
         let priority = self.metadata.priority;
         let node = self.metadata.server;
         loop {
-            let versions = self.versions.of_types();
+            let versions = self.replicas.versions.of_types();
             let is_new = self
                 .metadata
                 .snapshot()

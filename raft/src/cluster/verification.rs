@@ -20,8 +20,8 @@ use crate::{
     group::{GroupId, server_of},
     metadata::ServerId,
     metrics::Encoder,
-    protocol::{Rejection, ReplicaDigest},
-    replica::{Digests, Replicas},
+    protocol::Rejection,
+    replica::Replicas,
     sessions::SystemCommand,
     task::timeout,
 };
@@ -81,7 +81,6 @@ pub(crate) struct Verifier {
     metadata: Arc<MetadataStore>,
     replicas: Arc<Replicas>,
     peers: Arc<Peers>,
-    digests: Arc<Digests>,
     results: Mutex<CheckResults>,
 }
 
@@ -91,7 +90,6 @@ impl Verifier {
             metadata: Arc::clone(metadata),
             replicas: Arc::clone(replicas),
             peers: Arc::clone(peers),
-            digests: Arc::clone(&replicas.digests),
             results: Mutex::default(),
         }
     }
@@ -103,7 +101,7 @@ impl Verifier {
         let replica = replica.ok_or_else(|| self.metadata.no_replica(group))?;
         let outcome = timeout(PROBE_TIMEOUT, replica.submit(SystemCommand::Digest.encode_plain())).await;
         let _response = self.metadata.result_of(outcome.ok_or(Rejection::Unknown)?)?;
-        Ok(self.digests.of(group).last().ok_or(Rejection::Unknown)?.index)
+        Ok(self.replicas.digests.of(group).last().ok_or(Rejection::Unknown)?.index)
     }
 
     /// Compares the new digests of this server with those of the others. A digest that never ends delays only
@@ -112,7 +110,7 @@ impl Verifier {
         let mut fresh = BTreeSet::new();
         let mut running = BTreeMap::new();
         loop {
-            fresh.extend(self.digests.take_fresh());
+            fresh.extend(self.replicas.digests.take_fresh());
             fresh.retain(|group| {
                 let must_wait = running.len() >= RUNNING_MAX || running.contains_key(group);
                 if !must_wait {
@@ -133,7 +131,7 @@ impl Verifier {
     }
 
     async fn begin_if_due(&self) {
-        let digests = &self.digests;
+        let digests = &self.replicas.digests;
         let due = digests.take_due(|group| self.replicas.get(group).is_some_and(|replica| replica.leads()));
         let Some(replica) =
             due.and_then(|group| self.replicas.running(group)).filter(|it| it.failed_at().is_none())
@@ -152,7 +150,7 @@ impl Verifier {
     /// Compares the replicas of a group at the latest digest of this server, and records the result.
     async fn compare(&self, group: GroupId) {
         let Some(replica) = self.replicas.running(group) else { return };
-        let index = self.digests.of(group).last().map_or(0, |digest| digest.index);
+        let index = self.replicas.digests.of(group).last().map_or(0, |digest| digest.index);
         let Some(admin) = self.peers.admin(PROBE_TIMEOUT) else { return };
         let address = |node| (server_of(node), self.metadata.address_of(ServerId::of(node)));
         let addresses = BTreeMap::from_iter(replica.node.status().core.membership.members().map(address));
@@ -168,17 +166,8 @@ impl Verifier {
         if results.differences.contains_key(&group)
             || (!comparison.is_alone() && comparison.unchecked.contains_key(&own))
         {
-            self.digests.repeat_later(group);
+            self.replicas.digests.repeat_later(group);
         }
-    }
-
-    /// Returns the latest digests of this server's replica of the group.
-    pub(super) fn digests_of(&self, group: GroupId) -> Vec<ReplicaDigest> {
-        self.digests.of(group)
-    }
-
-    pub(super) fn replicas_without_digest(&self) -> u64 {
-        self.digests.without_digest()
     }
 
     /// Forgets the comparisons of a replica that has left this server.
@@ -208,7 +197,7 @@ impl Verifier {
         let help = "Groups with a replica on this server whose replicas have different states";
         out.gauge("quorate_groups_differing", help, differing as u64);
         let help = "Replicas on this server that are never compared, because their states supply no digest";
-        out.gauge("quorate_replicas_without_digest", help, self.digests.without_digest());
+        out.gauge("quorate_replicas_without_digest", help, self.replicas.digests.without_digest());
         let labels = |it: Comparison| {
             vec![("group", it.group.clone()), ("servers", it.servers()), ("entries", it.suspects())]
         };

@@ -60,6 +60,8 @@ pub(crate) enum CloseReason {
 #[derive(Default)]
 struct SlotStatus {
     state: SlotState,
+    /// Whether the metadata list a replica on this server.
+    is_listed: bool,
     /// No replica starts in a closed slot, but one may still run.
     closed: Option<CloseReason>,
     /// The last replica of the metadata or the main group, which has the status of a stopped server too.
@@ -132,6 +134,11 @@ impl ReplicaSlot {
         Some(Arc::clone(&running.replica))
     }
 
+    /// Returns whether this server has a replica, even if that is not running.
+    pub(crate) fn is_listed(&self) -> bool {
+        self.status.lock().is_listed
+    }
+
     /// Waits until a replica that `is_wanted` has started, the slot is closed, or `timeout` is over.
     pub(crate) fn wait_for_replica(&self, timeout: Duration, is_wanted: impl Fn(&Replica) -> bool) {
         let must_wait = |status: &mut SlotStatus| {
@@ -172,7 +179,9 @@ impl ReplicaSlot {
         let mut status = self.settle(Duration::MAX);
         while status.closed.is_none() {
             // The metadata may have changed during the last step.
-            match (&status.state, metadata.spec(self.group)) {
+            let spec = metadata.spec(self.group);
+            status.is_listed = spec.is_some();
+            match (&status.state, spec) {
                 (SlotState::Running(running), Some(spec)) if running.replica.id() == spec.node => break,
                 // The node has logged the reason if it had stopped by itself.
                 (SlotState::Running(_), _) => drop(self.stop(&mut status, true)),

@@ -55,6 +55,8 @@ pub(crate) struct Shared {
     pub(super) predecessors: BTreeSet<u64>,
     /// The addresses at which clients should find a server now, by the index of its machine.
     pub(super) addresses: BTreeMap<usize, String>,
+    /// The hosts from which an operator has ever begun to remove a server.
+    pub(super) removals: BTreeSet<usize>,
     /// Since when the cluster is settled without interruption.
     pub(super) settled_since: Option<Duration>,
     /// Whether clients send nothing except for probes.

@@ -10,8 +10,8 @@ use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 use slog::error;
 
 use super::{
-    CloseReason, Digests, Failures, GroupConfig, MetadataCache, Replica, ReplicaSlot, reads::read_threads,
-    slot::HUNG, versions::Versions,
+    CloseReason, Failures, GroupConfig, MetadataCache, Replica, ReplicaSlot, digests::Digests,
+    reads::read_threads, slot::HUNG, versions::Versions,
 };
 use crate::{
     consensus::{NodeId, StorageError},
@@ -107,11 +107,6 @@ impl Replicas {
     /// are.
     pub(crate) fn background_reads(&self) -> (Option<u64>, usize) {
         (self.read_threads.progress(), self.read_threads.tasks())
-    }
-
-    /// Writes the file of skipped commands again if it is damaged. Returns the problem if that fails.
-    pub(crate) fn repair_skips(&self) -> Option<String> {
-        self.failures.skips.file.repair(self.conditions.logger())
     }
 
     /// Forgets which commands the replicas of removed groups were applying.

@@ -36,14 +36,22 @@ impl Caller {
             }
             _ => false,
         };
-        let is_of_command = matches!(error, CallError::TimedOut | CallError::Unknown(_));
-        ensure(!is_read || !is_of_command, "errors that fit the request", || {
-            format!("a read has failed: {error}")
-        })?;
+        let is_unfit = match error {
+            CallError::TimedOut | CallError::Unknown(_) => is_read,
+            CallError::ReadFailed(reason) => reason.contains("without a replica") && self.has_own_replica(),
+            _ => false,
+        };
+        ensure(!is_unfit, "errors that fit the request", || format!("a read has failed: {error}"))?;
         let took = before.instant.elapsed();
         ensure(!is_premature || took + TIMEOUT_SLACK >= self.timeout, WHOLE_TIMEOUT, || {
             format!("it has failed after {took:?} of {:?}: {error}", self.timeout)
         })
+    }
+
+    /// Returns whether the caller's process certainly has a replica of the group, even if that is restarting.
+    fn has_own_replica(&self) -> bool {
+        let is_member = |host| !self.context.lock().removals.contains(&host);
+        self.group == 0 && self.client.is_none() && self.id.host.is_some_and(is_member)
     }
 
     /// Returns whether the client certainly has an address at which no server of another cluster has ever

@@ -172,6 +172,9 @@ impl Operators {
         is_undisturbed: bool,
     ) {
         self.context.note(format!("an operator begins {goal:?}"));
+        if let Goal::Remove(old) | Goal::Replace { old, .. } = goal {
+            self.context.lock().removals.insert(old);
+        }
         let (retry_at, undisturbed_since) = (self.context.now(), is_undisturbed.then(|| self.context.now()));
         self.jobs.push(Job {
             goal,

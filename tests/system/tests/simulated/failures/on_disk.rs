@@ -1,6 +1,6 @@
 //! States on disk that panic or return errors.
 
-use std::{collections::BTreeMap, path::PathBuf};
+use std::{collections::BTreeMap, io::Read, path::PathBuf};
 
 use quorate::{
     NodeId,
@@ -65,7 +65,15 @@ impl<const BATCHES: bool> OnDiskStateMachine for Table<BATCHES> {
     }
 
     fn snapshot(&self) -> Result<DatabaseSnapshot, DatabaseError> {
-        Err("these tests need no snapshot".into())
+        let numbers = state::encode(&self.rows.numbers)?;
+        Ok(DatabaseSnapshot::Stream(Box::new(move |output| output.write_all(&numbers))))
+    }
+
+    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), DatabaseError> {
+        let mut numbers = Vec::new();
+        snapshot.read_to_end(&mut numbers)?;
+        self.rows.numbers = state::decode(&numbers)?;
+        Ok(())
     }
 }
 
@@ -155,4 +163,53 @@ fn failed_group_with_a_compacted_log_does_not_block_a_new_voter() {
         drop(second);
         assert_eq!(fourth.call(Push(1)), Ok(1));
     });
+}
+
+/// A known limitation (`docs/guide/limits.md`), and the two ways out that the guide names.
+#[test]
+fn damaged_server_blocks_a_skip_until_it_is_removed_or_the_program_is_corrected() {
+    for is_corrected in [false, true] {
+        simulate_with_panics(|| {
+            let site = Site(addresses());
+            let program = |at: usize, is_fixed: bool| {
+                let builder = server(&site.0[at]).cluster(&site.0[..3]).configure(|config| {
+                    config.node.compact_after_bytes = if at < 2 { 1 } else { usize::MAX };
+                    config.raft.max_log_bytes_in_memory = 0;
+                });
+                let open = move |directory: &Path| -> Result<_, DatabaseError> {
+                    let mut table = Table::<false>::open(directory)?;
+                    table.rows.is_fixed = is_fixed;
+                    Ok(table)
+                };
+                (builder, OnDisk::new(open))
+            };
+            let servers = start_with([0, 1, 2].map(|at| program(at, false))).map(Result::unwrap);
+            wait_until("the logs are compacted", || {
+                servers[0].call(Push(1)).unwrap();
+                servers[..2].iter().all(|server| server.status().unwrap().counters.snapshots_made > 3)
+            });
+            servers[0].call(Push(POISON)).unwrap_err();
+            let index = servers.iter().map(|server| failure_of(server).index).max().unwrap();
+            let [first, second, third] = servers;
+            drop(third);
+            // It needs its log again, but only a snapshot of the others can replace the damaged entry.
+            lose_directory(&directory(&site.0[2]).join("states"));
+            files::damage_entry(&directory(&site.0[2]), "Push");
+            let [damaged] = start_with([program(2, false)]);
+            assert_contains(&damaged.map(drop).unwrap_err(), "none of n1, n2 has it intact");
+            assert_refused(site.skip("main", index), "does not answer");
+
+            if is_corrected {
+                drop((first, second));
+                for server in start_with([0, 1, 2].map(|at| program(at, true))).map(Result::unwrap).each_ref()
+                {
+                    assert_eq!(read_when_healed(server, |rows| rows.last().copied()), Some(POISON));
+                }
+            } else {
+                first.admin().remove(&site.0[2]).wait(TIMEOUT).unwrap();
+                site.skip("main", index).wait(TIMEOUT).unwrap();
+                assert_eq!(read_when_healed(&second, |rows| rows.last().copied()), Some(1));
+            }
+        });
+    }
 }

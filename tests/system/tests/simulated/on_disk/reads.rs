@@ -76,3 +76,28 @@ fn a_read_that_panics_in_the_background_ends_only_itself() {
         assert_eq!(server.read(written), Ok(1));
     });
 }
+
+#[test]
+fn a_closure_waits_while_its_replica_restarts_but_fails_at_once_without_one() {
+    simulate(|| {
+        let addresses = addresses();
+        let servers = cluster(&addresses);
+        servers[0].call(add("word")).unwrap();
+        let hold = Step::Open.hold(&directory(&addresses[0]));
+        let replica = admin(&addresses).group("main").replica(&addresses[0]);
+        let mut rebuild = replica.rebuild_from(&addresses[1]);
+        wait_until("the replica starts again", || hold.calls() > 0);
+        let mut read = servers[0].read_async(written);
+        assert_contains(&read.wait(SECOND).unwrap_err(), "this server's replica is not running");
+        assert_eq!(servers[0].query(count("word")), Ok(1), "another server answers a query");
+        drop(hold);
+        assert_eq!(read.wait(TIMEOUT), Ok(1));
+        rebuild.wait(TIMEOUT).unwrap();
+
+        let start =
+            |server: &Server<_>| server.group("far").on([&addresses[1]]).start(OnDisk::new(Book::open));
+        let (_near, far) = (start(&servers[1]).unwrap(), start(&servers[0]).unwrap());
+        let error = takes(Duration::ZERO..SECOND, || far.read(written)).unwrap_err();
+        assert_contains(&error, "without a replica");
+    });
+}
