@@ -31,9 +31,9 @@ pub struct TcpOptions {
     /// message arrives, its connection may use three times its size in memory.
     pub max_message_bytes: usize,
 
-    /// The maximum size of the appends and proposals that wait for one peer, in bytes. One message may exceed
-    /// it. Beyond that, new ones are dropped. All other messages have a second queue with the same limit.
-    /// Default: 32 MiB.
+    /// The maximum size of the appends that wait for one peer, in bytes. One message may exceed it. Beyond
+    /// that, new ones are dropped. Forwarded proposals have a second queue with the same limit, and all other
+    /// messages a third one. Default: 32 MiB.
     ///
     /// This should be larger than
     /// [`Config::max_inflight_bytes`](crate::consensus::Config::max_inflight_bytes). Otherwise, some of the

@@ -2,7 +2,8 @@
 //! other peers.
 //!
 //! Entries may need seconds to cross a link, so all other messages overtake them. Otherwise one group that
-//! catches up would delay the votes and heartbeats of all groups.
+//! catches up would delay the votes and heartbeats of all groups. Forwarded proposals soon time out, so they
+//! overtake appends, but take no more than about half of the link from them.
 //!
 //! If several groups catch up, their windows together exceed the queue, and some appends are dropped. The
 //! follower would reject the appends after such a gap, and the leader repeats those before it. They could
@@ -23,6 +24,9 @@ use crate::{
 /// The approximate size of a message in memory, without its entries.
 const OVERHEAD: usize = 128;
 
+/// Proposals overtake the waiting appends until they are ahead by so many bytes.
+const AHEAD_MAX: usize = 1 << 20;
+
 /// A message, and the group of its sender and its receiver.
 #[derive(Clone)]
 pub(crate) struct GroupMessage {
@@ -41,7 +45,10 @@ pub(crate) enum Queued {
 #[derive(Default)]
 pub(crate) struct Queue {
     control: Lane,
-    entries: Lane,
+    proposals: Lane,
+    appends: Lane,
+    /// The bytes of proposals that were sent while appends waited, less those of the appends.
+    proposals_ahead: usize,
     /// The last entry of the appends that wait for each follower.
     last_entries: BTreeMap<Follower, LogIndex>,
 }
@@ -66,11 +73,15 @@ impl Queue {
         {
             return None;
         }
-        let lane = if queued.has_entries() { &mut self.entries } else { &mut self.control };
+        let lane = match queued.message() {
+            Some(Message::AppendRequest { .. }) => &mut self.appends,
+            Some(Message::Propose { .. }) => &mut self.proposals,
+            _ => &mut self.control,
+        };
         let bytes = queued.bytes();
         // A large message may exceed the limit. Otherwise, smaller ones could always take its room.
         let needed = bytes.min(max_bytes / 32);
-        if lane.bytes + needed > max_bytes && matches!(queued, Queued::Message(_)) {
+        if lane.bytes + needed > max_bytes && queued.message().is_some() {
             return Some(queued);
         }
         lane.bytes += bytes;
@@ -84,10 +95,20 @@ impl Queue {
     /// Removes the message that is to be sent next. Messages with entries stay, unless there is room for
     /// them.
     pub(crate) fn pop(&mut self, has_room: bool) -> Option<Queued> {
-        let lane =
-            if self.control.waiting.is_empty() && has_room { &mut self.entries } else { &mut self.control };
-        let queued = lane.waiting.pop_front()?;
-        lane.bytes -= queued.bytes();
+        if !self.control.waiting.is_empty() || !has_room {
+            return self.control.pop();
+        }
+        if self.appends.waiting.is_empty() {
+            self.proposals_ahead = 0;
+        }
+        if self.proposals_ahead < AHEAD_MAX
+            && let Some(queued) = self.proposals.pop()
+        {
+            self.proposals_ahead += queued.bytes();
+            return Some(queued);
+        }
+        let queued = self.appends.pop()?;
+        self.proposals_ahead = self.proposals_ahead.saturating_sub(queued.bytes());
         if let Some((follower, span)) = queued.as_append()
             && self.last_entries.get(&follower) == Some(&span.end)
         {
@@ -98,7 +119,14 @@ impl Queue {
 
     /// Returns the number of waiting messages, and their size in bytes.
     pub(crate) fn length(&self) -> (usize, usize) {
-        (self.control.waiting.len() + self.entries.waiting.len(), self.control.bytes + self.entries.bytes)
+        let lanes = [&self.control, &self.proposals, &self.appends];
+        (lanes.iter().map(|lane| lane.waiting.len()).sum(), lanes.iter().map(|lane| lane.bytes).sum())
+    }
+}
+
+impl Lane {
+    fn pop(&mut self) -> Option<Queued> {
+        self.waiting.pop_front().inspect(|queued| self.bytes -= queued.bytes())
     }
 }
 
@@ -110,9 +138,8 @@ impl Queued {
         Some(((*group, envelope.to, envelope.term), previous.index..entries.last_id()?.index))
     }
 
-    fn has_entries(&self) -> bool {
-        let Self::Message(GroupMessage { envelope, .. }) = self else { return false };
-        matches!(envelope.message, Message::AppendRequest { .. } | Message::Propose { .. })
+    const fn message(&self) -> Option<&Message> {
+        if let Self::Message(message) = self { Some(&message.envelope.message) } else { None }
     }
 
     fn bytes(&self) -> usize {

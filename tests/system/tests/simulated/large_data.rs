@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate::{Server, ServerBuilder};
+use quorate::{Group, Server, ServerBuilder};
 use quorate_simulator::os::Link;
 
 use crate::support::*;
@@ -43,44 +43,86 @@ fn server_that_returns_is_not_ready_while_its_snapshot_arrives() {
     });
 }
 
-/// Together, the windows of the groups are four times as large as the leader's queue for that server.
-#[test]
-fn server_that_is_behind_in_many_groups_catches_up_at_the_speed_of_its_link() {
+/// Many groups that the first server leads, and their backlog for the third one. Together, their windows are four
+/// times as large as the leader's queue for that server.
+mod backlog {
+    use super::*;
+
     const COMMAND_BYTES: usize = 32 << 10;
     const COMMANDS: usize = 24;
     const GROUPS: usize = 8;
+
+    /// The backlog needs this time on a link with this speed.
     const LINK_TIME: Duration = Duration::from_secs(10);
-    let configure = |builder: ServerBuilder<Words>| {
+    const BYTES_PER_SECOND: u64 = (GROUPS * COMMANDS * COMMAND_BYTES) as u64 / LINK_TIME.as_secs();
+
+    fn configure(builder: ServerBuilder<Words>) -> ServerBuilder<Words> {
         builder.configure(|config| {
             config.raft.max_message_bytes = COMMAND_BYTES;
             config.raft.max_inflight_bytes = 8 * COMMAND_BYTES;
             config.tcp.max_queue_bytes = 16 * COMMAND_BYTES;
         })
-    };
-    let names = || (0..GROUPS).map(|number| format!("g{number}"));
-    let start_groups = move |server: &Server<Words>| -> Vec<_> {
-        names().map(|name| place_on(server, &name, &ON_MACHINES)).collect()
-    };
-    simulate(|| {
+    }
+
+    fn start_groups(server: &Server<Words>) -> Vec<Group<Words>> {
+        (0..GROUPS).map(|number| place_on(server, &format!("g{number}"), &ON_MACHINES)).collect()
+    }
+
+    /// Returns the servers, and the groups of the first one.
+    fn start() -> ([ServerProcess<Words>; 3], Vec<Group<Words>>) {
         let servers = cluster_on_machines(configure);
         let [groups, ..] = servers.each_ref().map(|server| server.run(start_groups));
-        for name in names() {
-            admin(&ON_MACHINES).group(name).transfer(ON_MACHINES[0]).wait(TIMEOUT).unwrap();
+        for number in 0..GROUPS {
+            admin(&ON_MACHINES).group(format!("g{number}")).transfer(ON_MACHINES[0]).wait(TIMEOUT).unwrap();
         }
-        servers[2].run(Server::stop).unwrap();
-        let word = "x".repeat(COMMAND_BYTES);
-        for group in &groups {
-            (0..COMMANDS).for_each(|_| _ = group.call(add(&word)).unwrap());
+        (servers, groups)
+    }
+
+    fn word() -> String {
+        "x".repeat(COMMAND_BYTES)
+    }
+
+    fn write(groups: &[Group<Words>]) {
+        for group in groups {
+            for _ in 0..COMMANDS {
+                group.call(add(&word())).unwrap();
+            }
         }
-        throttle_servers((GROUPS * COMMANDS * COMMAND_BYTES) as u64 / LINK_TIME.as_secs());
-        let returned = start_on_machine(&servers[2].process.machine(), configure).join().unwrap().unwrap();
-        takes(LINK_TIME * 9 / 10..LINK_TIME * 3 / 2, || {
-            for group in returned.run(start_groups) {
-                let copies = group.with_timeout(10 * LINK_TIME).query(count(&word));
-                assert_eq!(copies, Ok(COMMANDS as u64));
+    }
+
+    #[test]
+    fn crosses_a_link_at_nearly_its_speed() {
+        simulate(|| {
+            let (servers, groups) = start();
+            servers[2].run(Server::stop).unwrap();
+            write(&groups);
+            throttle_servers(BYTES_PER_SECOND);
+            let returned =
+                start_on_machine(&servers[2].process.machine(), configure).join().unwrap().unwrap();
+            takes(LINK_TIME * 9 / 10..LINK_TIME * 3 / 2, || {
+                for group in returned.run(start_groups) {
+                    let copies = group.with_timeout(10 * LINK_TIME).query(count(&word()));
+                    assert_eq!(copies, Ok(COMMANDS as u64));
+                }
+            });
+        });
+    }
+
+    #[test]
+    fn does_not_hold_up_commands_that_are_forwarded_on_its_link() {
+        simulate(|| {
+            let (servers, groups) = start();
+            admin(&ON_MACHINES).group("main").transfer(ON_MACHINES[2]).wait(TIMEOUT).unwrap();
+            let link = Link { bytes_per_second: BYTES_PER_SECOND, ..Link::default() };
+            os().set_link([10, 0, 0, 1].into(), [10, 0, 0, 3].into(), link);
+            write(&groups);
+            for number in 1..=10 {
+                let call = || servers[0].run(|server| server.call(add("small")));
+                assert_eq!(takes(Duration::ZERO..SECOND / 2, call), Ok(number));
+                sleep(LINK_TIME / 20);
             }
         });
-    });
+    }
 }
 
 /// The command needs longer for a link than any timeout of the servers, like one of 8 MiB at 10 Mbit/s.

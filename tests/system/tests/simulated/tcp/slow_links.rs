@@ -1,7 +1,7 @@
 //! Messages and snapshots that need a long time to cross a link.
 
 use quorate::{
-    consensus::{EntryId, LogIndex, Message},
+    consensus::{EntryId, LogIndex, Message, Proposal},
     node::Outcome,
 };
 
@@ -90,6 +90,23 @@ fn snapshot_above_the_limit_is_offered_ever_less_often_and_a_condition_says_why(
             &format!("{:?}", nodes.status(leader).conditions()),
             "a snapshot of 2001 bytes does not reach",
         );
+    });
+}
+
+#[test]
+fn proposals_and_appends_share_a_link() {
+    simulate(|| {
+        let (one, two) = apart(defaults(), defaults());
+        let proposals = vec![Proposal::command(vec![7; 1 << 20].into())];
+        let proposal = envelope(1, 2, Message::Propose { proposals });
+        // What is sent while no append waits does not count against later proposals.
+        one.send_all(vec![proposal.clone(); 3]);
+        two.receive(3);
+        let appends = (1..=4).map(|index| append(1, 2, index..index + 1, 1 << 20));
+        one.send_all(appends.chain(vec![proposal.clone(); 4]).collect());
+        let received = two.receive(8);
+        let proposals_among = |first| received[..first].iter().filter(|it| **it == proposal).count();
+        assert_eq!([1, 4].map(proposals_among), [1, 2]);
     });
 }
 
