@@ -121,14 +121,13 @@ impl GroupRoute {
             Some(CallError::Unknown(_)) => self.unreachable(preference),
             error => error.map(|error| self.explain(error, preference)),
         };
-        let router = if let Ok(Destination::Remote(router)) = self.destination(preference) {
-            Some(router)
-        } else {
-            None
-        };
-        match (error, router) {
-            (Some(error @ CallError::Unreachable(_)), Some(router)) if router.lacks_majority() => error,
-            (None | Some(CallError::Unreachable(_)), Some(router)) => {
+        match (error, self.destination(preference)) {
+            (Some(error @ CallError::Unreachable(_)), Ok(Destination::Remote(router)))
+                if router.lacks_majority() =>
+            {
+                error
+            }
+            (None | Some(CallError::Unreachable(_)), Ok(Destination::Remote(router))) => {
                 CallError::ReadTimedOut(router.last_errors())
             }
             (

@@ -140,7 +140,7 @@ impl Skipper {
                 "{server} has applied index {index}, so it cannot be skipped: {advice}"
             )))
         };
-        if self.replicas.failures.applied_before(group) >= index {
+        if self.replicas.failures.applying.applied_before(group) >= index {
             return Err(Rejection::Failed(format!(
                 "{server} has applied index {index} before it was restarted, so it cannot be skipped: go back to the earlier program"
             )));

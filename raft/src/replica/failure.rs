@@ -77,7 +77,7 @@ pub(super) const TEXT_BYTES: usize = 1_000;
 pub(crate) struct Failures {
     /// The commands that are skipped on this server, and its promises.
     pub(crate) skips: Skips,
-    pub(super) applying: Arc<ApplyingFile>,
+    pub(crate) applying: Arc<ApplyingFile>,
     /// The replicas that are halted.
     halted: Mutex<BTreeMap<GroupId, Arc<Failure>>>,
     /// Whether `halted` has any entry, so that the usual request needs no lock.
@@ -124,11 +124,6 @@ impl Failures {
     /// Returns the replicas that are halted.
     pub(crate) fn halted(&self) -> BTreeMap<GroupId, Arc<Failure>> {
         self.halted.lock().clone()
-    }
-
-    /// Returns up to which index the group's replica may have applied commands before this start.
-    pub(crate) fn applied_before(&self, group: GroupId) -> u64 {
-        self.applying.applied_before(group)
     }
 }
 

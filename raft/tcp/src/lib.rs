@@ -491,9 +491,9 @@ impl HeartbeatTransport for TcpTransport {
     }
 
     fn send_server_heartbeat(&self, to: NodeId, heartbeat: ServerHeartbeat) {
-        // Without a connection, the heartbeat is dropped, and the receiver will notice that one is missing.
+        // Without a connection or room, the heartbeat is dropped. The receiver notices that one is missing.
         if let Some(peer) = self.running.0.peer(to).filter(|peer| peer.is_connected()) {
-            self.running.0.report_lost(peer.enqueue(Queued::ServerHeartbeat(codec::encode(&heartbeat))));
+            peer.enqueue(Queued::ServerHeartbeat(codec::encode(&heartbeat)));
             self.running.0.send_queued(&peer);
         }
     }

@@ -28,8 +28,9 @@ impl Reporter {
 
     fn collect(&self, out: &mut Encoder<'_>) {
         self.replicas.main_status().collect(out);
-        self.replicas.main().session_usage().collect(out);
-        self.replicas.main().node.collect_host(out);
+        let main = self.replicas.main();
+        main.session_usage().collect(out);
+        main.node.collect_host(out);
         let mut leading = 0;
         let mut following = 0;
         let mut stopped = 0;
@@ -46,7 +47,10 @@ impl Reporter {
         let help = "Replicas of groups on this server, by what they do; those that have stopped by themselves need an operator";
         let states = [("leading", leading), ("following", following), ("stopped", stopped)];
         out.gauges("quorate_group_replicas", help, "state", states);
-        self.replicas.collect_groups(out);
+        let help = "Log entries that the replicas of groups on this server have applied";
+        out.counter("quorate_group_entries_applied", help, main.node.group_entries_applied());
+        let help = "Replicas on this server, including that of the main group, that no longer apply commands because their states have failed";
+        out.gauge("quorate_groups_failed", help, self.replicas.failures.halted().len() as u64);
         let converging = self.metadata.snapshot().groups.converging().count();
         let help = "Groups of the cluster whose replicas are being moved, added or removed";
         out.gauge("quorate_groups_converging", help, converging as u64);

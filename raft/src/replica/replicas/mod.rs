@@ -22,7 +22,6 @@ use crate::{
     health::Conditions,
     log::DiskLog,
     metadata::ServerId,
-    metrics::Encoder,
     node::{
         Completion, Host, NodeStatus, Outcome, StartError, StateError, StopReason, Ticket,
         internals::check_settings,
@@ -59,7 +58,7 @@ pub(crate) struct Replicas {
     transport: Option<TcpTransport>,
     states: StateDirs,
     /// The threads for reads in the background.
-    read_threads: Arc<BlockingPool>,
+    pub(crate) read_threads: Arc<BlockingPool>,
     /// The threads that start and stop replicas.
     threads: Arc<BlockingPool>,
     conditions: Conditions,
@@ -103,25 +102,10 @@ impl Replicas {
         })
     }
 
-    /// Returns a number that changes when a read in the background ends, if any are in progress, and how many
-    /// are.
-    pub(crate) fn background_reads(&self) -> (Option<u64>, usize) {
-        (self.read_threads.progress(), self.read_threads.tasks())
-    }
-
     /// Forgets which commands the replicas of removed groups were applying.
     pub(crate) fn forget_removed_groups(&self) {
         let groups = &self.metadata.snapshot().groups;
         self.failures.applying.forget(|group| groups.was_removed(group));
-    }
-
-    /// Adds the totals of all groups.
-    pub(crate) fn collect_groups(&self, out: &mut Encoder<'_>) {
-        let node = &self.main().node;
-        let help = "Log entries that the replicas of groups on this server have applied";
-        out.counter("quorate_group_entries_applied", help, node.group_entries_applied());
-        let help = "Replicas on this server, including that of the main group, that no longer apply commands because their states have failed";
-        out.gauge("quorate_groups_failed", help, self.failures.halted().len() as u64);
     }
 
     /// Returns the settings of the main group.

@@ -37,7 +37,6 @@ pub(crate) struct GroupMessage {
 /// What waits in a queue.
 pub(crate) enum Queued {
     Message(GroupMessage),
-    /// It is added even to a full queue. Without it, all groups that the two servers share would wake up.
     ServerHeartbeat(Bytes),
 }
 
@@ -73,7 +72,8 @@ impl Queue {
         {
             return None;
         }
-        let lane = match queued.message() {
+        let message = if let Queued::Message(it) = &queued { Some(&it.envelope.message) } else { None };
+        let lane = match message {
             Some(Message::AppendRequest { .. }) => &mut self.appends,
             Some(Message::Propose { .. }) => &mut self.proposals,
             _ => &mut self.control,
@@ -81,7 +81,7 @@ impl Queue {
         let bytes = queued.bytes();
         // A large message may exceed the limit. Otherwise, smaller ones could always take its room.
         let needed = bytes.min(max_bytes / 32);
-        if lane.bytes + needed > max_bytes && queued.message().is_some() {
+        if lane.bytes + needed > max_bytes {
             return Some(queued);
         }
         lane.bytes += bytes;
@@ -136,10 +136,6 @@ impl Queued {
         let Self::Message(GroupMessage { group, envelope }) = self else { return None };
         let Message::AppendRequest { previous, entries, .. } = &envelope.message else { return None };
         Some(((*group, envelope.to, envelope.term), previous.index..entries.last_id()?.index))
-    }
-
-    const fn message(&self) -> Option<&Message> {
-        if let Self::Message(message) = self { Some(&message.envelope.message) } else { None }
     }
 
     fn bytes(&self) -> usize {

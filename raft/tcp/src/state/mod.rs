@@ -158,7 +158,7 @@ impl Shared {
     }
 
     /// Reports dropped messages to their senders, once for each receiver.
-    pub(super) fn report_lost(&self, messages: impl IntoIterator<Item = Queued>) {
+    pub(super) fn report_lost(&self, messages: Vec<Queued>) {
         let receiver = |queued: Queued| match queued {
             Queued::Message(message) => Some((message.group, message.envelope.to)),
             Queued::ServerHeartbeat(_) => None,
