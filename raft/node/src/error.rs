@@ -328,7 +328,7 @@ impl StateError {
 
 /// The error for a snapshot that the state machine could not restore.
 #[derive(thiserror::Error)]
-#[error("the snapshot cannot be restored: run a version that can read it ({reason})")]
+#[error("the snapshot cannot be restored ({reason}): remove that cause, or run a version that can read it")]
 pub struct RestoreError {
     reason: BoxError,
 }

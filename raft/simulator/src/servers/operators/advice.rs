@@ -55,7 +55,12 @@ impl Exit {
     /// Returns whether the error says that an operation on a file has failed.
     fn blames_disk(&self) -> bool {
         let of_log = |error: &OpenError| matches!(error, OpenError::Io { .. } | OpenError::Gone(_));
-        let of_node = |error: &StartError| matches!(error, StartError::Storage(_) | StartError::State(_));
+        let of_node = |error: &StartError| match error {
+            StartError::Storage(_) | StartError::State(_) => true,
+            // A state on disk writes files when it is restored.
+            StartError::Restore(error) => error.to_string().contains("the simulated disk"),
+            _ => false,
+        };
         match self {
             Self::NotStarted(
                 ServerError::Directory { .. } | ServerError::Network(TcpError::Incarnations { .. }),

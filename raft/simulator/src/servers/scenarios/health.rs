@@ -169,8 +169,16 @@ fn expect_lasting_health(cluster: &mut ServerCluster) -> Step {
 
     await_health(cluster)?;
     for _ in 0..QUESTIONS {
+        let leaders = cluster.context.lock().counts.of(Count::Leaders);
         cluster.run_for(INTERVAL)?;
         let health = status(cluster)?.health;
+        // The guide says that a group has no healthy majority while it elects, which it does after a transfer too.
+        if health.problems.iter().any(|problem| problem.contains("there is no leader")) {
+            cluster.run_for(INTERVAL)?;
+            if cluster.context.lock().counts.of(Count::Leaders) > leaders {
+                continue;
+            }
+        }
         let voters = |status: Arc<Status>| {
             status.groups.iter().map(|group| group.servers.len()).fold(status.voters.len(), usize::min)
         };

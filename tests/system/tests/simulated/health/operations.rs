@@ -107,3 +107,21 @@ fn transfer_is_refused_when_its_target_turns_out_to_be_stalled() {
         assert_contains(&error, "n3 cannot lead, because it is not healthy");
     });
 }
+
+/// The guide (`docs/guide/operations.md`) advises to ask twice because of this.
+#[test]
+fn status_finds_no_healthy_majority_for_a_moment_of_a_transfer() {
+    simulate(|| {
+        let servers = cluster_on_machines::<Words>(|builder| builder);
+        let admin = admin(&ON_MACHINES);
+        let tolerance = || admin.status().unwrap().health.fault_tolerance;
+        wait_until("the cluster is healthy", || tolerance() == Some(1));
+        for server in &servers {
+            server.process.machine().set_sync_time(20 * MILLISECOND, 20 * MILLISECOND);
+        }
+        let follower = servers.iter().position(|server| !server.run(leads)).unwrap();
+        let _transfer = admin.group("main").transfer(ON_MACHINES[follower]);
+        wait_until("the group elects", || tolerance().is_none());
+        becomes_true(MILLISECOND..SECOND, "it is healthy again", || tolerance() == Some(1));
+    });
+}
