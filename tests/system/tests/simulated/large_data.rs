@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate::{Group, Server, ServerBuilder};
+use quorate::{Group, Server, ServerBuilder, client::CallError};
 use quorate_simulator::os::Link;
 
 use crate::support::*;
@@ -108,6 +108,28 @@ mod backlog {
         });
     }
 
+    /// This is a limit that the guide lists.
+    #[test]
+    fn lets_some_groups_wait_so_that_calls_time_out_and_the_leader_warns() {
+        simulate(|| {
+            let (servers, groups) = start();
+            servers[2].run(Server::stop).unwrap();
+            write(&groups);
+            throttle_servers(BYTES_PER_SECOND / 4);
+            let returned =
+                start_on_machine(&servers[2].process.machine(), configure).join().unwrap().unwrap();
+            let behind = returned.run(start_groups);
+            let calls: Vec<_> = behind.iter().map(|group| group.call_async(add("small"))).collect();
+            sleep(LINK_TIME);
+            assert!(calls.into_iter().any(|mut call| call.wait(Duration::ZERO).is_err()));
+            becomes_true(Duration::ZERO..3 * LINK_TIME, "the leader warns", || {
+                sleep(SECOND / 4);
+                let conditions = servers[0].run(|server| server.server_status().conditions);
+                conditions.iter().any(|it| it.message.contains("makes no progress"))
+            });
+        });
+    }
+
     #[test]
     fn does_not_hold_up_commands_that_are_forwarded_on_its_link() {
         simulate(|| {
@@ -137,6 +159,31 @@ fn call_ends_although_its_command_takes_long_to_cross_a_link() {
             let call =
                 |server: &Server<Words>| server.with_timeout(60 * SECOND).call(add(&"x".repeat(2_000_000)));
             assert_eq!(takes(6 * SECOND..15 * SECOND, || caller.run(call)), Ok(1));
+        });
+    }
+}
+
+/// The guide lists these limits.
+#[test]
+fn longer_request_timeout_gets_a_large_command_across_one_megabit_but_not_across_much_less() {
+    let long = Some(60 * SECOND);
+    for (kilobits, request_timeout, expected) in [
+        (1_000, None, Err(CallError::TimedOut)),
+        (1_000, long, Ok(1)),
+        // Heartbeats are late, and there is one election after another.
+        (400, long, Err(CallError::TimedOut)),
+    ] {
+        simulate(|| {
+            let servers = cluster_on_machines::<Words>(move |builder| {
+                builder.configure(|config| config.node.request_timeout = request_timeout)
+            });
+            sleep(2 * SECOND);
+            throttle_servers(kilobits * 1_000 / 8);
+            let leader = servers.iter().find(|server| server.run(leads)).unwrap();
+            // The command needs 32 s for the link.
+            let command = add(&"x".repeat(usize::try_from(kilobits).unwrap() * 4_000));
+            let result = leader.run(move |server| server.with_timeout(100 * SECOND).call(command));
+            assert_eq!(result, expected, "{kilobits} kbit/s, {request_timeout:?}");
         });
     }
 }

@@ -173,7 +173,8 @@ fn expect_lasting_health(cluster: &mut ServerCluster) -> Step {
         cluster.run_for(INTERVAL)?;
         let health = status(cluster)?.health;
         // The guide says that a group has no healthy majority while it elects, which it does after a transfer too.
-        if health.problems.iter().any(|problem| problem.contains("there is no leader")) {
+        let is_of_election = |problem: &String| problem.contains("there is no leader");
+        if !health.problems.is_empty() && health.problems.iter().all(is_of_election) {
             cluster.run_for(INTERVAL)?;
             if cluster.context.lock().counts.of(Count::Leaders) > leaders {
                 continue;

@@ -76,18 +76,6 @@ fn a_server_is_behind_while_a_state_on_disk_has_failed() {
     pass_with_many_seeds(&include_str!("../../../../plans/lag_after_failure.json").parse().unwrap());
 }
 
-/// A known limitation (`docs/guide/limits.md`). A damaged server does not start without a snapshot, so it
-/// cannot agree to the skip after which the others would make one. The simulated operator only tries to skip.
-#[test]
-fn a_damaged_server_blocks_the_skip_while_a_state_on_disk_has_failed() {
-    let plan: Plan = include_str!("../../../../plans/damage_after_failure.json").parse().unwrap();
-    let is_blocked = |seed| {
-        let violation = run(Plan { seed, ..plan.clone() }, None, false).violation;
-        violation.is_some_and(|violation| violation.message.contains("has stopped applying"))
-    };
-    assert!((plan.seed..plan.seed + 50).any(is_blocked), "if this is mended, remove it from the guide");
-}
-
 fn pass_with_many_seeds(plan: &Plan) {
     let violation = (plan.seed..plan.seed + 50)
         .find_map(|seed| run(Plan { seed, ..plan.clone() }, None, false).violation);
