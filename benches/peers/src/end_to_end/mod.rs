@@ -8,12 +8,14 @@
 //!   Each request in flight is a task of tokio, all in one thread. Ours is the public [`Client`](::quorate::Client).
 //!   In the case `blockingput`, each is a thread. In `batchput`, we get 64 puts in one command, and etcd does not.
 //! - **The same network.** With `rtt=50`, each connection of a server or a client passes a [proxy](network).
+//! - **The same neighbors.** With `host=busy`, one [busy loop](cpu_hogs) per CPU competes with both stores.
 //! - **What differs.** Our connections are encrypted, and our commands take effect exactly once. etcd has neither here.
 //!   It keeps old versions of each key in a B-tree on disk, beside its log. Our servers have the store of the example
 //!   `kv_server`, which keeps the keys in memory, and write a snapshot of them from time to time.
 
 mod client;
 mod cluster;
+mod cpu_hogs;
 mod etcd;
 mod etcd_api;
 mod failover;
@@ -31,6 +33,7 @@ use std::{fmt, thread, time::Duration};
 
 use self::{
     cluster::{Cluster, Cost},
+    cpu_hogs::CpuHogs,
     failover::Signal,
     failure::EndToEndError,
     load::{Data, Extent, Load, Operation},
@@ -67,6 +70,8 @@ struct LoadCase {
     in_flight: usize,
     /// The round-trip time that is added between all servers and clients.
     round_trip: Duration,
+    /// Whether other processes keep every CPU busy.
+    is_host_busy: bool,
 }
 
 /// Measures puts, linearizable reads and failovers.
@@ -137,6 +142,8 @@ impl Case {
             put(256),
             put(1_024),
             LoadCase { clients: 2, ..put(1_024) },
+            LoadCase { is_host_busy: true, ..put(1) },
+            LoadCase { is_host_busy: true, ..put(64) },
             LoadCase { data: Data::LARGE, ..put(16) },
             LoadCase { round_trip: LONG_ROUND_TRIP, ..put(1) },
             LoadCase { round_trip: LONG_ROUND_TRIP, ..put(1_024) },
@@ -154,9 +161,16 @@ impl Case {
 }
 
 impl LoadCase {
-    /// Returns a case with small values, one client and no delay.
+    /// Returns a case with small values, one client, no delay and an idle host.
     fn new(operation: Operation, in_flight: usize) -> Self {
-        Self { operation, data: Data::SMALL, clients: 1, in_flight, round_trip: Duration::ZERO }
+        Self {
+            operation,
+            data: Data::SMALL,
+            clients: 1,
+            in_flight,
+            round_trip: Duration::ZERO,
+            is_host_busy: false,
+        }
     }
 
     /// Returns what the load costs each of the filled clusters in each round.
@@ -165,7 +179,8 @@ impl LoadCase {
         clusters: &mut [Cluster; 2],
         options: &Options,
     ) -> Result<[Vec<Cost>; 2], EndToEndError> {
-        let Self { operation, data, clients, in_flight, round_trip } = self;
+        let Self { operation, data, clients, in_flight, round_trip, is_host_busy } = self;
+        let _hogs = if is_host_busy { Some(CpuHogs::start()?) } else { None };
         let turn = if round_trip.is_zero() && data != Data::LARGE { TURN } else { 2 * TURN };
         let extent = Extent::Time(options.turn(turn));
         in_turns(clusters, options.rounds, |cluster, seed| {
@@ -192,6 +207,7 @@ impl fmt::Display for LoadCase {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let operation = format!("{:?}", self.operation).to_lowercase();
         write!(f, "{operation} size={} in_flight={} ", self.data.value_bytes, self.in_flight)?;
-        write!(f, "clients={} rtt={}", self.clients, self.round_trip.as_millis())
+        let host = if self.is_host_busy { "busy" } else { "idle" };
+        write!(f, "clients={} rtt={} host={host}", self.clients, self.round_trip.as_millis())
     }
 }
