@@ -267,7 +267,7 @@ impl Serialize for Body<'_> {
             Message::Heartbeat { commit, .. } | Message::CommitNotice { commit } => {
                 body.serialize_entry("committed", &commit.0)?;
             }
-            Message::Propose { proposals } => body.serialize_entry("entries", &proposals.len())?,
+            Message::Propose { proposals, .. } => body.serialize_entry("entries", &proposals.len())?,
             Message::ProposeAccepted { sequences, .. } => {
                 body.serialize_entry("accepted", &sequences.len())?;
             }

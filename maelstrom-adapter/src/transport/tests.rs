@@ -58,7 +58,7 @@ fn a_diagram_shows_what_a_message_says() {
     assert_eq!(said(append), r#""previous":{"index":7,"term":2},"entries":0,"committed":6,"#);
     assert_eq!(said(Message::AppendAccepted { matched: LogIndex(8) }), r#""matched":8,"#);
     let proposals = vec![Proposal::command(Bytes::from_static(b"x")); 3];
-    assert_eq!(said(Message::Propose { proposals }), r#""entries":3,"#);
+    assert_eq!(said(Message::Propose { proposals, order: None }), r#""entries":3,"#);
     assert_eq!(said(Message::TimeoutNow), "");
 }
 

@@ -166,7 +166,7 @@ pub use error::{
     CampaignError, ConfChangeError, NewError, ProposeError, ReadError, ReadyError, StepError, TransferError,
     UsageError,
 };
-pub use message::{Envelope, Message};
+pub use message::{Envelope, ForwardOrder, Message};
 pub use progress::SnapshotStatus;
 pub use quorum::{
     ChangeError, ChangeFormat, ChangeStep, ConfChange, JointConfig, MajorityConfig, Membership, Transition,

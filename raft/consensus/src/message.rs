@@ -29,6 +29,17 @@ pub struct Envelope {
     pub message: Message,
 }
 
+/// The position of a [`Message::Propose`] among those that a follower sends in one term. Both fields are
+/// [sequence numbers](super::ForwardId::sequence), which have gaps and so cannot reveal a missing message.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+pub struct ForwardOrder {
+    /// The latest earlier proposal that was still unanswered when this message was sent.
+    pub previous: Option<u64>,
+    /// The last proposal of this message as it was sent. A driver may filter proposals out before `step`.
+    pub last: u64,
+}
+
 /// What one node says to another.
 // `repr(u8)` gives the enum a separate tag. Otherwise the compiler stores the tag in unused values of a
 // field, from which it has to be decoded each time, and the kind of a message is checked several times on its
@@ -166,6 +177,9 @@ pub enum Message {
     Propose {
         /// The proposals, in the order in which they are to be appended.
         proposals: Vec<Proposal>,
+        /// Lets the leader undo reordering by the network. With `None`, as from raft-rs, the leader handles
+        /// the message on arrival.
+        order: Option<ForwardOrder>,
     },
     /// *Leader → follower.* The leader has appended these proposals. It says so only to a follower that is
     /// behind, and might give them up before their entries arrive.
@@ -311,7 +325,7 @@ impl fmt::Display for Message {
             Self::Heartbeat { commit, echo, .. } => write!(f, "Heartbeat commit={commit}{}", show_echo(echo)),
             Self::HeartbeatResponse { echo, .. } => write!(f, "HeartbeatResponse{}", show_echo(echo)),
             Self::CommitNotice { commit } => write!(f, "CommitNotice commit={commit}"),
-            Self::Propose { proposals } => write!(f, "Propose count={}", proposals.len()),
+            Self::Propose { proposals, .. } => write!(f, "Propose count={}", proposals.len()),
             Self::ProposeAccepted { first, .. } => write!(f, "ProposeAccepted first={first}"),
             Self::ProposeRefused { sequences, .. } => write!(f, "ProposeRefused count={}", sequences.len()),
             Self::TransferRequest => f.write_str("TransferRequest"),

@@ -168,7 +168,7 @@ impl LogClock {
     /// Does the same for the commands that a follower has forwarded in this message. `clock` is the
     /// machine's.
     pub(crate) fn stamp_forwarded(&mut self, envelope: &mut Envelope, raw: &RawNode, clock: &impl Clock) {
-        let Message::Propose { proposals } = &mut envelope.message else { return };
+        let Message::Propose { proposals, .. } = &mut envelope.message else { return };
         self.advance(clock.now());
         for proposal in proposals.iter_mut().filter(|proposal| proposal.kind == EntryKind::Normal) {
             self.stamp(&mut proposal.data, raw);

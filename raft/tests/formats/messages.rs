@@ -78,7 +78,7 @@ fn messages() -> Vec<(&'static str, Message)> {
         ("heartbeat", Message::Heartbeat { commit, leader_commit: LogIndex(900), echo: bytes("round") }),
         ("heartbeat response", Message::HeartbeatResponse { applied: Some(commit), echo: bytes("round") }),
         ("commit notice", Message::CommitNotice { commit }),
-        ("propose", Message::Propose { proposals: vec![forwarded()] }),
+        ("propose", Message::Propose { proposals: vec![forwarded()], order: None }),
         ("propose accepted", Message::ProposeAccepted { sequences: vec![77, 78], first: commit }),
         ("propose refused", Message::ProposeRefused { sequences: vec![77, 78], is_storage_full: true }),
         ("transfer request", Message::TransferRequest),

@@ -5,8 +5,8 @@ use quorate::{
     NodeId,
     consensus::{
         ChangeFormat, ChangeStep, ConfChange, Context, Entries, Entry, EntryId, EntryKind, Envelope,
-        ForwardId, LogIndex, MajorityConfig, MemStorage, Membership, Message, Proposal, Snapshot, Status,
-        Storage, Term, Transition,
+        ForwardId, ForwardOrder, LogIndex, MajorityConfig, MemStorage, Membership, Message, Proposal,
+        Snapshot, Status, Storage, Term, Transition,
     },
 };
 
@@ -94,7 +94,11 @@ impl Known {
             16 => Message::CommitNotice { commit: self.index(choices) },
             17 | 18 => {
                 let count = choices.count(4);
-                Message::Propose { proposals: (0..count).map(|_| proposal(choices)).collect() }
+                let proposals: Vec<_> = (0..count).map(|_| proposal(choices)).collect();
+                let mut sequences = proposals.iter().filter_map(Proposal::forward_id).map(|id| id.sequence);
+                let order =
+                    sequences.next_back().map(|last| ForwardOrder { previous: sequences.next(), last });
+                Message::Propose { proposals, order }
             }
             19 => {
                 let count = choices.count(4);
@@ -172,8 +176,8 @@ impl Known {
                 (term, Message::HeartbeatResponse { echo: echo.clone(), applied: None })
             }
             (Message::HeartbeatResponse { .. }, true) => (term, self.next_append(&[])),
-            (Message::Propose { proposals }, true) => (term, self.next_append(proposals)),
-            (Message::Propose { proposals }, false) => {
+            (Message::Propose { proposals, .. }, true) => (term, self.next_append(proposals)),
+            (Message::Propose { proposals, .. }, false) => {
                 let ids = proposals.iter().filter_map(|proposal| ForwardId::from_context(&proposal.context));
                 let sequences = ids.map(|id| id.sequence).collect();
                 if self.last.index.0 % 2 == 1 {

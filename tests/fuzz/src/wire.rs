@@ -56,7 +56,9 @@ fn items(message: &Message) -> usize {
         Message::AppendRequest { entries, .. } => {
             entries.iter().map(|entry| 1 + content(entry.kind(), entry.data())).sum()
         }
-        Message::Propose { proposals } => proposals.iter().map(|one| 1 + content(one.kind, &one.data)).sum(),
+        Message::Propose { proposals, .. } => {
+            proposals.iter().map(|one| 1 + content(one.kind, &one.data)).sum()
+        }
         Message::ProposeRefused { sequences, .. } => sequences.len(),
         Message::SnapshotRequest { snapshot } => {
             let Membership { learners, learners_next, voters, .. } = &snapshot.membership;

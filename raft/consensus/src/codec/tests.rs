@@ -123,7 +123,7 @@ fn assert_change_is_refused(data: Bytes) {
     assert_eq!(entry.decoded(), None);
     let entries = Entries::try_from(vec![entry]).unwrap();
     assert_eq!(sent(Message::AppendRequest { previous: ID, entries, commit: ID.index }).decoded(), None);
-    assert_eq!(sent(Message::Propose { proposals: vec![proposal] }).decoded(), None);
+    assert_eq!(sent(Message::Propose { proposals: vec![proposal], order: None }).decoded(), None);
 }
 
 /// Checks that neither a snapshot nor a change can contain this membership.
@@ -250,7 +250,7 @@ fn zero_means_none_in_a_vote_and_in_a_commit_index() {
 fn a_forwarded_noop_stays_a_noop() {
     for context in [Context::NONE, ForwardId { origin: NodeId(1), sequence: 7 }.to_context()] {
         let proposals = vec![Proposal { kind: EntryKind::Noop, context, data: Bytes::new() }];
-        let propose = sent(Message::Propose { proposals });
+        let propose = sent(Message::Propose { proposals, order: None });
         assert_eq!(propose.decoded(), Some(propose));
     }
 }

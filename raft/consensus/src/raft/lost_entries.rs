@@ -178,7 +178,7 @@ impl Raft {
         self.forwards.refuse_unsent();
         let mut proposals = vec![Proposal::NOOP];
         lost.marker = Some((self.forwards.assign_ids(&mut proposals), self.now));
-        self.send(leader, Message::Propose { proposals });
+        self.send(leader, Message::Propose { proposals, order: None });
     }
 
     /// `entries` are about to be appended, of which the last one has `last_term`. Checks whether the log is

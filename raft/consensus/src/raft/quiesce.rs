@@ -58,6 +58,7 @@ impl Raft {
         let answers = |node| node == self.id || !is_silent(node);
         !is_changing
             && leader.transfer.is_none()
+            && leader.reorder_buffer.is_empty()
             && self.membership.voters.is_quorum(answers)
             && leader.progress.iter().all(|(node, progress)| is_silent(node) || is_caught_up(progress, last))
     }

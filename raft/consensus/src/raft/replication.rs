@@ -36,6 +36,7 @@ impl Raft {
         }
         self.tick_transfer();
         self.step_down_if_disk_stalls();
+        self.tick_reorder_buffer();
         let heartbeat_ticks = self.config.heartbeat_ticks;
         let snapshot_ticks = self.config.snapshot_ticks();
         let Some(leader) = self.role.as_leader_mut() else { return };

@@ -9,8 +9,11 @@ use alloc::{boxed::Box, vec::Vec};
 use slog::{debug, info};
 
 use super::{
-    Raft, leader_transfer::PendingTransfer, lost_entries::MatchedPrefix,
-    proposals::forwards::AcceptedForwards, read_index::pending::LeaderReads,
+    Raft,
+    leader_transfer::PendingTransfer,
+    lost_entries::MatchedPrefix,
+    proposals::{forwards::AcceptedForwards, reorder::ReorderBuffer},
+    read_index::pending::LeaderReads,
 };
 use crate::{
     progress::{Progress, ProgressTracker},
@@ -51,6 +54,7 @@ pub(crate) struct Leader {
     pub(crate) progress: ProgressTracker,
     pub(crate) reads: LeaderReads,
     pub(crate) accepted: AcceptedForwards,
+    pub(crate) reorder_buffer: ReorderBuffer,
     /// The transfer of leadership that is in progress.
     pub(crate) transfer: Option<PendingTransfer>,
     /// Whether this leader has sent a `TimeoutNow` in this term. The message may arrive long after the
@@ -251,6 +255,7 @@ impl Raft {
             progress,
             reads: LeaderReads::default(),
             accepted: AcceptedForwards::default(),
+            reorder_buffer: ReorderBuffer::default(),
             transfer: None,
             has_sent_timeout_now: false,
             // Every committed change that this node knows of is applied. Otherwise it would not have started

@@ -24,8 +24,8 @@ impl Raft {
         }
         // Requests to the leader do not change terms. They are only valid in the term in which they were
         // made.
-        if let Message::Propose { proposals } = message {
-            self.on_propose(from, term, &proposals);
+        if let Message::Propose { proposals, order } = message {
+            self.on_propose(from, term, proposals, order);
             return Ok(());
         }
         if let Message::ReadIndex { token } = message {

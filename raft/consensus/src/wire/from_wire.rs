@@ -7,9 +7,9 @@ use prost::Message as _;
 
 use super::{CAMPAIGN_TRANSFER, COMMIT_NOTICE, EMPTY_COMMAND, VERIFY_MATCH, WireError, proto};
 use crate::{
-    ChangeFormat, ChangeStep, ConfChange, Context, Entries, Entry, EntryId, EntryKind, Envelope, JointConfig,
-    LogIndex, MajorityConfig, Membership, Message, NodeId, Proposal, Snapshot, Term, Transition,
-    codec::validate,
+    ChangeFormat, ChangeStep, ConfChange, Context, Entries, Entry, EntryId, EntryKind, Envelope,
+    ForwardOrder, JointConfig, LogIndex, MajorityConfig, Membership, Message, NodeId, Proposal, Snapshot,
+    Term, Transition, codec::validate,
 };
 
 pub(super) fn envelope(wire: proto::Message) -> Result<Envelope, WireError> {
@@ -65,7 +65,7 @@ fn message(wire: proto::Message) -> Result<Message, WireError> {
         }
         Type::Propose => {
             let proposals: Result<Vec<_>, _> = wire.entries.into_iter().map(proposal).collect();
-            Message::Propose { proposals: proposals? }
+            Message::Propose { proposals: proposals?, order: forward_order(&wire.context) }
         }
         Type::TransferLeader => Message::TransferRequest,
         Type::TimeoutNow => Message::TimeoutNow,
@@ -137,6 +137,14 @@ fn step(change_type: i32, node: u64) -> Result<ChangeStep, WireError> {
 fn token(entries: Vec<proto::Entry>, message: &'static str) -> Result<Bytes, WireError> {
     let entry = entries.into_iter().next().ok_or(WireError::Missing { message, field: "an entry" })?;
     Ok(entry.data)
+}
+
+fn forward_order(context: &Bytes) -> Option<ForwardOrder> {
+    match unpacked(context).ok()?[..] {
+        [previous, last] => Some(ForwardOrder { previous: Some(previous), last }),
+        [last] => Some(ForwardOrder { previous: None, last }),
+        _ => None,
+    }
 }
 
 fn unpacked(bytes: &Bytes) -> Result<Vec<u64>, WireError> {

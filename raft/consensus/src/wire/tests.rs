@@ -127,7 +127,12 @@ pub(crate) fn message() -> impl Strategy<Value = Message> {
         (bytes(), index())
             .prop_map(|(echo, index)| Message::HeartbeatResponse { echo, applied: index.non_zero() }),
         index().prop_map(|commit| Message::CommitNotice { commit }),
-        prop::collection::vec(proposal(), 0..4).prop_map(|proposals| Message::Propose { proposals }),
+        (prop::collection::vec(proposal(), 0..4), any::<Option<(Option<u64>, u64)>>()).prop_map(
+            |(proposals, order)| {
+                let order = order.map(|(previous, last)| crate::ForwardOrder { previous, last });
+                Message::Propose { proposals, order }
+            }
+        ),
         (prop::collection::vec(any::<u64>(), 0..4), 1..u64::MAX)
             .prop_map(|(sequences, first)| Message::ProposeAccepted { sequences, first: LogIndex(first) }),
         (prop::collection::vec(any::<u64>(), 0..4), any::<bool>()).prop_map(

@@ -7,8 +7,8 @@ use prost::Message as _;
 
 use super::{CAMPAIGN_TRANSFER, COMMIT_NOTICE, EMPTY_COMMAND, VERIFY_MATCH, proto};
 use crate::{
-    ChangeFormat, ChangeStep, ConfChange, Entry, EntryId, EntryKind, Envelope, LogIndex, Membership, Message,
-    NodeId, Proposal, Snapshot, Transition,
+    ChangeFormat, ChangeStep, ConfChange, Entry, EntryId, EntryKind, Envelope, ForwardOrder, LogIndex,
+    Membership, Message, NodeId, Proposal, Snapshot, Transition,
 };
 
 pub(super) fn envelope(envelope: &Envelope) -> proto::Message {
@@ -59,9 +59,7 @@ fn body(message: &Message) -> proto::Message {
             proto::Message { index, context: echo.clone(), ..of_type(Type::HeartbeatResponse) }
         }
         Message::CommitNotice { commit } => heartbeat(*commit, Bytes::from_static(COMMIT_NOTICE)),
-        Message::Propose { proposals } => {
-            proto::Message { entries: proposals.iter().map(proposal).collect(), ..of_type(Type::Propose) }
-        }
+        Message::Propose { proposals, order } => propose(proposals, *order),
         Message::ProposeAccepted { sequences, first } => {
             proto::Message { index: first.0, context: packed(sequences), ..of_type(Type::Propose) }
         }
@@ -127,6 +125,16 @@ fn about_loss(kind: proto::MessageType, id: EntryId, losses: u32) -> proto::Mess
 /// Creates a heartbeat, or a message that is encoded as a heartbeat and recognized by its context.
 fn heartbeat(commit: LogIndex, context: Bytes) -> proto::Message {
     proto::Message { commit: commit.0, context, ..of_type(proto::MessageType::Heartbeat) }
+}
+
+fn propose(proposals: &[Proposal], order: Option<ForwardOrder>) -> proto::Message {
+    let context = match order {
+        Some(ForwardOrder { previous: Some(previous), last }) => packed(&[previous, last]),
+        Some(ForwardOrder { previous: None, last }) => packed(&[last]),
+        None => Bytes::new(),
+    };
+    let entries = proposals.iter().map(proposal).collect();
+    proto::Message { entries, context, ..of_type(proto::MessageType::Propose) }
 }
 
 pub(super) fn entry(entry: &Entry) -> proto::Entry {

@@ -74,7 +74,7 @@ fn i1_proposals_from_peers_keep_the_leaders_limits() {
     let passed_on = |origin, size: usize| {
         let context = ForwardId { origin: NodeId(origin), sequence: 1 }.to_context();
         let proposal = Proposal { context, ..Proposal::command(vec![0; size].into()) };
-        envelope(3, 1, 1, Message::Propose { proposals: vec![proposal] })
+        envelope(3, 1, 1, Message::Propose { proposals: vec![proposal], order: None })
     };
     let last = cluster.node(1).status().last_index;
     cluster.step(passed_on(2, 1));

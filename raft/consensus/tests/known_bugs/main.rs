@@ -27,6 +27,7 @@ mod optional_reports;
 mod persistence;
 mod pipelined;
 mod reads;
+mod reordered_forwards;
 mod replication;
 mod slow_disks;
 mod snapshots;

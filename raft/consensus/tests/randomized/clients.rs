@@ -24,6 +24,7 @@ pub(crate) struct Clients {
     with_context: BTreeSet<u64>,
     /// Where each proposal was seen in a log.
     seen: BTreeMap<u64, EntryId>,
+    unknown_outcomes: u64,
 }
 
 fn number_of(entry: &Entry) -> Option<u64> {
@@ -98,7 +99,10 @@ impl Clients {
                     self.refused.insert(number);
                     counts.count("forwards refused");
                 }
-                ForwardOutcome::Unknown => counts.count("forwards unknown"),
+                ForwardOutcome::Unknown => {
+                    self.unknown_outcomes += 1;
+                    counts.count("forwards unknown");
+                }
             }
         }
     }
@@ -117,6 +121,10 @@ impl Clients {
     /// A node died, and its clients with it.
     pub(crate) fn forget(&mut self, node: NodeId) {
         self.forwarded.retain(|(at, _), _| *at != node);
+    }
+
+    pub(crate) fn unknown_outcomes(&self) -> u64 {
+        self.unknown_outcomes
     }
 
     pub(crate) fn nobody_waits(&self) -> bool {

@@ -53,6 +53,7 @@ impl World {
             let nobody_waits = world.clients.nobody_waits() && world.reads.nobody_waits();
             (nobody_waits && world.leader_transfers.all_ended()).then_some(())
         });
+        self.expect_reordering_to_drop_nothing();
         self.oracle.check_end(self.members());
         self.expect_silence();
     }
@@ -91,6 +92,31 @@ impl World {
                 assert!(held >= last_index, "{id} does not keep up: it has {held} of {last_index} entries");
             }
         }
+    }
+
+    /// Members propose while the network reorders and duplicates messages, but loses none. Each forwarded
+    /// proposal must be appended or rejected.
+    fn expect_reordering_to_drop_nothing(&mut self) {
+        let unknown_before = self.clients.unknown_outcomes();
+        for _ in 0..12 {
+            let at = self.any_node();
+            if self.is_member(self.nodes[at].id()) {
+                self.propose(at, 1);
+                self.carry_out_everything(at);
+            }
+        }
+        for message in self.network.take(|_| true) {
+            for _ in 0..=self.dice(2) {
+                let position = self.dice(self.network.in_flight.len() + 1);
+                self.network.in_flight.insert(position, message.clone());
+            }
+        }
+        self.wait_for("reordered proposals to be applied", |world| {
+            let last = world.nodes[world.leader()?].status().last_index;
+            let is_applied = world.members().all(|node| node.machine.index() == last);
+            (is_applied && world.clients.nobody_waits()).then_some(())
+        });
+        assert_eq!(self.clients.unknown_outcomes(), unknown_before, "reordering dropped a proposal");
     }
 
     /// Who leads the newest term of those that lead, if it will go on doing so: it has committed in its term,

@@ -247,7 +247,7 @@ impl Proposals {
         raw: &RawNode,
         context: &Context,
     ) -> Option<Envelope> {
-        let Message::Propose { proposals } = &mut envelope.message else { return None };
+        let Message::Propose { proposals, .. } = &mut envelope.message else { return None };
         let from = envelope.from;
         let mut sequences = Vec::new();
         for batch in consensus::Proposal::batches(&std::mem::take(proposals)) {

@@ -144,7 +144,7 @@ mod tests {
         let (mut notices, now) = (holding(), Duration::ZERO);
         let from = |node, message| Envelope { from: NodeId(node), ..to(1, message) };
         notices.on_message(&from(2, Message::ReadIndex { token: "a".into() }), LogIndex(5));
-        notices.on_message(&from(3, Message::Propose { proposals: Vec::new() }), LogIndex(5));
+        notices.on_message(&from(3, Message::Propose { proposals: Vec::new(), order: None }), LogIndex(5));
         assert_eq!(sent(&mut notices, vec![], now), [notice(2, 5)], "it was held when the query came");
         assert_eq!(sent(&mut notices, vec![notice(2, 6), notice(3, 6)], now), [notice(3, 6)]);
         assert_eq!(sent(&mut notices, vec![notice(3, 7)], now), [], "it waits for nothing more");

@@ -102,6 +102,8 @@ impl<R: Replicated> Typed<R> {
         if !passed.is_zero() {
             self.state.advance_time(passed);
         }
+        // Forwarded commands are stamped on arrival, so reordered ones have decreasing timestamps.
+        let time = if time.term == last.time.term && passed.is_zero() { last.time } else { time };
         self.header = Some(Header { time, epoch: epoch.max(last.epoch) });
         command
     }

@@ -149,7 +149,7 @@ impl Queued {
 fn weight(message: &Message) -> usize {
     match message {
         Message::AppendRequest { entries, .. } => entries.bytes(),
-        Message::Propose { proposals } => proposals.iter().map(Proposal::size).sum(),
+        Message::Propose { proposals, .. } => proposals.iter().map(Proposal::size).sum(),
         Message::ProposeAccepted { sequences, .. } | Message::ProposeRefused { sequences, .. } => {
             8 * sequences.len()
         }

@@ -10,6 +10,7 @@ use crate::{
     config::Config,
     entries::Entries,
     entry::{ForwardId, Proposal},
+    message::{ForwardOrder, Message},
     progress::Inflight,
     ready::{Forward, ForwardOutcome},
     types::{NodeId, Term, Tick},
@@ -89,7 +90,8 @@ impl PendingForwards {
     }
 
     /// Takes the next message for the leader of `term`: whole batches up to `max_bytes`, but at least one.
-    pub(crate) fn take_message(&mut self, max_bytes: usize, term: Term, now: Tick) -> Vec<Proposal> {
+    pub(crate) fn take_message(&mut self, max_bytes: usize, term: Term, now: Tick) -> Message {
+        let previous = self.sent.back().filter(|sent| sent.term == term).map(|sent| sent.sequence);
         let mut proposals = Vec::new();
         let mut bytes = 0;
         while let Some((batch, size)) = self.unsent.front_mut()
@@ -103,10 +105,11 @@ impl PendingForwards {
         for ForwardId { sequence, .. } in proposals.iter().filter_map(Proposal::forward_id) {
             self.sent.push_back(SentForward { sequence, term, since: now, may_be_in_snapshot: false });
         }
-        if let Some(last) = self.sent.back() {
-            self.window.push(last.sequence, bytes);
+        let order = self.sent.back().map(|last| ForwardOrder { previous, last: last.sequence });
+        if let Some(order) = order {
+            self.window.push(order.last, bytes);
         }
-        proposals
+        Message::Propose { proposals, order }
     }
 
     /// Refuses the proposals that were not sent, and so cannot be in any log.
@@ -212,7 +215,7 @@ pub(crate) struct AcceptedForwards {
 pub(crate) enum Acceptance {
     /// It is later than all others: append it.
     New,
-    /// It has come before, or a later one has overtaken it.
+    /// It is a duplicate, or the leader has stopped waiting for it and accepted a later one.
     Late,
     /// Its node has started so often in this term that the leader can remember no more runs. The batch was
     /// surely not appended before, and never will be.
@@ -225,6 +228,13 @@ impl AcceptedForwards {
     /// refused until there is another leader. The leader cannot forget an old run instead: a proposal of that
     /// run could arrive at any time, and would be taken for a new one.
     const BOOTS_MAX: usize = 10_000;
+
+    /// Whether the message before the one with this `order` has been handled or skipped.
+    pub(crate) fn has_predecessor(&self, from: NodeId, order: ForwardOrder) -> bool {
+        let Some(previous) = order.previous else { return true };
+        let highest = self.boots.get(&from).and_then(|boots| boots.get(&(previous >> BOOT_SHIFT)));
+        highest.is_some_and(|highest| *highest >= previous)
+    }
 
     /// Returns whether the batch that begins with `id` is new, and remembers it.
     pub(crate) fn take(&mut self, id: ForwardId) -> Acceptance {
@@ -284,7 +294,10 @@ mod tests {
         let mut pending = PendingForwards::new(&Config::new(NodeId(3), 0), 1);
         let [lost, slow, last] = [(); 3].map(|()| queue(&mut pending));
         let id = EntryId::new(1, 1);
-        let entry = pending.take_message(3, Term(1), Tick(0)).remove(1).into_entry(id);
+        let Message::Propose { mut proposals, .. } = pending.take_message(3, Term(1), Tick(0)) else {
+            panic!("expected proposals");
+        };
+        let entry = proposals.remove(1).into_entry(id);
         pending.on_appended(&Entries::try_from(vec![entry]).unwrap(), Term(1), Tick(15));
         assert_eq!(
             ended_at(&mut pending, 35),

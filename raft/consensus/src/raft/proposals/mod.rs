@@ -1,12 +1,13 @@
 //! Proposals: the leader appends them as long as there is room, and followers forward them to the leader.
 //!
-//! A forwarded proposal has a [`ForwardId`](crate::ForwardId) in its context. It is valid for one leader in
+//! A forwarded proposal has a [`ForwardId`] in its context. It is valid for one leader in
 //! one term, and that leader accepts only ids that are later than all earlier ones. So the network can
-//! neither duplicate nor reorder proposals. A **batch**, the commands that were proposed together, travels in
-//! one message, and is accepted as a whole. The follower recognizes its proposals when they come back in the
-//! log.
+//! neither duplicate nor reorder proposals. Messages that arrive early wait in a [`reorder`] buffer. A
+//! **batch**, the commands that were proposed together, travels in one message, and is accepted as a whole.
+//! The follower recognizes its proposals when they come back in the log.
 
 pub(crate) mod forwards;
+pub(crate) mod reorder;
 
 use alloc::{vec, vec::Vec};
 
@@ -15,9 +16,9 @@ use slog::debug;
 
 use super::{Raft, role::Role};
 use crate::{
-    entry::{Entry, EntryKind, Proposal},
+    entry::{Entry, EntryKind, ForwardId, Proposal},
     error::ProposeError,
-    message::Message,
+    message::{ForwardOrder, Message},
     ready::{ForwardOutcome, Proposed},
     storage::StorageError,
     types::{EntryId, LogIndex, NodeId, Term},
@@ -163,14 +164,20 @@ impl Raft {
             return Ok(());
         };
         while self.forwards.can_send() {
-            let proposals = self.forwards.take_message(self.config.max_message_bytes, self.term, self.now);
-            self.send(leader, Message::Propose { proposals });
+            let message = self.forwards.take_message(self.config.max_message_bytes, self.term, self.now);
+            self.send(leader, message);
         }
         Ok(())
     }
 
     /// Handles proposals that a follower has forwarded to the leader of `term`.
-    pub(crate) fn on_propose(&mut self, from: NodeId, term: Term, proposals: &[Proposal]) {
+    pub(crate) fn on_propose(
+        &mut self,
+        from: NodeId,
+        term: Term,
+        proposals: Vec<Proposal>,
+        order: Option<ForwardOrder>,
+    ) {
         // Nodes of other libraries send proposals without a term and without ids.
         let is_ours = term == self.term || term == Term::ZERO;
         if !self.is_leader() || !is_ours {
@@ -179,6 +186,44 @@ impl Raft {
             self.ignore(from, "propose", "this node does not lead that term");
             return;
         }
+        // Only members may use the buffer, so that its size is bounded.
+        if let Role::Leader(leader) = &mut self.role
+            && let Some(order) = order
+            && !leader.accepted.has_predecessor(from, order)
+            && self.membership.contains(from)
+        {
+            debug!(self.logger, "proposals from {from} arrived out of order -> buffer them");
+            leader.reorder_buffer.insert(from, proposals, order, self.now);
+        } else {
+            self.handle_forwarded(from, term, &proposals, order);
+        }
+        self.drain_reorder_buffer(from);
+    }
+
+    /// Handles buffered messages that have waited too long for their predecessors.
+    pub(crate) fn tick_reorder_buffer(&mut self) {
+        let Role::Leader(leader) = &self.role else { return };
+        for from in leader.reorder_buffer.senders() {
+            self.drain_reorder_buffer(from);
+        }
+    }
+
+    fn drain_reorder_buffer(&mut self, from: NodeId) {
+        while let Role::Leader(leader) = &mut self.role
+            && let Some(message) = leader.reorder_buffer.pop(from, &leader.accepted, &self.config, self.now)
+        {
+            self.handle_forwarded(from, self.term, &message.proposals, Some(message.order));
+        }
+    }
+
+    /// Appends or rejects each batch of a message, and answers the follower.
+    fn handle_forwarded(
+        &mut self,
+        from: NodeId,
+        term: Term,
+        proposals: &[Proposal],
+        order: Option<ForwardOrder>,
+    ) {
         let last = self.log.last_index();
         let mut accepted = Vec::new();
         let mut refused = Vec::new();
@@ -210,6 +255,12 @@ impl Raft {
                     }
                 },
             }
+        }
+        if let Role::Leader(leader) = &mut self.role
+            && let Some(order) = order
+        {
+            // Record the end of the message, which its successor waits for.
+            leader.accepted.take(ForwardId { origin: from, sequence: order.last });
         }
         // A follower that has the whole log finds its proposals in the next append.
         let is_behind = self.role.progress_mut(from).is_some_and(|progress| progress.matched < last);

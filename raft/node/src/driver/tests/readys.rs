@@ -201,7 +201,7 @@ fn a_forward_that_is_appended_and_committed_in_one_message_is_answered() {
     let mut ticket = node.driver.submit("a");
     let mut outbox = Vec::new();
     node.driver.run(&mut outbox);
-    let Some(Message::Propose { mut proposals }) = outbox.pop().map(|envelope| envelope.message) else {
+    let Some(Message::Propose { mut proposals, .. }) = outbox.pop().map(|envelope| envelope.message) else {
         panic!("the proposal is not forwarded");
     };
     let entries = Entries::try_from(vec![proposals.remove(0).into_entry(EntryId::new(1, 1))]).unwrap();

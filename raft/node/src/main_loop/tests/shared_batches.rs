@@ -51,7 +51,7 @@ fn follower_forwards_each_command_as_a_batch_of_its_own() {
     bench.propose(3);
     bench.run();
     let message = bench.sent.0.lock().pop().unwrap().message;
-    let Message::Propose { proposals } = message else { panic!("{message}") };
+    let Message::Propose { proposals, .. } = message else { panic!("{message}") };
     assert_eq!(Proposal::batches(&proposals).count(), 3);
 }
 

@@ -98,7 +98,7 @@ fn proposals_and_appends_share_a_link() {
     simulate(|| {
         let (one, two) = apart(defaults(), defaults());
         let proposals = vec![Proposal::command(vec![7; 1 << 20].into())];
-        let proposal = envelope(1, 2, Message::Propose { proposals });
+        let proposal = envelope(1, 2, Message::Propose { proposals, order: None });
         // What is sent while no append waits does not count against later proposals.
         one.send_all(vec![proposal.clone(); 3]);
         two.receive(3);
