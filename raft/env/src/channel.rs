@@ -1,7 +1,13 @@
 //! Channels between threads, like those of `crossbeam_channel`.
+//!
+//! crossbeam's blocking `send` and `recv` yield several times before they park. On a busy host each yield
+//! gives a whole time slice to another process, and a message cannot wake a thread that has not parked.
+//! `select!` would become those same calls for a single channel, so this module waits with [`Select`], which
+//! parks at once.
 
 use std::{sync::Arc, time::Duration};
 
+use crossbeam_channel::Select;
 pub use crossbeam_channel::{RecvError, RecvTimeoutError, SendError, TryRecvError, TrySendError};
 
 use super::{Instant, simulated};
@@ -73,12 +79,16 @@ impl<T> Sender<T> {
     /// # Errors
     /// Returns the message if all receivers are gone.
     pub fn send(&self, mut message: T) -> Result<(), SendError<T>> {
-        let Some(wait) = self.1.waiter() else { return self.0.send(message) };
         loop {
             message = match self.try_send(message) {
                 Ok(()) => return Ok(()),
                 Err(TrySendError::Disconnected(message)) => return Err(SendError(message)),
                 Err(TrySendError::Full(message)) => message,
+            };
+            let Some(wait) = self.1.waiter() else {
+                let mut select = Select::new();
+                select.send(&self.0);
+                return select.select().send(&self.0, message);
             };
             wait(None);
         }
@@ -99,10 +109,7 @@ impl<T> Receiver<T> {
     /// # Errors
     /// Fails if the channel is empty and all senders are gone.
     pub fn recv(&self) -> Result<T, RecvError> {
-        match self.1.0 {
-            Some(_) => self.recv_timeout(Duration::MAX).map_err(|_| RecvError),
-            None => self.0.recv(),
-        }
+        self.recv_timeout(Duration::MAX).map_err(|_| RecvError)
     }
 
     /// Waits for a message, but for `timeout` at most.
@@ -110,7 +117,7 @@ impl<T> Receiver<T> {
     /// # Errors
     /// Fails after the timeout, or if the channel is empty and all senders are gone.
     pub fn recv_timeout(&self, timeout: Duration) -> Result<T, RecvTimeoutError> {
-        let Some(wait) = self.1.waiter() else { return self.0.recv_timeout(timeout) };
+        let Some(wait) = self.1.waiter() else { return self.recv_or_park(timeout) };
         let start = Instant::now();
         let mut has_time = true;
         loop {
@@ -121,6 +128,16 @@ impl<T> Receiver<T> {
                 Err(TryRecvError::Empty) => has_time = wait(Some(timeout.saturating_sub(start.elapsed()))),
             }
         }
+    }
+
+    fn recv_or_park(&self, timeout: Duration) -> Result<T, RecvTimeoutError> {
+        if let Ok(message) = self.0.try_recv() {
+            return Ok(message);
+        }
+        let mut select = Select::new();
+        select.recv(&self.0);
+        let operation = select.select_timeout(timeout).map_err(|_| RecvTimeoutError::Timeout)?;
+        Ok(operation.recv(&self.0)?)
     }
 
     /// Takes a message without waiting.

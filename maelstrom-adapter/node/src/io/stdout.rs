@@ -85,11 +85,6 @@ impl Outbox {
                     return Ok(());
                 }
                 lines = wait(&self.shared.news, lines);
-                drop(lines);
-                // A thread that has just sent one line often sends more. If the processor is busy, this lets
-                // the thread continue first.
-                std::thread::yield_now();
-                lines = lock(&self.shared.lines);
             }
             std::mem::swap(&mut lines.waiting, &mut batch);
             drop(lines);
