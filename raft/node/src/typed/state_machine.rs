@@ -188,3 +188,32 @@ pub fn write_state<R: Replicated>(state: R) -> WriteSnapshotFn {
         })
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+    struct Stopwatch(Duration);
+
+    impl Replicated for Stopwatch {
+        type Command = ();
+        type Reply = ();
+
+        fn apply(&mut self, (): ()) {}
+
+        fn advance_time(&mut self, passed: Duration) {
+            self.0 += passed;
+        }
+    }
+
+    #[test]
+    fn reordered_timestamps_do_not_count_time_twice() {
+        let mut typed = Typed::new(Stopwatch::default());
+        for elapsed_ms in [300, 100, 400] {
+            let header = Header { time: Timestamp { term: Term(1), elapsed_ms }, epoch: 0 };
+            typed.advance(&header.before(&[]));
+        }
+        assert_eq!(typed.state.0, Duration::from_millis(400));
+    }
+}

@@ -64,7 +64,7 @@ fn follower_that_restarts_with_the_same_config_gets_no_earlier_response() {
 }
 
 #[test]
-fn late_forward_is_dropped_and_a_duplicate_is_not_refused() {
+fn reordered_forward_is_applied_and_a_duplicate_is_not_refused() {
     simulate(|| {
         let nodes = Nodes::start(3);
         let interceptor = Interceptor::attach(&nodes);
@@ -74,8 +74,8 @@ fn late_forward_is_dropped_and_a_duplicate_is_not_refused() {
             nodes.handle(N1).deliver(message.clone());
         }
         assert_eq!(outcome(first.0), Outcome::Applied(1));
-        assert_eq!(outcome(second.0), Outcome::Unknown(UnknownReason::ForwardUnanswered));
-        assert_eq!(nodes.agree(), ["first", "third"]);
+        assert_eq!(outcome(second.0), Outcome::Applied(2));
+        assert_eq!(nodes.agree(), ["first", "second", "third"]);
     });
 }
 
