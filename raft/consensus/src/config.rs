@@ -30,9 +30,13 @@ pub struct Config {
     /// triggers an election. If it is too large, the cluster is without a leader for longer when one has
     /// failed.
     ///
+    /// Elections succeed while an fsync takes up to four election timeouts, or two without
+    /// [`pre_vote`](Self::pre_vote). Candidates then wait up to ten times as long for votes. This needs a
+    /// driver that keeps ticking and stepping the node during writes, as `Node` and `Server` do.
+    ///
     /// Other timeouts are derived from it. A leader steps down if a write is not durable after five election
-    /// timeouts. It considers a snapshot lost after ten election timeouts without a
-    /// [report](super::RawNode::report_snapshot).
+    /// timeouts, or ten if its election was slow too. It considers a snapshot lost after ten election
+    /// timeouts without a [report](super::RawNode::report_snapshot).
     #[doc(alias = "election_tick")]
     pub election_ticks: u32,
 

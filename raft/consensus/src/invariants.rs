@@ -52,14 +52,8 @@ impl StateBeforeCall {
         match &raft.role {
             Role::Follower { leader } => assert!(*leader != Some(raft.id), "{} follows itself", raft.id),
             Role::PreCandidate(_) => {}
-            Role::Candidate(candidate) => {
+            Role::Candidate(_) => {
                 assert!(raft.vote == Some(raft.id), "a candidate has voted for {:?}", raft.vote);
-                let write = candidate.vote_write;
-                let next = raft.log.next_write();
-                assert!(
-                    write <= next,
-                    "the candidate's vote is in write {write}, and the next one is {next}"
-                );
             }
             Role::Leader(leader) => check_leader(raft, leader),
         }

@@ -403,6 +403,12 @@ impl Node {
         self.unreported_apply = None;
     }
 
+    /// Returns how many writes are not finished.
+    #[must_use]
+    pub fn waiting_writes(&self) -> usize {
+        self.writes.len()
+    }
+
     /// Returns how many jobs of the state machine are not finished.
     #[must_use]
     pub fn waiting_applies(&self) -> usize {

@@ -65,7 +65,7 @@ impl Raft {
     /// Whether a write is in progress that changes the log or the vote. Other writes have no consequences.
     #[inline]
     pub(crate) fn awaits_write(&self) -> bool {
-        self.log.has_writes_in_progress() || self.awaits_own_vote() || self.vote_write.is_some()
+        self.log.has_writes_in_progress() || self.vote_write.is_some()
     }
 
     /// The write with this number is durable, and so are all earlier ones. Returns whether this has produced
@@ -73,8 +73,7 @@ impl Raft {
     #[inline]
     pub(crate) fn on_persisted(&mut self, number: u64) -> bool {
         let is_more_durable = self.log.on_persisted(number);
-        let is_vote_durable = self.count_own_vote(number);
-        self.on_vote_persisted(number);
+        let is_vote_durable = self.on_vote_persisted(number);
         let before = self.log.committed();
         if is_more_durable {
             self.advance_commit(self.log.durable());

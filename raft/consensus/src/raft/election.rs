@@ -2,6 +2,19 @@
 //!
 //! In the order of an election: the election timer, the candidate's requests, the voters' answers, the
 //! result; and then how a leader finds out that it should step down.
+//!
+//! # Slow disks
+//!
+//! Deviation: the paper assumes that an fsync is much faster than an election timeout (§5.6). An election
+//! takes two in sequence, the candidate's and then a voter's. Three rules let it succeed anyway:
+//!
+//! 1. The election timer does not expire while this node's vote is being written, and restarts afterwards.
+//! 2. Meanwhile the node rejects pre-votes, so that no rival abandons the election in progress. If its disk
+//!    hangs, this costs the others nothing, because it could not vote for them either.
+//! 3. A candidate backs off if its own vote was slow, or if votes arrive after it has given up. A timeout
+//!    alone causes no backoff, so partitions and split votes do not slow down later elections.
+//!
+//! These rules only delay elections, so they cannot affect safety or shorten a lease.
 
 use alloc::vec::Vec;
 
@@ -14,6 +27,13 @@ use crate::{
     quorum::VoteResult,
     types::{EntryId, LogIndex, NodeId, Term},
 };
+
+/// The largest factor by which the timeout of an election grows.
+const BACKOFF_MAX: u32 = 10;
+
+/// How many times the duration of its own fsync a candidate waits for votes. A voter may have to finish
+/// another write before it writes its vote, and the rest is a margin.
+const FSYNCS_PER_VOTE: u64 = 3;
 
 /// What a candidate tells its voters about itself.
 #[derive(Clone, Copy)]
@@ -28,7 +48,9 @@ impl Raft {
     pub(crate) fn tick_election(&mut self) {
         debug_assert!(!self.is_leader(), "the leader of term {} waits for a leader", self.term);
         self.take_turn_if_due();
-        if self.now < self.election_timer + self.election_timeout {
+        let factor = if self.would_disrupt_election() { self.election_backoff } else { 1 };
+        let deadline = self.election_timer + self.election_timeout.saturating_mul(factor);
+        if self.now < deadline || self.is_writing_vote() {
             return;
         }
         if let Err(error) = self.campaign() {
@@ -37,6 +59,13 @@ impl Raft {
             // can vote for others.
             self.become_follower(self.term, None);
         }
+    }
+
+    /// Whether a timeout would end an election in which this node has voted. A voter that asks for pre-votes
+    /// ends nothing. A node that has not voted must not back off: each attempt of a candidate that cannot win
+    /// restarts its timer, so it would never campaign.
+    fn would_disrupt_election(&self) -> bool {
+        matches!(self.role, Role::Candidate(_)) || (self.vote.is_some() && !self.config.pre_vote)
     }
 
     /// Starts an election, or first a round of pre-votes.
@@ -122,20 +151,9 @@ impl Raft {
         }
     }
 
-    /// Whether this node is a candidate, whose own vote may not be durable yet.
-    pub(crate) fn awaits_own_vote(&self) -> bool {
-        matches!(self.role, Role::Candidate(_))
-    }
-
-    /// §5.2: a candidate votes for itself. As any other vote, this one counts when it is durable. Returns
-    /// whether it is durable now.
-    pub(crate) fn count_own_vote(&mut self, written: u64) -> bool {
-        let Role::Candidate(candidate) = &self.role else { return false };
-        let is_durable = written >= candidate.vote_write;
-        if is_durable {
-            self.count_vote(self.id, true);
-        }
-        is_durable
+    /// Whether this node has voted in an undecided election, and the vote is not durable yet.
+    fn is_writing_vote(&self) -> bool {
+        self.vote_write.is_some() && self.leader().is_none()
     }
 
     fn candidacy(&self) -> Candidacy {
@@ -225,6 +243,7 @@ impl Raft {
         let candidate_is_current = self.accepts(candidacy);
         let may_vote = !self.has_lost_entries()
             && !self.has_active_leader()
+            && !self.is_writing_vote()
             && !self.has_precedence(candidate, candidacy)
             && !self.is_known_non_member(candidate, candidacy.committed);
         let is_granted = vote_is_free && candidate_is_current && may_vote;
@@ -317,20 +336,45 @@ impl Raft {
         Ok(())
     }
 
-    /// Resets the election timer when a vote is durable, because that is when the vote is sent. Otherwise, a
-    /// node with a slow disk would start an election against the leader that it has just helped to elect.
-    pub(crate) fn on_vote_persisted(&mut self, written: u64) {
-        let next = self.log.next_write();
-        debug_assert!(
-            self.vote_write <= Some(next),
-            "the vote is in {:?}, and the next write is {next}",
-            self.vote_write
-        );
-        if self.vote_write.is_some_and(|write| written >= write) {
-            self.vote_write = None;
-            if let Role::Follower { leader: None } = self.role {
+    /// Continues the election if the writes up to `written` have made this node's vote durable. Returns
+    /// whether they have.
+    #[inline]
+    pub(crate) fn on_vote_persisted(&mut self, written: u64) -> bool {
+        let is_durable = self.vote_write.is_some_and(|write| written >= write);
+        if !is_durable {
+            return false;
+        }
+        self.vote_write = None;
+        // The vote, or the request for votes, is sent only now, so the timer restarts.
+        match self.role {
+            Role::Follower { leader: None } => self.election_timer = self.now,
+            Role::Candidate(_) => {
+                let wait_ticks = FSYNCS_PER_VOTE * (self.now.0 - self.election_timer.0);
+                let factor = wait_ticks.div_ceil(self.config.election_ticks.into());
+                self.back_off(u32::try_from(factor).unwrap_or(u32::MAX));
                 self.election_timer = self.now;
+                // §5.2: a candidate votes for itself. If that counted before it is durable, a sole voter could
+                // lead a term, crash, forget the term, and lead it again with other entries.
+                self.count_vote(self.id, true);
             }
+            Role::Follower { leader: Some(_) } | Role::PreCandidate(_) | Role::Leader(_) => {}
+        }
+        true
+    }
+
+    /// Handles a vote response for an election that has ended. If there is still no leader, this node gave
+    /// up too early.
+    pub(crate) fn on_late_vote_response(&mut self, voter: NodeId) {
+        if self.leader().is_none() && self.membership.voters.contains(voter) {
+            self.back_off(2 * self.election_backoff);
+        }
+    }
+
+    fn back_off(&mut self, factor: u32) {
+        let factor = factor.min(BACKOFF_MAX);
+        if factor > self.election_backoff {
+            debug!(self.logger, "votes are slow -> wait {factor} times as long for an election");
+            self.election_backoff = factor;
         }
     }
 
@@ -398,8 +442,8 @@ impl Raft {
     }
 
     fn count_vote(&mut self, voter: NodeId, granted: bool) {
-        if let Role::Candidate(candidate) = &mut self.role {
-            candidate.ballot.record(voter, granted);
+        if let Role::Candidate(ballot) = &mut self.role {
+            ballot.record(voter, granted);
         }
         self.recount_votes();
     }
@@ -413,7 +457,7 @@ impl Raft {
                 VoteResult::Lost => self.on_election_lost(),
                 VoteResult::Pending => {}
             },
-            Role::Candidate(candidate) => match candidate.ballot.result(&self.membership.voters) {
+            Role::Candidate(ballot) => match ballot.result(&self.membership.voters) {
                 VoteResult::Won => self.become_leader(),
                 VoteResult::Lost => self.on_election_lost(),
                 VoteResult::Pending => {}
@@ -448,7 +492,9 @@ impl Raft {
     /// A leader whose disk hangs can commit little or nothing, but its heartbeats would keep the followers
     /// from electing another one. So it steps down.
     pub(crate) fn step_down_if_disk_stalls(&mut self) {
-        let limit = self.config.write_stall_ticks();
+        // If even its election was slow, all disks may be. Replacing such a leader early would gain nothing.
+        let factor = if self.election_backoff > 1 { 2 } else { 1 };
+        let limit = self.config.write_stall_ticks().saturating_mul(factor);
         let oldest = self.log.tick_writes(self.now);
         if self.is_leader() && oldest.is_some_and(|since| self.now >= since + limit) {
             slog::warn!(

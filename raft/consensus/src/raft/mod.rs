@@ -70,7 +70,7 @@ pub(super) struct Raft {
     pub(super) lost_entries: Option<Box<LostEntries>>,
     /// The term of a leader that lacks entries which are committed here, and its entry that has shown this.
     pub(super) divergence: Option<Box<(Term, EntryId)>>,
-    /// The number of the write that makes the latest vote for another node durable, until that write is done.
+    /// The number of the write that makes this node's latest vote durable, until that write is done.
     pub(super) vote_write: Option<u64>,
     /// Proposals and reads that this node has forwarded to the leader, and that have not ended.
     pub(super) forwards: PendingForwards,
@@ -83,6 +83,8 @@ pub(super) struct Raft {
     pub(super) config: Config,
 
     pub(super) vote: Option<NodeId>,
+    /// The factor by which slow votes have stretched the timeout of an election: see `election.rs`.
+    pub(super) election_backoff: u32,
     /// Up to this index, changes of membership were settled when this node last led: see `conf_change.rs`.
     pub(super) settled: LogIndex,
     /// The transfer that was in progress when this node stepped down. Its outcome is known when there is a
@@ -133,6 +135,7 @@ impl Raft {
             now: Tick::default(),
             election_timer: Tick::default(),
             election_timeout: config.election_ticks,
+            election_backoff: 1,
             vote_write: None,
             // This node may have answered a heartbeat right before it restarted, and a leader's lease may
             // depend on that answer. So it behaves as if it had just heard that leader.

@@ -27,7 +27,7 @@ use crate::{
 pub(crate) enum Role {
     Follower { leader: Option<NodeId> },
     PreCandidate(Ballot),
-    Candidate(Candidate),
+    Candidate(Ballot),
     Leader(Box<Leader>),
 }
 
@@ -105,15 +105,6 @@ impl Role {
     }
 }
 
-/// The data of a candidate.
-pub(crate) struct Candidate {
-    pub(crate) ballot: Ballot,
-    /// The number of the write that makes the candidate's own vote durable. The vote counts only from then
-    /// on. Otherwise, a node that is a quorum by itself could lead a term, crash, forget the term, and lead
-    /// it again with other entries.
-    pub(crate) vote_write: u64,
-}
-
 /// The answers to a candidate, or to a pre-candidate.
 #[derive(Default)]
 pub(crate) struct Ballot {
@@ -156,6 +147,9 @@ impl Raft {
             self.term = term;
             self.vote = None;
             self.matched_prefix = MatchedPrefix::default();
+        }
+        if leader.is_some() || self.is_leader() {
+            self.election_backoff = 1;
         }
         self.leave_role();
         self.role = Role::Follower { leader };
@@ -227,8 +221,8 @@ impl Raft {
         self.term = self.term.next();
         self.vote = Some(self.id);
         self.matched_prefix = MatchedPrefix::default();
-        let vote_write = self.log.next_write();
-        self.role = Role::Candidate(Candidate { ballot: Ballot::default(), vote_write });
+        self.vote_write = Some(self.log.next_write());
+        self.role = Role::Candidate(Ballot::default());
         self.elections.begun += 1;
         self.restart_election_timer();
         debug!(self.logger, "stands for election in term {}", self.term);

@@ -102,3 +102,136 @@ fn a20_timer_runs_from_when_the_vote_is_durable() {
         assert_eq!((cluster.role(2), cluster.term(2)), (StateRole::Candidate, 2), "but not for ever");
     }
 }
+
+/// Disks whose fsyncs take a fixed number of ticks. A write that arrives during an fsync waits for the next.
+struct Disks {
+    fsync_ticks: Vec<u32>,
+    /// For each node, the number of writes in the running fsync, and its remaining ticks.
+    running: Vec<(usize, u32)>,
+}
+
+impl Disks {
+    fn attach(cluster: &mut Cluster, fsync_ticks: &[u32]) -> Self {
+        for (id, ticks) in cluster.ids().zip(fsync_ticks) {
+            if *ticks > 0 {
+                cluster.hold_writes(id);
+            }
+        }
+        Self { fsync_ticks: fsync_ticks.to_vec(), running: vec![(0, 0); fsync_ticks.len()] }
+    }
+
+    fn pass_tick(&mut self, cluster: &mut Cluster) {
+        cluster.pass(1);
+        for (id, (ticks, (writes, remaining))) in (1..).zip(self.fsync_ticks.iter().zip(&mut self.running)) {
+            *remaining = remaining.saturating_sub(1);
+            if *remaining == 0 {
+                for _ in 0..*writes {
+                    cluster.finish_write(id);
+                }
+                *writes = cluster.node(id).waiting_writes();
+                *remaining = if *writes > 0 { *ticks } else { 0 };
+            }
+        }
+    }
+
+    /// Returns the number of ticks until there is a leader, unless that exceeds `limit`.
+    fn ticks_to_elect(&mut self, cluster: &mut Cluster, limit: u32) -> Option<u32> {
+        (1..=limit).find(|_| {
+            self.pass_tick(cluster);
+            cluster.leader().is_some()
+        })
+    }
+}
+
+/// Returns a cluster in which the leader, which had the highest id, has just crashed.
+fn after_leader_crash(survivors: usize, pre_vote: bool, seed: u64) -> Cluster {
+    let leader = survivors as u64 + 1;
+    let mut cluster = Cluster::with_config(leader, |config| {
+        config.pre_vote = pre_vote;
+        config.seed += leader * seed;
+    });
+    cluster.elect(leader);
+    cluster.crash(leader);
+    cluster
+}
+
+#[test]
+fn election_succeeds_with_fsyncs_of_up_to_four_election_timeouts() {
+    for slow in [8, 12, 2 * ELECTION, 4 * ELECTION] {
+        for fsyncs in [&[slow, slow][..], &[0, slow], &[slow; 4], &[0, 0, slow, slow], &[0, 5, slow, slow]] {
+            for (pre_vote, limit) in [(true, 15 * slow), (false, 60 * slow)] {
+                for seed in 0..40 {
+                    let mut cluster = after_leader_crash(fsyncs.len(), pre_vote, seed);
+                    let ticks = Disks::attach(&mut cluster, fsyncs).ticks_to_elect(&mut cluster, limit);
+                    assert!(ticks.is_some(), "seed {seed}, fsyncs {fsyncs:?}, pre_vote {pre_vote}");
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn candidate_whose_disk_hangs_does_not_block_the_election() {
+    for seed in 0..40 {
+        let mut cluster = after_leader_crash(4, true, seed);
+        let mut disks = Disks::attach(&mut cluster, &[0, 0, 0, u32::MAX]);
+        for id in 1..=4 {
+            cluster.on(id, |raw| raw.report_down(NodeId(5)));
+        }
+        cluster.settle();
+        assert_eq!(cluster.role(4), StateRole::Candidate);
+        assert!(disks.ticks_to_elect(&mut cluster, 6 * ELECTION).is_some(), "seed {seed}");
+    }
+}
+
+#[test]
+fn partition_causes_no_election_backoff() {
+    let mut cluster = Cluster::with_config(3, |config| config.pre_vote = false);
+    cluster.isolate(1);
+    for _ in 0..50 {
+        let term = cluster.term(1);
+        cluster.pass(2 * ELECTION);
+        assert!(cluster.term(1) > term);
+    }
+}
+
+#[test]
+fn election_backoff_is_bounded_and_ends_with_the_next_leader() {
+    let mut cluster = Cluster::with_config(3, |config| config.pre_vote = false);
+    cluster.isolate(1);
+    cluster.hold_writes(1);
+    cluster.tick(1, 100 * ELECTION);
+    cluster.finish_writes(1);
+    cluster.tick(1, 10 * ELECTION - 1);
+    assert_eq!(cluster.term(1), 1);
+    cluster.tick(1, 10 * ELECTION);
+    assert_eq!(cluster.term(1), 2);
+
+    cluster.finish_writes(1);
+    cluster.heal();
+    cluster.pass(8 * ELECTION);
+    cluster.finish_writes(1);
+    assert!(cluster.status(1).leader.is_some());
+    cluster.tick(1, 2 * ELECTION);
+    assert_eq!(cluster.role(1), StateRole::Candidate);
+}
+
+#[test]
+fn fast_candidate_backs_off_for_a_slow_voter_that_cannot_win() {
+    for pre_vote in [true, false] {
+        let mut cluster =
+            Cluster::with_logs_and_config(&[&[1, 1], &[1]], |config| config.pre_vote = pre_vote);
+        let mut disks = Disks::attach(&mut cluster, &[0, 4 * ELECTION]);
+        assert!(disks.ticks_to_elect(&mut cluster, 60 * ELECTION).is_some(), "pre_vote {pre_vote}");
+    }
+}
+
+#[test]
+fn leader_elected_on_a_slow_disk_waits_twice_as_long_for_writes() {
+    let mut cluster = after_leader_crash(2, true, 0);
+    Disks::attach(&mut cluster, &[4 * ELECTION; 2]).ticks_to_elect(&mut cluster, 60 * ELECTION).unwrap();
+    cluster.pass(9 * ELECTION);
+    assert!(cluster.leader().is_some());
+    cluster.pass(2 * ELECTION);
+    assert_eq!(cluster.leader(), None);
+}

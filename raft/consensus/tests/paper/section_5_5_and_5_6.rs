@@ -89,20 +89,20 @@ fn late_and_reordered_messages_do_no_harm() {
     cluster.assert_agreement();
 }
 
-/// §5.6: availability does depend on timing. If messages take longer than an election timeout, no leader
-/// stays for long.
+/// §5.6: availability does depend on timing. If messages take longer than an election timeout with the
+/// maximum backoff, no leader is elected.
 #[test]
 fn no_leader_without_timely_messages() {
     let mut cluster = no_pre_vote(3);
     for _ in 0..10 {
         for id in 1..=3 {
-            cluster.tick(id, 2 * ELECTION);
+            cluster.tick(id, 20 * ELECTION);
         }
-        // Each message is from an older term than that of its receiver.
+        // Each vote arrives after its candidate has started another election.
         cluster.deliver(|_| true);
         assert_eq!(cluster.leader(), None);
     }
-    cluster.pass(10 * ELECTION);
+    cluster.pass(40 * ELECTION);
     assert!(cluster.leader().is_some(), "with timely ones, somebody does");
 }
 

@@ -50,6 +50,7 @@ kinds! {
     DiskStalled: "disk_stalled", Critical, 0 s, "the disk finishes writes again";
     DiskFailed: "disk_failed", Critical, 0 s, "this server can store its data again";
     DiskFull: "disk_full", Critical, 0 s, "the disk has free space again, and commands are accepted";
+    DiskSlow: "disk_slow", Warning, 0 s, "the disk is fast enough for elections again";
     DiskAlmostFull: "disk_almost_full", Warning, 0 s, "the disk has enough free space again";
     DataDamaged: "data_damaged", Warning, 0 s, "the damaged data are repaired";
     DirectoryUnwritable: "directory_unwritable", Warning, 0 s, "this server can write to its directory again";

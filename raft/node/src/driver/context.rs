@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use slog::Logger;
 
-use super::contacts::Contacts;
+use super::{contacts::Contacts, writes::Writes};
 use crate::{
     consensus::{Config, RawNode, StepError},
     health::{Conditions, Kind, event, raise},
@@ -78,8 +78,8 @@ impl Context {
     }
 
     /// Raises and clears the conditions that are checked in each tick.
-    pub(super) fn check_conditions(&mut self, raw: &RawNode, contacts: &Contacts) {
-        self.check_leader(raw);
+    pub(super) fn check_conditions(&mut self, raw: &RawNode, contacts: &Contacts, writes: &Writes) {
+        self.check_leader(raw, writes);
         if self.diverged_at.is_some_and(|applied| applied < self.counters.entries_applied) {
             self.diverged_at = None;
             self.conditions.clear(Kind::LogDiverged);
@@ -148,7 +148,7 @@ impl Context {
         self.conditions.replace(&[Kind::SnapshotUndelivered], &found);
     }
 
-    pub(super) fn check_leader(&self, raw: &RawNode) {
+    pub(super) fn check_leader(&self, raw: &RawNode, writes: &Writes) {
         if raw.leader().is_some() {
             self.conditions.clear(Kind::NoLeader);
             return;
@@ -160,6 +160,9 @@ impl Context {
         } else if self.counters.messages == 0 {
             "there is no leader, and no message from another node has arrived yet: check that the others are running, and \
              that they have the right address of this one"
+        } else if writes.are_slow(self) {
+            "there is no leader, and this node's disk is slow: an fsync takes longer than the election timeout; check \
+             that a majority of the voters is running on healthy disks"
         } else {
             "there is no leader, so commands are refused: check that a majority of the voters is running, and that they \
              can reach each other"

@@ -165,7 +165,7 @@ impl Driver {
         self.transfers.on_tick(context.now());
         self.snapshots.compaction.on_tick(context.options.tick);
         self.snapshots.copies.on_tick();
-        context.check_conditions(raw, &self.contacts);
+        context.check_conditions(raw, &self.contacts, &self.writes);
         if let Some(attempt) = self.writes.retry_if_full(context) {
             if attempt == 1 {
                 // A snapshot allows the storage to reuse old segments of the log for the next entries.
@@ -295,7 +295,7 @@ impl Driver {
         if leadership.leader.is_some() {
             self.context.counters.leader_changes += 1;
         }
-        self.context.check_leader(&self.raw);
+        self.context.check_leader(&self.raw, &self.writes);
         self.guards.end();
         self.contacts.on_leadership(self.context.now());
         self.proposals.pending.on_leadership(leadership, self.context.now());

@@ -31,6 +31,10 @@ pub(crate) struct Writes {
     unwritten: Option<HardState>,
     /// The number of ticks since the last write.
     idle_ticks: u64,
+    /// The number of ticks that the write in progress has taken so far.
+    current_write_ticks: u64,
+    /// The number of ticks that the last finished write took.
+    last_write_ticks: u64,
     /// Whether a write of only the commit index is postponed, because it would wake another thread.
     pub(super) defers_commit_writes: bool,
     /// See [`Overrides::syncs_commit_index`](crate::overrides::Overrides::syncs_commit_index).
@@ -93,6 +97,9 @@ impl Writes {
     /// Stores the commit index if no write has done that for two election timeouts. An earlier sync could
     /// delay a vote.
     pub(super) fn on_tick(&mut self, context: &Context) {
+        if !self.pending.is_empty() && !self.is_full() {
+            self.current_write_ticks += 1;
+        }
         self.idle_ticks += 1;
         if self.idle_ticks >= 2 * context.election_ticks {
             self.sync_commit_index();
@@ -123,6 +130,9 @@ impl Writes {
         context.counters.readys_written += report.readys;
         context.counters.entries_written += report.entries;
         context.counters.syncs += report.syncs;
+        if report.syncs > 0 {
+            self.last_write_ticks = mem::take(&mut self.current_write_ticks);
+        }
         if let Some(reason) = report.out_of_space.take() {
             raw.set_storage_full(true);
             let first = OutOfSpace { reason: Arc::clone(&reason), attempts: 0, next_attempt: 0, wait: 0 };
@@ -154,6 +164,11 @@ impl Writes {
     /// Returns how many `Ready`s are waiting.
     pub(super) fn len(&self) -> usize {
         self.pending.len()
+    }
+
+    /// Returns whether the current or the last write has taken longer than an election timeout.
+    pub(super) fn are_slow(&self, context: &Context) -> bool {
+        self.current_write_ticks.max(self.last_write_ticks) > context.election_ticks
     }
 
     pub(super) const fn is_full(&self) -> bool {

@@ -8,7 +8,7 @@ use super::Watchdog;
 use crate::{
     consensus::StorageError,
     data_dir::{DataDir, MetaFile},
-    env::{File, FileSystem, OpenMode, sync::Mutex},
+    env::{File, FileSystem, Instant, OpenMode, sync::Mutex},
     log::internals::DiskUsage,
     replica::Replicas,
     util::resource_errors::is_exhausted,
@@ -27,6 +27,8 @@ pub(super) struct DiskStatus {
     pub(super) running: Option<u64>,
     /// The error of the last probe.
     pub(super) error: Option<String>,
+    /// The shorter of the last two fsyncs. A single slow one may only mean that the process was paused.
+    pub(super) fsync_time: Duration,
     pub(super) usage: DiskUsage,
 }
 
@@ -44,6 +46,7 @@ pub(super) struct DiskProbe {
     /// A file without a name, so that the probe never changes the directory. `None` if the disk had no room
     /// for it.
     scratch: Option<Box<dyn File>>,
+    last_fsync_time: Duration,
     count: u64,
 }
 
@@ -57,6 +60,7 @@ impl DiskProbe {
             identity: Arc::clone(&directory.identity_file),
             directories: ["", "log", "arriving", "states"].map(|name| directory.join(name)),
             scratch: directory.scratch_file().ok(),
+            last_fsync_time: Duration::ZERO,
             count: 0,
         }
     }
@@ -122,9 +126,14 @@ impl DiskProbe {
         })
     }
 
-    fn write(&self) -> io::Result<()> {
+    fn write(&mut self) -> io::Result<()> {
         let Some(file) = &self.scratch else { return Ok(()) };
-        match file.write_all_at(&[0], 0).and_then(|()| file.sync_data()) {
+        let start = Instant::now();
+        let written = file.write_all_at(&[0], 0).and_then(|()| file.sync_data());
+        let fsync_time = start.elapsed();
+        self.status.lock().fsync_time = fsync_time.min(self.last_fsync_time);
+        self.last_fsync_time = fsync_time;
+        match written {
             // The log has reserved its room, and says itself when that is used up.
             Err(error) if is_exhausted(&error) || error.kind() == io::ErrorKind::Interrupted => Ok(()),
             written => written,

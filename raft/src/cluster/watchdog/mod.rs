@@ -48,6 +48,7 @@ const STALL_TIME_MIN: Duration = Duration::from_secs(5);
 const KINDS: &[Kind] = &[
     Kind::DiskStalled,
     Kind::DiskFailed,
+    Kind::DiskSlow,
     Kind::Stopped,
     Kind::StateFailed,
     Kind::ReplicaStalled,
@@ -178,6 +179,7 @@ impl Watchdog {
             behind: BTreeMap::new(),
         };
         check.disk(&mut timers.disk);
+        check.fsync_latency();
         check.replicas(&mut timers.replicas);
         check.leader_link(&mut timers.leader_link);
         check.background_reads(&mut timers.background_reads);
@@ -492,6 +494,21 @@ impl Check<'_> {
 }
 
 impl Check<'_> {
+    /// Checks the fsync latency against the limit that `Config::election_ticks` documents.
+    fn fsync_latency(&mut self) {
+        let GroupConfig { raft, node } = self.watchdog.replicas.config();
+        let election_timeouts = if raft.pre_vote { 4 } else { 2 };
+        let limit = node.tick.saturating_mul(raft.election_ticks).saturating_mul(election_timeouts);
+        let fsync_time = self.watchdog.disk.lock().fsync_time;
+        if fsync_time > limit {
+            let message = format!(
+                "the disk is too slow: an fsync takes {fsync_time:.1?}, and elections may fail above {limit:.1?}; check \
+                 the disk"
+            );
+            self.found.push((self.watchdog.conditions.clone(), Kind::DiskSlow, message));
+        }
+    }
+
     fn disk(&mut self, probes: &mut StallTimer) {
         let DiskStatus { running, error, .. } = self.watchdog.disk.lock().clone();
         let stalled = probes.observe(running, self.time).map(|lasted| {

@@ -47,5 +47,6 @@ mod program_versions;
 mod rebuild;
 mod recovery;
 mod rolling_updates;
+mod slow_disks;
 mod tcp;
 mod time;
