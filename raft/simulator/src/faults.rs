@@ -68,7 +68,7 @@ impl Faults {
             | Action::KillAllUnderLoad { .. } => self.processes,
             Action::CheckHealth { .. } => self.network && self.processes && self.disks,
             Action::LargeCommand | Action::GreedyClient => self.network && self.operators,
-            Action::Corrupt(_) => self.disks && self.processes,
+            Action::Corrupt(_) | Action::SlowDisks { .. } => self.disks && self.processes,
             Action::Quiet { .. } | Action::CatchUp | Action::Pipeline(_) => self.network && self.processes,
             Action::Congest(_) => self.network,
         }

@@ -59,7 +59,7 @@ impl Env for Calls {
     }
 
     fn processors(&self) -> usize {
-        2
+        kernel::with(|kernel| kernel.current_machine().processors)
     }
 
     fn file_system(&self) -> Arc<dyn FileSystem> {

@@ -143,6 +143,11 @@ impl Machine {
         self.with(|machine| machine.disk = disk);
     }
 
+    /// Sets the number of CPUs that processes see, from which servers size their thread pools. The default is 2.
+    pub fn set_processors(&self, count: usize) {
+        self.with(|machine| machine.processors = count);
+    }
+
     /// Sets how long each sync of a file or a directory takes. The default is 200 µs to 2 ms.
     pub fn set_sync_time(&self, min: Duration, max: Duration) {
         self.with(|machine| machine.sync_time = (min, max));

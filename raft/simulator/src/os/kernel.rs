@@ -66,6 +66,7 @@ pub(super) struct MachineState {
     pub(super) name: String,
     pub(super) host: IpAddr,
     pub(super) is_on: bool,
+    pub(super) processors: usize,
     pub(super) disk: SimulatedFileSystem,
     pub(super) sync_time: (Duration, Duration),
     /// The time in which the disk reads a MiB.
@@ -202,6 +203,7 @@ impl Kernel {
             name: name.to_owned(),
             host,
             is_on: false,
+            processors: 2,
             disk: SimulatedFileSystem::new(self.random.number()),
             sync_time: (Duration::from_micros(200), Duration::from_millis(2)),
             read_time: Duration::ZERO,

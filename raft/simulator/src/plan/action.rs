@@ -50,6 +50,15 @@ pub enum Action {
     /// All faults end, and then the link from the leader is congested while a client writes large commands.
     /// The link has room for them, so the client must go on at about one command for each round trip.
     Congest(Congestion),
+    /// All faults end. Then the disks become slow and the leader crashes. The other servers must elect a
+    /// leader and serve a client while their disks stay slow.
+    SlowDisks {
+        /// The duration of every fsync.
+        #[serde(with = "serde_micros")]
+        fsync: Duration,
+        /// Whether one follower keeps its fast disk.
+        has_fast_disk: bool,
+    },
     /// An operator begins an operation, and repeats it if it fails.
     Admin {
         /// The operation.
@@ -407,6 +416,7 @@ impl Action {
             | Self::LoseJoiner { after: time, .. }
             | Self::Renumber { again: time, .. }
             | Self::Quiet { lasts: time, .. }
+            | Self::SlowDisks { fsync: time, .. }
             | Self::KillAllUnderLoad { lasts: time }
             | Self::Pipeline(Pipeline { latency: time, .. })
             | Self::Idle { lasts: time } => vec![time],
@@ -463,6 +473,7 @@ impl fmt::Display for Action {
                     fault.describe(&target.to_string(), name, Duration::ZERO)
                 )
             }
+            Self::SlowDisks { fsync, .. } => write!(f, "the leader crashes while fsyncs take {fsync:?}"),
             Self::CatchUp => f.write_str("a follower catches up over a slow link"),
             Self::Congest(congestion) => write!(f, "the leader's busy link is delayed: {congestion:?}"),
             Self::Admin { op, via, interrupt } if interrupt.is_zero() => write!(f, "{op} via {via:?}"),

@@ -49,6 +49,9 @@ pub struct Plan {
     pub voters: u64,
     /// On how many further machines a server may be started later.
     pub spares: u64,
+    /// The number of CPUs of each server's machine. Above four, a server runs several main loops.
+    #[serde(default = "default_processors")]
+    pub processors: usize,
     /// The settings of all nodes.
     pub nodes: NodeSettings,
     /// The conditions of the network without faults.
@@ -150,6 +153,10 @@ impl FromStr for Plan {
     fn from_str(json: &str) -> Result<Self, serde_json::Error> {
         serde_json::from_str(json)
     }
+}
+
+pub(crate) const fn default_processors() -> usize {
+    2
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde calls it so")]

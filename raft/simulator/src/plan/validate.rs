@@ -18,6 +18,7 @@ const SEGMENT_BYTES: (u64, u64) = (DiskOptions::SEGMENT_BYTES_MIN, 64 << 20);
 const NODES_MAX: u64 = 32;
 /// With less, heartbeats would never arrive.
 const BANDWIDTH: (u64, u64) = (1_000, u64::MAX);
+const PROCESSORS_MAX: u64 = 256;
 const GROUPS_MAX: u64 = 1000;
 /// No transport carries longer messages.
 const MESSAGE_BYTES: (u64, u64) = (0, 8 << 20);
@@ -97,6 +98,7 @@ impl Plan {
     /// Returns a [`PlanError`] that describes what is wrong, and how to correct it.
     pub fn validate(&self) -> Result<(), PlanError> {
         within("voters", self.voters, (1, NODES_MAX))?;
+        within("processors", self.processors as u64, (1, PROCESSORS_MAX))?;
         within("spares", self.spares, (0, NODES_MAX))?;
         within("clients.count", self.clients.count as u64, (0, CLIENTS_MAX))?;
         within("nodes.segment_bytes", self.nodes.segment_bytes, SEGMENT_BYTES)?;

@@ -154,6 +154,7 @@ impl Injector {
                 _ => {}
             }
         }
+        machine.set_processors(self.context.plan.processors);
         machine.set_sync_time(disks.sync_min.max(sync), disks.sync_max.max(sync));
         machine.stall_disk(self.has(at, Fault::StallDisk));
         machine.set_clock_rate(rate.unwrap_or_default());

@@ -51,6 +51,7 @@ pub(super) fn draw(seed: u64, voters: u64) -> Plan {
         profile: Profile::Heavy.name().to_owned(),
         voters,
         spares: 0,
+        processors: super::draw_processors(seed),
         nodes,
         network: NetworkConditions {
             delay_min: delay * 9 / 10,

@@ -22,7 +22,7 @@ use crate::{
     counts::Count,
     plan::{
         Action, ClientBehavior, ClientProgram, ClientRoute, ClientSettings, Congestion, DiskSettings,
-        GroupSettings, NetworkConditions, Plan, Planned, Profile,
+        GroupSettings, NetworkConditions, NodeSettings, Plan, Planned, Profile,
     },
     random::Random,
 };
@@ -160,6 +160,7 @@ fn draw_with(
         profile: profile.name().to_owned(),
         voters,
         spares: if profile == Profile::Bootstrap { 1 } else { 3 },
+        processors: draw_processors(seed),
         nodes: settings::draw(seed, voters, &mut random),
         network: draw_network(profile, &mut random),
         disks: DiskSettings {
@@ -217,6 +218,9 @@ fn draw_actions(profile: Profile, plan: &Plan, random: &mut Random) -> Vec<Plann
     if profile == Profile::Mixed {
         actions.extend(draw_congestion(plan));
     }
+    if matches!(profile, Profile::Mixed | Profile::Sharded | Profile::Clients) {
+        actions.extend(draw_slow_disks(plan));
+    }
     actions
 }
 
@@ -244,6 +248,26 @@ fn draw_congestion(plan: &Plan) -> Option<Planned> {
     let latency = [Duration::ZERO, delay / 2, delay][random.index(3)];
     let congestion = Congestion { latency, foreign_queue: delay - latency };
     Some(Planned::new(random.duration(Duration::ZERO, plan.fault_phase), Action::Congest(congestion)))
+}
+
+/// Draws a failover on slow disks for some seeds, with fsyncs up to the documented limit.
+fn draw_slow_disks(plan: &Plan) -> Option<Planned> {
+    let mut random = Random::new(plan.seed, "slow disks");
+    if !random.per_mille(300) {
+        return None;
+    }
+    let election_timeouts = if plan.nodes.pre_vote { 4 } else { 2 };
+    // Leaders tolerate five election timeouts per write, unless the plan overrides that internal limit.
+    let election_timeout = NodeSettings::default().election_timeout();
+    let limit = election_timeouts * election_timeout.min(plan.nodes.tick * plan.nodes.write_stall_ticks / 5);
+    let fsync = if random.per_mille(300) { limit } else { random.duration(limit / 10, limit) };
+    let action = Action::SlowDisks { fsync, has_fast_disk: random.per_mille(300) };
+    Some(Planned::new(random.duration(Duration::ZERO, plan.fault_phase), action))
+}
+
+fn draw_processors(seed: u64) -> usize {
+    const COUNTS: [usize; 5] = [1, 2, 4, 8, 16];
+    COUNTS[Random::new(seed, "processors").index(COUNTS.len())]
 }
 
 fn draw_network(profile: Profile, random: &mut Random) -> NetworkConditions {

@@ -73,6 +73,33 @@ pub(super) fn endure(cluster: &mut ServerCluster, target: Target, fault: Fault) 
     Ok(())
 }
 
+/// Slows down the disks and crashes the leader. Checks that a client is served before the disks recover.
+pub(super) fn fail_over_on_slow_disks(
+    cluster: &mut ServerCluster,
+    fsync: Duration,
+    has_fast_disk: bool,
+) -> Step {
+    cluster.heal()?;
+    require(cluster.hosts.voters().len() >= 3, "the cluster has too few servers")?;
+    let leader = cluster.hosts.resolve(0, Target::Leader)?;
+    let fast = if has_fast_disk { Some(cluster.hosts.resolve(0, Target::Follower)?) } else { None };
+    for at in cluster.hosts.wanted() {
+        if Some(at) != fast {
+            cluster.hosts.add_fault(at, Fault::SlowDisk(fsync), UNTIL_ENDED);
+        }
+    }
+    // Followers notice a killed process at once, and a power failure only after an election timeout.
+    let power = if cluster.random.per_mille(500) { PowerLoss::Whole } else { PowerLoss::None };
+    cluster.hosts.keep_down(leader, power);
+    let addresses = cluster.hosts.members_except(leader);
+    let program =
+        cluster.clients.start_one_shot(0, addresses, |caller| until_accepted(caller, || caller.append()));
+    cluster.await_one_shot(program, &format!("a client with fsyncs of {fsync:?}"))?;
+    cluster.hosts.end_network_faults();
+    cluster.hosts[leader].start_at = Some(cluster.now());
+    Ok(())
+}
+
 /// Lets a follower miss a large snapshot, and checks that it catches up over a slow link while a client
 /// writes.
 pub(super) fn catch_up(cluster: &mut ServerCluster) -> Step {

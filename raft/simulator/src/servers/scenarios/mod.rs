@@ -2,7 +2,7 @@
 //!
 //! | file | |
 //! |---|---|
-//! | `endurance` | one machine has a lasting fault or a congested link, or catches up over a slow link, while clients write |
+//! | `endurance` | clients write during a lasting fault, congestion, a slow catch-up, or a failover on slow disks |
 //! | `damage` | flipped bits and lost pages, which the servers must repair by themselves |
 //! | `directories` | directories that are emptied, damaged beyond repair, or replaced by an old copy |
 //! | `addresses` | servers that start again at other addresses |
@@ -40,7 +40,7 @@ use self::{
     directories::{copy_directory, damage_directory, delete_directory, empty_directory, restore_directory},
     disaster::{depose_leader, lose_disks, restore_backup, restore_fresh_backup},
     divergence::{diverge, rebuild_meanwhile},
-    endurance::{catch_up, congest, endure},
+    endurance::{catch_up, congest, endure, fail_over_on_slow_disks},
     greed::greedy_client,
     health::check_health,
     idleness::{migrate, quiet},
@@ -73,6 +73,9 @@ pub(super) fn execute(cluster: &mut ServerCluster, group: usize, action: &Action
     match action {
         Action::Fault { target, fault, lasts } => inject(cluster, group, *target, *fault, *lasts),
         Action::Endure { target, fault } => endure(cluster, *target, *fault),
+        Action::SlowDisks { fsync, has_fast_disk } => {
+            fail_over_on_slow_disks(cluster, *fsync, *has_fast_disk)
+        }
         Action::CatchUp => cluster.while_idle(catch_up),
         Action::Congest(congestion) => cluster.while_idle(|cluster| congest(cluster, *congestion)),
         Action::Admin { op, via, interrupt } => begin_operation(cluster, group, *op, *via, *interrupt),
