@@ -17,8 +17,9 @@ use crate::env::Instant;
 const MAX_WINDOW: u64 = 8 << 20;
 /// The maximum size of a piece.
 const MAX_PIECE: u64 = 256 << 10;
-/// The maximum time that a piece may spend in queues on its way.
-const MAX_WAIT: Duration = Duration::from_millis(100);
+/// Bounds of [`FlowControl::delay_limit`]. The upper one is well below the default election timeout.
+const MIN_DELAY_LIMIT: Duration = Duration::from_millis(100);
+const MAX_DELAY_LIMIT: Duration = Duration::from_millis(200);
 /// If all answers are late for this time and for [`DRAIN_ROUND_TRIPS`], the window is halved in each round
 /// trip. If that happened sooner, a link with a long round trip would often be idle.
 const DRAIN_TIME: Duration = Duration::from_millis(500);
@@ -112,7 +113,7 @@ impl FlowControl {
                 self.quickest = time;
             }
             self.quickest = self.quickest.min(time);
-            if time - self.quickest >= MAX_WAIT / 2 {
+            if time - self.quickest >= self.delay_limit() / 2 {
                 self.on_late_answer(bytes, time, now);
                 continue;
             }
@@ -132,13 +133,22 @@ impl FlowControl {
         let drain_after = DRAIN_TIME.max(self.quickest * DRAIN_ROUND_TRIPS);
         if late_for > drain_after {
             self.shrink(bytes / 2);
-        } else if time - self.quickest > MAX_WAIT {
+        } else if time - self.quickest > self.delay_limit() {
             self.shrink(bytes / 4);
         }
         if self.window == self.min_window() && late_for > drain_after + FOREIGN_DELAY_TIME {
             self.quickest = time;
             self.prompt_at = now;
         }
+    }
+
+    /// Returns the queuing delay above which the window shrinks. The window grows below half of this delay.
+    ///
+    /// The limit scales with the round-trip time, because two delays that a smaller window does not cure
+    /// scale with it too: the queue of a competing TCP flow oscillates, and a piece waits in the socket for
+    /// up to a round trip while the kernel's congestion window is growing.
+    fn delay_limit(&self) -> Duration {
+        self.quickest.clamp(MIN_DELAY_LIMIT, MAX_DELAY_LIMIT)
     }
 
     fn shrink(&mut self, bytes: u64) {
@@ -193,10 +203,10 @@ mod tests {
 
     #[test]
     fn window_is_large_only_while_it_is_used() {
-        assert_eq!(send(1_000_000_000, MAX_WAIT, 1).0.window, INITIAL_WINDOW);
-        let (mut flow, now) = send(1_000_000_000, MAX_WAIT, usize::MAX);
+        assert_eq!(send(1_000_000_000, MIN_DELAY_LIMIT, 1).0.window, INITIAL_WINDOW);
+        let (mut flow, now) = send(1_000_000_000, MIN_DELAY_LIMIT, usize::MAX);
         flow.on_sent(flow.sent + 100, now + IDLE_TIME);
-        flow.on_answer(flow.sent, now + IDLE_TIME + MAX_WAIT);
+        flow.on_answer(flow.sent, now + IDLE_TIME + MIN_DELAY_LIMIT);
         assert_eq!(flow.window, INITIAL_WINDOW);
     }
 }

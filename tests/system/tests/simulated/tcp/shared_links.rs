@@ -102,6 +102,31 @@ fn writes_go_on_beside_a_foreign_transfer() {
     check_writes_go_on(Link { foreign_queue: 250 * MILLISECOND, ..link(50) }, 20_000);
 }
 
+/// A CUBIC flow keeps a router's buffer between 70 and 100 % full. With a 250 ms buffer, that oscillation
+/// must not drain the window in each cycle.
+#[test]
+fn writes_keep_up_while_a_foreign_queue_oscillates() {
+    simulate(|| {
+        let cluster = Cluster::start(3, link(50));
+        let before = cluster.pre_votes();
+        let set_queue = |millis: u32| {
+            let latency = link(50).min_latency + millis * MILLISECOND;
+            cluster.set_uplink(Link { min_latency: latency, max_latency: latency, ..link(50) });
+        };
+        for cycle in 0..2 {
+            set_queue(175);
+            cluster.write(20_000, 5);
+            set_queue(250);
+            for _ in 0..5 {
+                let percent = cluster.write(20_000, 1);
+                // The writes of the last round trip, about 30 %, are still in flight.
+                assert!(percent >= 60, "{percent} % of the writes are committed in cycle {cycle}");
+            }
+        }
+        assert_eq!(cluster.pre_votes(), before);
+    });
+}
+
 /// The first latency does not shrink the window, but keeps it from growing.
 #[test]
 fn writes_go_on_when_the_latency_of_a_busy_link_grows() {
