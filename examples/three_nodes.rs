@@ -77,6 +77,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 
 fn main() -> Result<()> {
     let data = env::temp_dir().join(format!("three_nodes-{}", process::id()));
+    fs::create_dir(&data)?;
     let secret = Secret::generate()?;
     let mut group = Group::new();
     for id in VOTERS {

@@ -112,7 +112,9 @@ impl StorageWriter for FileStorage {
 
 /// Replaces the file, and returns it for appending. A crash leaves either the old contents or the new ones.
 fn replace_log(directory: &Path, contents: &[u8]) -> io::Result<File> {
-    let mut file = File::create(directory.join("log.new"))?;
+    // A crash may have left the file behind. Unlike `create`, `create_new` never follows a link.
+    let _absent = fs::remove_file(directory.join("log.new"));
+    let mut file = File::create_new(directory.join("log.new"))?;
     file.write_all(contents)?;
     file.sync_all()?;
     fs::rename(directory.join("log.new"), directory.join("log"))?;

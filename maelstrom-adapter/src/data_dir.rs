@@ -99,7 +99,9 @@ fn next_boot(directory: &Path, cluster: &Cluster) -> Result<u64, DataError> {
 /// Writes `identity` atomically and durably. This must happen before the node sends anything.
 fn save(directory: &Path, path: &Path, identity: &Identity) -> io::Result<()> {
     let unfinished = path.with_extension("tmp");
-    let mut file = File::create(&unfinished)?;
+    // A crash may have left the file behind. Unlike `create`, `create_new` never follows a link.
+    let _absent = fs::remove_file(&unfinished);
+    let mut file = File::create_new(&unfinished)?;
     file.write_all(&serde_json::to_vec(identity)?)?;
     file.sync_all()?;
     fs::rename(&unfinished, path)?;
@@ -138,6 +140,18 @@ mod tests {
             assert!(!directory.contains(['/', '.']), "{directory}");
         }
         assert_eq!(directory_name("n1"), "n1");
+    }
+
+    #[cfg(unix)]
+    #[test]
+    fn a_symlink_at_the_temporary_name_is_replaced() {
+        let directory = std::env::temp_dir().join(format!("quorate-symlink-{}", std::process::id()));
+        fs::create_dir(&directory).unwrap();
+        let victim = directory.join("victim");
+        std::os::unix::fs::symlink(&victim, directory.join("cluster.tmp")).unwrap();
+        assert_eq!(next_boot(&directory, &cluster("a", &["a"])).unwrap(), 1);
+        assert!(!victim.exists());
+        fs::remove_dir_all(&directory).unwrap();
     }
 
     #[test]

@@ -4,7 +4,7 @@
 //! All functions fail with the error of the operating system.
 
 #[cfg(unix)]
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::{
     fs,
     io::{self, Read, Write},
@@ -13,7 +13,7 @@ use std::{
 };
 
 #[cfg(unix)]
-use crate::unix::{FILE_MODE, OsFile};
+use crate::unix::{OsFile, inode_of, open_writable};
 use crate::{File as _, OpenMode, file_system, simulated};
 
 /// An open file that is read or written in order.
@@ -76,8 +76,12 @@ impl File {
 #[cfg(unix)]
 fn create_locked(path: &Path) -> io::Result<Option<fs::File>> {
     loop {
-        // Truncate the file only after locking it, because another process may be writing to it.
-        let file = fs::File::options().create(true).write(true).truncate(false).mode(FILE_MODE).open(path)?;
+        let (file, is_new) = match open_writable(path, fs::File::options().create_new(true)) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+                (open_writable(path, fs::File::options().create(true).truncate(false))?, false)
+            }
+            created => (created?, true),
+        };
         match file.try_lock() {
             Ok(()) => {}
             Err(fs::TryLockError::WouldBlock) => return Ok(None),
@@ -85,16 +89,16 @@ fn create_locked(path: &Path) -> io::Result<Option<fs::File>> {
         }
         // Another process may have finished and renamed the file after this one opened it. In that case, open
         // a new one.
-        let named = fs::metadata(path).map(|named| (named.dev(), named.ino()));
-        let opened = file.metadata()?;
-        if named.is_ok_and(|named| named == (opened.dev(), opened.ino())) {
-            if opened.len() > 0 {
-                file.set_len(0)?;
-            }
-            // The file may have existed with another mode. Some file systems have no modes.
-            let _changed = file.set_permissions(fs::Permissions::from_mode(FILE_MODE));
+        let opened = inode_of(&file.metadata()?);
+        if !fs::symlink_metadata(path).is_ok_and(|named| inode_of(&named) == opened) {
+            continue;
+        }
+        if is_new {
             return Ok(Some(file));
         }
+        // An existing file may be a hard link, or belong to another user, so it is never reused. Holding its
+        // lock proves that no other process is still writing it.
+        fs::remove_file(path)?;
     }
 }
 

@@ -24,7 +24,7 @@ const LOCK_PAUSE: Duration = Duration::from_millis(10);
 
 /// Only their owner may use the files and directories that the library creates, because they contain the
 /// whole state.
-pub(super) const FILE_MODE: u32 = 0o600;
+const FILE_MODE: u32 = 0o600;
 const DIRECTORY_MODE: u32 = 0o700;
 
 impl FileSystem for LocalFileSystem {
@@ -54,9 +54,12 @@ impl FileSystem for LocalFileSystem {
     }
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn File>> {
-        let mut options = fs::OpenOptions::new();
-        options.read(true).write(mode != OpenMode::Read).create_new(mode == OpenMode::CreateNew);
-        Ok(Box::new(OsFile::new(options.mode(FILE_MODE).open(path)?)))
+        let file = match mode {
+            OpenMode::Read => fs::File::open(path)?,
+            OpenMode::ReadWrite => open_writable(path, &mut fs::File::options())?,
+            OpenMode::CreateNew => open_writable(path, fs::File::options().create_new(true))?,
+        };
+        Ok(Box::new(OsFile::new(file)))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -82,8 +85,7 @@ impl FileSystem for LocalFileSystem {
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
-        let file =
-            fs::OpenOptions::new().write(true).create(true).truncate(false).mode(FILE_MODE).open(path)?;
+        let file = open_writable(path, fs::File::options().create(true).truncate(false))?;
         // The lock of a log that was just closed may still be taken for a moment. If this process has just
         // started another program, the new process holds copies of all open files until that program begins.
         let mut attempts = LOCK_ATTEMPTS;
@@ -116,6 +118,27 @@ impl FileSystem for LocalFileSystem {
         let size = |entry: fs::DirEntry| entry.metadata().map_or(0, |metadata| metadata.len());
         fs::read_dir(directory)?.map(|entry| entry.map(size)).sum()
     }
+}
+
+/// Opens a regular file for reading and writing. Rejects a symlink, a FIFO or a device, which another user may
+/// have planted. The parent directories may be symlinks.
+pub(super) fn open_writable(path: &Path, options: &mut fs::OpenOptions) -> io::Result<fs::File> {
+    let flags = rustix::fs::OFlags::NOFOLLOW.bits().cast_signed();
+    // Without read access, opening a FIFO would block.
+    match options.read(true).write(true).mode(FILE_MODE).custom_flags(flags).open(path) {
+        Ok(file) if !file.metadata()?.is_file() => Err(not_a_regular_file(path)),
+        // The error number for a symlink differs between operating systems.
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists && path.is_symlink() => {
+            Err(not_a_regular_file(path))
+        }
+        opened => opened,
+    }
+}
+
+fn not_a_regular_file(path: &Path) -> io::Error {
+    let message = format!("{} is not a regular file, but a symlink or a special file", path.display());
+    // With another kind, the log would treat a symlinked segment as corrupt.
+    io::Error::new(io::ErrorKind::PermissionDenied, message)
 }
 
 /// A file of the operating system.
@@ -176,7 +199,7 @@ impl File for OsFile {
     }
 }
 
-fn inode_of(metadata: &fs::Metadata) -> Inode {
+pub(super) fn inode_of(metadata: &fs::Metadata) -> Inode {
     use std::os::unix::fs::MetadataExt as _;
 
     (metadata.dev(), metadata.ino())
@@ -211,6 +234,33 @@ mod tests {
             drop(held);
         });
         assert!(LocalFileSystem.lock(&path).is_ok());
+    }
+
+    #[test]
+    fn writable_files_do_not_follow_symlinks() {
+        let directory = tempfile::tempdir().unwrap();
+        let link = directory.path().join("link");
+        let victim = directory.path().join("victim");
+        std::os::unix::fs::symlink(&victim, &link).unwrap();
+        assert!(LocalFileSystem.lock(&link).is_err());
+        assert!(LocalFileSystem.open(&link, OpenMode::CreateNew).is_err());
+        assert!(!victim.exists());
+
+        fs::write(&victim, "victim").unwrap();
+        assert!(LocalFileSystem.lock(&link).is_err());
+        let error = LocalFileSystem.open(&link, OpenMode::ReadWrite).err().unwrap();
+        assert!(!crate::util::resource_errors::is_damage(&error), "{error}");
+        assert!(LocalFileSystem.open(&link, OpenMode::Read).is_ok());
+    }
+
+    #[test]
+    fn writable_files_reject_a_fifo_without_blocking() {
+        let directory = tempfile::tempdir().unwrap();
+        let fifo = directory.path().join("fifo");
+        assert!(std::process::Command::new("mkfifo").arg(&fifo).status().unwrap().success());
+        assert!(LocalFileSystem.open(&fifo, OpenMode::ReadWrite).is_err());
+        assert!(LocalFileSystem.lock(&fifo).is_err());
+        assert!(crate::fs::File::create_locked(&fifo).is_err());
     }
 
     /// The test uses up all file descriptors, so it runs in a process of its own. Otherwise, other tests

@@ -238,12 +238,26 @@ fn a_backup_in_which_groups_are_missing_replaces_no_other() {
     assert_eq!(fs::read(&path).unwrap(), b"the backup of yesterday");
 }
 
-#[cfg(target_os = "linux")]
 #[test]
-fn a_full_disk_ends_a_backup_and_is_named() {
-    let directory = tempfile::tempdir().unwrap();
-    symlink("/dev/full", directory.path().join("small.backup.unfinished")).unwrap();
-    let error = save(&directory.path().join("small.backup"), b"today").unwrap_err().to_string();
-    assert!(error.contains("small.backup") && error.contains("No space left"), "{error}");
-    assert_eq!(names(&directory), [] as [PathBuf; 0]);
+fn a_symlink_at_the_temporary_name_is_rejected() {
+    let (directory, victim) = file(b"victim");
+    let absent = directory.path().join("absent");
+    for (name, target) in [("existing", &victim), ("dangling", &absent)] {
+        let path = directory.path().join(name);
+        symlink(target, path.with_extension("unfinished")).unwrap();
+        let error = save(&path, b"today").unwrap_err().to_string();
+        assert!(error.contains(".unfinished is not a regular file"), "{error}");
+    }
+    assert_eq!(fs::read(&victim).unwrap(), b"victim");
+    assert!(!absent.exists());
+}
+
+#[test]
+fn a_hard_link_at_the_temporary_name_is_replaced() {
+    let (directory, victim) = file(b"victim");
+    let path = directory.path().join("new");
+    fs::hard_link(&victim, path.with_extension("unfinished")).unwrap();
+    save(&path, b"today").unwrap();
+    assert_eq!(fs::read(&path).unwrap(), b"today");
+    assert_eq!(fs::read(&victim).unwrap(), b"victim");
 }

@@ -257,6 +257,16 @@ mod tests {
     }
 
     #[test]
+    fn markers_are_not_written_through_a_symlink() {
+        let directory = tempfile::tempdir().unwrap();
+        let victim = directory.path().join("victim");
+        std::fs::write(&victim, "victim").unwrap();
+        std::os::unix::fs::symlink(&victim, directory.path().join("applying")).unwrap();
+        run(directory.path(), Some(7));
+        assert_eq!(std::fs::read(&victim).unwrap(), b"victim");
+    }
+
+    #[test]
     fn lack_of_memory_is_not_taken_for_an_empty_file() {
         let directory = tempfile::tempdir().unwrap();
         run(directory.path(), Some(7));

@@ -85,3 +85,17 @@ fn l3_server_whose_directory_is_gone_stops_and_says_why() {
         assert!(server.server_status().liveness_failures().any(|it| it.message.contains("was deleted")));
     }
 }
+
+#[test]
+fn a_symlinked_data_directory_survives_a_restart() {
+    let data = tempfile::tempdir().unwrap();
+    let link = data.path().join("link");
+    fs::create_dir(data.path().join("volume")).unwrap();
+    std::os::unix::fs::symlink("volume", &link).unwrap();
+    for starts in 1..=2 {
+        let server = start_one(lone_server_in(&link));
+        assert_eq!(server.call(add("start")), Ok(starts));
+        server.admin().backup(link.join("backup")).wait(REAL_TIMEOUT).unwrap();
+    }
+    assert!(link.is_symlink());
+}

@@ -72,6 +72,19 @@ fn a_new_cluster_continues_from_a_backup() {
 }
 
 #[test]
+fn a_full_disk_ends_a_backup_and_is_named() {
+    simulate(|| {
+        let _servers = cluster_on_machines::<Words>(|builder| builder);
+        os::Process::current().machine().disk().set_capacity(Some(1_000));
+        let error = refusal(admin(&ON_MACHINES).backup(FILE));
+        assert_contains(&error, FILE);
+        assert_contains(&error, "disk is full");
+        assert!(!exists(FILE.as_ref()));
+        assert!(!exists(format!("{FILE}.unfinished").as_ref()));
+    });
+}
+
+#[test]
 fn a_remote_backup_continues_when_a_server_fails() {
     simulate(|| {
         let servers = cluster_on_machines(|builder| builder);
