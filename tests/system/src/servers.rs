@@ -16,7 +16,7 @@ use std::{
     time::Duration,
 };
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, setrlimit};
 
 /// The range of ports. It is below the ports that operating systems use for outgoing connections. Otherwise, such a
 /// connection could use the port of a server that is being restarted.
@@ -69,6 +69,7 @@ impl Servers {
         count: u64,
         flags: Vec<String>,
     ) -> Result<Self, ServersError> {
+        raise_descriptor_limit();
         let address = |id: u64| free_address().map(|address| (id, address));
         let addresses = (1..=count).map(address).collect::<Result<BTreeMap<_, _>, _>>()?;
         Ok(Self {
@@ -212,6 +213,19 @@ impl Drop for Servers {
         for id in self.running.keys().copied().collect::<Vec<_>>() {
             self.kill(id);
         }
+    }
+}
+
+/// Raises this process's soft limit on open files. Concurrent tests share that limit, and need more than the default of
+/// 256 on macOS or 1,024 on Linux.
+pub fn raise_descriptor_limit() {
+    // macOS rejects a higher soft limit, even if there is no hard limit.
+    const WANTED: u64 = 10_240;
+    let limit = getrlimit(Resource::Nofile);
+    let raised = limit.maximum.unwrap_or(WANTED).min(WANTED);
+    if limit.current.is_some_and(|current| current < raised) {
+        // Most tests also pass with the current limit.
+        let _raised = setrlimit(Resource::Nofile, Rlimit { current: Some(raised), ..limit });
     }
 }
 

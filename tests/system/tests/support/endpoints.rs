@@ -43,6 +43,7 @@ pub(crate) fn bind(
     mut options: TcpOptions,
     logger: Logger,
 ) -> Result<TcpTransport, TcpError> {
+    crash::servers::raise_descriptor_limit();
     options.overrides.incarnations_in_memory = true;
     TcpTransport::bind(address, identity, options, logger)
 }

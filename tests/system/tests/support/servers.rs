@@ -133,8 +133,11 @@ pub(crate) fn wait_for_read_replica<S: State>(member: &Server<S>, address: &str)
 /// On Linux, each call returns a different loopback address. Otherwise, a server of another test may have just used the
 /// port, and its peers may still connect to it. A server that is called by the members of a cluster does not found
 /// another cluster.
+///
+/// Also raises the limit on open files, for the servers that will listen at these addresses.
 pub(crate) fn real_addresses<const N: usize>() -> [String; N] {
     static CALLS: AtomicU8 = AtomicU8::new(1);
+    crash::servers::raise_descriptor_limit();
     let ip = if cfg!(target_os = "linux") {
         let [.., high, low] = std::process::id().to_be_bytes();
         Ipv4Addr::new(127, high | 0x80, low, CALLS.fetch_add(1, Ordering::Relaxed))
