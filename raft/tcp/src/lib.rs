@@ -244,7 +244,7 @@ impl TcpTransport {
     ) -> Result<Self, TcpError> {
         options.validate()?;
         let logger = conditions.logger().new(o!("node" => identity.node.to_string()));
-        let mut options = fit_to_descriptors(options, &logger);
+        let mut options = options.fitted(max_descriptors());
         #[allow(clippy::disallowed_methods, reason = "simulations use IP addresses, which need no lookup")]
         let listen: Vec<SocketAddr> = listen.to_socket_addrs().map_err(TcpError::Listen)?.collect();
         inbound::exposure::check(&listen, &options, &logger)?;
@@ -448,21 +448,6 @@ impl Shared {
             warn!(self.logger, "{left} network threads have not ended in time, and will end later");
         }
     }
-}
-
-/// Lowers the limit of connections if this process may open too few files, and tells the operator.
-fn fit_to_descriptors(options: TcpOptions, logger: &Logger) -> TcpOptions {
-    let wanted = options.max_connections;
-    let options = options.fitted(max_descriptors());
-    if options.max_connections < wanted {
-        warn!(
-            logger,
-            "this process may open only a few files, so only {} other nodes can connect instead of {wanted} \
-             (max_connections): raise the limit (`ulimit -n`)",
-            options.max_connections
-        );
-    }
-    options
 }
 
 impl Drop for Running {

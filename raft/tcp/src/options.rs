@@ -48,8 +48,8 @@ pub struct TcpOptions {
     /// address that has most. All addresses of an IPv6 /64 network count as one.
     ///
     /// Each connection needs a file descriptor. If connections could use more than half of the file
-    /// descriptors that the process may open (`ulimit -n`), the transport lowers this limit and logs a
-    /// warning when it starts.
+    /// descriptors that the process may open (`ulimit -n`), the transport lowers this limit. It logs a
+    /// warning when it rejects a connection because of the limit.
     pub max_connections: usize,
 
     /// The maximum size of a snapshot that this node accepts, in bytes. Default: 1 GiB, and no limit in a

@@ -74,6 +74,15 @@ fn serve(
     let node = caller.node;
     let Some(entered) = shared.incoming.admit(socket, caller, shared.options.max_connections) else {
         add(&shared.counters.connections_refused, 1);
+        if !shared.threads.are_stopping() {
+            event!(
+                shared.conditions,
+                "connection_limit",
+                "rejected a connection from {node}: all {} peer connections are in use; raise `ulimit -n` and \
+                 `TcpOptions::max_connections`",
+                shared.options.max_connections
+            );
+        }
         return Ok(());
     };
     if shared.removed.read().contains(&node) {

@@ -141,6 +141,9 @@ fn cluster_survives_descriptor_exhaustion_by_fake_peers_and_idle_clients() {
     };
     assert_eq!(ended.into_iter().map(log).collect::<Vec<_>>(), Vec::<String>::new());
     assert_eq!(written, Ok(()));
-    // The server must say that its limits do not fit.
-    assert_contains(&fs::read_to_string(servers.log(1)).unwrap(), "raise the limit (`ulimit -n`)");
+    // The server must say that it has reached its connection limit.
+    assert_contains(
+        &fs::read_to_string(servers.log(1)).unwrap(),
+        "peer connections are in use; raise `ulimit -n`",
+    );
 }
