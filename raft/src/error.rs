@@ -8,7 +8,7 @@ use crate::{
     node::{StartError, StopReason},
     protocol::VersionSupport,
     tcp::{SecretError, TcpError},
-    util::list,
+    util::{list, resource_errors::remedy},
 };
 
 /// The advice for a directory that a server cannot use any more. It must never say to delete the directory,
@@ -119,9 +119,12 @@ pub enum ServerError {
     Removed,
     /// The directory cannot be used.
     #[error(
-        "cannot use the directory {}: {cause}; check that the disk works and has free space, and that this \
-         process may write there",
-        path.display()
+        "cannot use the directory {}: {cause}; {remedy}",
+        path.display(),
+        remedy = remedy(
+            .cause,
+            "check that the disk works and has free space, and that this process may write there"
+        )
     )]
     Directory {
         /// The directory.
@@ -148,8 +151,11 @@ pub enum ServerError {
     },
     /// The server cannot listen at its address.
     #[error(
-        "cannot listen at {address}: {cause}; check that the address belongs to this machine, and that no \
-         other program uses it"
+        "cannot listen at {address}: {cause}; {remedy}",
+        remedy = remedy(
+            .cause,
+            "check that the address belongs to this machine, and that no other program uses it"
+        )
     )]
     Listen {
         /// The address.
@@ -157,8 +163,11 @@ pub enum ServerError {
         /// The error of the operating system.
         cause: io::Error,
     },
-    /// The operating system cannot start a thread.
-    #[error("cannot start a thread: {0}; raise the limit on threads, or stop other programs")]
+    /// The operating system cannot start a thread, or create the poller that the thread needs.
+    #[error(
+        "cannot start a thread: {0}; {remedy}",
+        remedy = remedy(.0, "raise the limit on threads, or stop other programs")
+    )]
     Thread(io::Error),
     /// [`run_until_signal`](crate::Server::run_until_signal) cannot catch the signals.
     #[error("cannot catch SIGTERM and SIGINT: {0}; raise the limit on open files (`ulimit -n`)")]
@@ -306,6 +315,8 @@ impl VersionSupport {
 fn describe(error: &OpenError) -> String {
     if let OpenError::Damaged(damage) = error {
         format!("{damage}; check the disk. {TAKE_OVER}")
+    } else if let OpenError::Io { cause, .. } = error {
+        format!("{error}; {}", remedy(cause, "check the disk, its free space and the permissions"))
     } else {
         error.to_string()
     }

@@ -3,7 +3,7 @@
 use std::{io, net::SocketAddr, path::PathBuf};
 
 use super::options::TcpOptionsError;
-use crate::consensus::NodeId;
+use crate::{consensus::NodeId, util::resource_errors::remedy};
 
 /// Why a transport cannot start.
 #[derive(thiserror::Error)]
@@ -27,8 +27,11 @@ pub enum TcpError {
     },
     /// The transport cannot listen on the address.
     #[error(
-        "cannot listen for peers: {0}; check that the address belongs to this machine, and that no other \
-         program uses it"
+        "cannot listen for peers: {0}; {remedy}",
+        remedy = remedy(
+            .0,
+            "check that the address belongs to this machine, and that no other program uses it"
+        )
     )]
     Listen(io::Error),
     /// Other machines can reach the address, and neither a secret nor TLS protects it.
@@ -38,14 +41,17 @@ pub enum TcpError {
          feature `tls`); or, if only the cluster's nodes can reach this network, set `TcpOptions::insecure`"
     )]
     Unprotected(SocketAddr),
-    /// The operating system cannot start a thread.
-    #[error("cannot start a thread: {0}; raise the limit on threads, or stop other programs")]
+    /// The operating system cannot start a thread, or create the poller that the thread needs.
+    #[error(
+        "cannot start a thread: {0}; {remedy}",
+        remedy = remedy(.0, "raise the limit on threads, or stop other programs")
+    )]
     Thread(io::Error),
     /// The directory for snapshots cannot be used.
     #[error(
-        "cannot store arriving snapshots in {}: {cause}; create the directory, and allow this process to \
-         write to it",
-        path.display()
+        "cannot store arriving snapshots in {}: {cause}; {remedy}",
+        path.display(),
+        remedy = remedy(.cause, "create the directory, and allow this process to write to it")
     )]
     SnapshotDirectory {
         /// The directory.
@@ -61,9 +67,12 @@ pub enum TcpError {
     NoIncarnationsFile,
     /// The file with the peers' incarnations cannot be read.
     #[error(
-        "cannot read the peers' incarnations in {}: {cause}; if the file is damaged, restore it, or delete \
-         it if no peer has lost its data",
-        path.display()
+        "cannot read the peers' incarnations in {}: {cause}; {remedy}",
+        path.display(),
+        remedy = remedy(
+            .cause,
+            "if the file is damaged, restore it, or delete it if no peer has lost its data"
+        )
     )]
     Incarnations {
         /// The file.

@@ -35,6 +35,18 @@ pub fn lacks_descriptor(error: &io::Error) -> bool {
         || error.source().and_then(<dyn Error>::downcast_ref).is_some_and(lacks_descriptor)
 }
 
+/// Returns the remedy to show with `error`. Almost any call can run out of file descriptors or memory, and
+/// the `usual` remedy for that call would then mislead.
+pub fn remedy(error: &io::Error, usual: &'static str) -> &'static str {
+    if lacks_descriptor(error) {
+        "raise the limit on open files (`ulimit -n`)"
+    } else if error.kind() == ErrorKind::OutOfMemory {
+        "give this process more memory"
+    } else {
+        usual
+    }
+}
+
 /// Makes a call that opens a file. An applier cannot go on without it, so it waits for as long as the rest of
 /// the process holds all file descriptors. A node that is only starting returns the error.
 pub fn wait_for_descriptor<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {

@@ -10,7 +10,7 @@ use super::{
     reload::{CredentialStatus, Credentials, Reloadable},
     secret_keys::{Key, Keys},
 };
-use crate::{Role, env::fs};
+use crate::{Role, env::fs, util::resource_errors::remedy};
 
 /// The minimum size of a secret that consists of arbitrary bytes. A shorter one could be guessed.
 const MIN_BYTES: usize = 16;
@@ -59,7 +59,11 @@ pub(super) struct SecretList {
 #[non_exhaustive]
 pub enum SecretError {
     /// The file cannot be read.
-    #[error("cannot read the secret in {}: {cause}; check the path and who may read it", path.display())]
+    #[error(
+        "cannot read the secret in {}: {cause}; {remedy}",
+        path.display(),
+        remedy = remedy(.cause, "check the path and who may read it")
+    )]
     Unreadable {
         /// The file.
         path: PathBuf,

@@ -22,7 +22,7 @@ use rustls::{
 };
 
 use super::reload::{CredentialStatus, Credentials, Expiry, Reloadable};
-use crate::{Role, consensus::NodeId};
+use crate::{Role, consensus::NodeId, util::resource_errors::remedy};
 
 /// The default for the time before the expiry of its certificate at which a server begins to warn.
 const EXPIRY_NOTICE: Duration = Duration::from_secs(28 * 24 * 3600);
@@ -69,7 +69,10 @@ pub(super) struct PeerChain {
 #[non_exhaustive]
 pub enum TlsError {
     /// A file cannot be read.
-    #[error("cannot read {path}: {cause}; check the path and who may read it")]
+    #[error(
+        "cannot read {path}: {cause}; {remedy}",
+        remedy = remedy(.cause, "check the path and who may read it")
+    )]
     Unreadable {
         /// The file.
         path: String,

@@ -9,7 +9,7 @@ use std::{
     thread,
 };
 
-use quorate::{Client, Server, client::CallError, node::RefusalReason, tcp::Secret};
+use quorate::{Client, Server, client::CallError, node::RefusalReason, server::ServerError, tcp::Secret};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::support::*;
@@ -27,6 +27,58 @@ fn in_own_process(test: impl FnOnce()) {
     assert!(String::from_utf8_lossy(&output.stdout).contains("1 passed"), "no test is called {name}");
 }
 
+/// Sets the soft limit on open files, like `ulimit -Sn`.
+fn limit_descriptors(limit: u64) {
+    setrlimit(Resource::Nofile, Rlimit { current: Some(limit), ..getrlimit(Resource::Nofile) }).unwrap();
+}
+
+#[test]
+fn a_low_descriptor_limit_is_neither_logged_nor_raised() {
+    in_own_process(|| {
+        let data = tempfile::tempdir().unwrap();
+        let [address] = real_addresses();
+        let log = Log::default();
+        limit_descriptors(256);
+        let _server = start_one(server_in(data.path(), &address).logger(log.logger()));
+        client::<Words>(&[address]).call(add("word")).unwrap();
+        assert_eq!(log.count("ulimit"), 0, "{:?}", log.lines());
+        assert_eq!(getrlimit(Resource::Nofile).current, Some(256));
+    });
+}
+
+#[test]
+fn startup_errors_name_the_descriptor_limit() {
+    in_own_process(|| {
+        let data = tempfile::tempdir().unwrap();
+        let secret_file = data.path().join("secret");
+        fs::write(&secret_file, "0123456789abcdef").unwrap();
+        let [address, dashboard] = real_addresses();
+        let start = || -> Result<Server<Words>, ServerError> {
+            let builder = server_in(&data.path().join("data"), &address).dashboard(&dashboard);
+            builder.secret_file(&secret_file)?.start(Words::default())
+        };
+        let mut errors = Vec::new();
+        // The first pass creates the server, and the second one restarts it.
+        for starts in 1..=2 {
+            for limit in 3.. {
+                assert!(limit < 256, "the server never starts: {errors:#?}");
+                limit_descriptors(limit);
+                match start() {
+                    Ok(server) => {
+                        limit_descriptors(256);
+                        assert_eq!(server.with_timeout(REAL_TIMEOUT).call(add("start")), Ok(starts));
+                        break;
+                    }
+                    Err(error) => errors.push(error.to_string()),
+                }
+            }
+        }
+        assert!(!errors.is_empty());
+        errors.retain(|error| !error.ends_with("; raise the limit on open files (`ulimit -n`)"));
+        assert!(errors.is_empty(), "{errors:#?}");
+    });
+}
+
 /// Returns a command of which a few fill a segment of the log.
 fn large() -> Command {
     add(&"x".repeat(6_000))
@@ -37,7 +89,7 @@ fn a_server_waits_while_another_thread_takes_all_descriptors() {
     in_own_process(|| {
         let (data, [address]) = (tempfile::tempdir().unwrap(), real_addresses());
         let server = server_in(data.path(), &address).start(Words::default()).unwrap();
-        setrlimit(Resource::Nofile, Rlimit { current: Some(256), ..getrlimit(Resource::Nofile) }).unwrap();
+        limit_descriptors(256);
         static IS_STEALING: AtomicBool = AtomicBool::new(true);
         let thief = spawn(|| {
             let mut taken = Vec::new();
