@@ -221,10 +221,12 @@ fn no_node_outlives_the_workbench() {
     use std::time::{Duration, Instant};
 
     let directory = directory("orphans");
-    // These nodes ignore the end of their stdin and most signals, and write their process ids to files.
+    // These nodes ignore the end of their stdin and most signals, and write their process ids to files. If
+    // the test fails, they end with its process.
     let text = format!(
-        "{INIT_OK}\ntrap '' INT TERM HUP PIPE\necho $$ > {}/pid.$node\nwhile :; do sleep 1; done",
-        directory.display()
+        "{INIT_OK}\ntrap '' INT TERM HUP PIPE\necho $$ > {}/pid.$node\nwhile kill -0 {}; do sleep 1; done",
+        directory.display(),
+        std::process::id()
     );
     let node = script(&directory, &text);
     let mut workbench = Command::new(WORKBENCH)
@@ -234,26 +236,27 @@ fn no_node_outlives_the_workbench() {
         .current_dir(&directory)
         .spawn()
         .unwrap();
-    let wait_for = |what: &str, is_so: &dyn Fn() -> bool| {
+    let becomes_true = |is_so: &dyn Fn() -> bool| {
         let deadline = Instant::now() + Duration::from_secs(30);
-        while !is_so() {
-            assert!(Instant::now() < deadline, "waited in vain: {what}");
+        while !is_so() && Instant::now() < deadline {
             std::thread::sleep(Duration::from_millis(20));
         }
+        is_so()
     };
     let pids = || -> Vec<String> {
         let pid = |node: &str| std::fs::read_to_string(directory.join(format!("pid.{node}"))).ok();
         ["n0", "n1"].into_iter().filter_map(pid).filter(|pid| pid.ends_with('\n')).collect()
     };
-    wait_for("the nodes start", &|| pids().len() == 2);
+    let have_started = becomes_true(&|| pids().len() == 2);
     workbench.kill().unwrap();
     workbench.wait().unwrap();
+    assert!(have_started, "the nodes did not start");
     for pid in pids() {
         let process = Path::new("/proc").join(pid.trim());
         let is_gone = || {
             let status = std::fs::read_to_string(process.join("stat")).unwrap_or_default();
             status.is_empty() || status.contains(") Z")
         };
-        wait_for("the nodes end", &is_gone);
+        assert!(becomes_true(&is_gone), "a node outlived the workbench");
     }
 }

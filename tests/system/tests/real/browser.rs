@@ -54,6 +54,10 @@ impl Browser {
             // Chromium refuses to run as root with its sandbox, as in many containers.
             command.arg("--no-sandbox");
         }
+        // Chromium also writes caches, crash reports and sockets outside its profile.
+        for variable in ["HOME", "XDG_CACHE_HOME", "XDG_CONFIG_HOME", "TMPDIR"] {
+            command.env(variable, profile.path());
+        }
         // A group of its own, so that its helpers end with it.
         command.process_group(0).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut process = command.spawn().unwrap();

@@ -27,7 +27,12 @@ fn sigterm_and_sigint_stop_the_server_cleanly() {
     let stops_cleanly = |signal| {
         let mut command = process::Command::new(env::current_exe().unwrap());
         command.args(["--exact", thread::current().name().unwrap()]).env(DIRECTORY, data.path());
-        let mut server = command.stdout(process::Stdio::null()).spawn().unwrap();
+        let server = command.stdout(process::Stdio::null()).spawn().unwrap();
+        // Without a signal, the server would outlive a failed test.
+        let mut server = scopeguard::guard(server, |mut server| {
+            let _killed = server.kill();
+            let _reaped = server.wait();
+        });
         let pid = Pid::from_child(&server);
         wait_until("it waits for signals", || catches(pid, signal));
         sleep(SECOND / 10);
