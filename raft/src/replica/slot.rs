@@ -74,7 +74,7 @@ enum SlotState {
     Absent,
     Starting,
     Running(RunningReplica),
-    Stopping,
+    Stopping(Arc<Replica>),
     /// Stopped while a repair or a rebuild replaces its data.
     Suspended,
     /// The state has outlived its node, and may still write. Nothing may open or delete its directory.
@@ -130,8 +130,15 @@ impl ReplicaSlot {
 
     /// Returns the replica on this server, if there is one.
     pub(crate) fn replica(&self) -> Option<Arc<Replica>> {
-        let SlotState::Running(running) = &self.status.lock().state else { return None };
-        Some(Arc::clone(&running.replica))
+        let status = self.status.lock();
+        if let SlotState::Running(running) = &status.state {
+            return Some(Arc::clone(&running.replica));
+        }
+        // A server that shuts down keeps its clients until it has transferred its leadership. Followers would
+        // only forward their commands back to it.
+        let SlotState::Stopping(replica) = &status.state else { return None };
+        let still_leads = replica.leads() && replica.node.stop_reason().is_none();
+        if status.closed.is_some() && still_leads { Some(Arc::clone(replica)) } else { None }
     }
 
     /// Returns whether this server has a replica, even if that is not running.
@@ -247,7 +254,7 @@ impl ReplicaSlot {
     fn settle(&self, timeout: Duration) -> MutexGuard<'_, SlotStatus> {
         let mut status = self.status.lock();
         let is_busy =
-            |status: &mut SlotStatus| matches!(status.state, SlotState::Starting | SlotState::Stopping);
+            |status: &mut SlotStatus| matches!(status.state, SlotState::Starting | SlotState::Stopping(_));
         self.changed.wait_while_for(&mut status, is_busy, timeout);
         if matches!(&status.state, SlotState::Hung(state, _) if state.strong_count() == 0) {
             status.state = SlotState::Absent;
@@ -286,18 +293,18 @@ impl ReplicaSlot {
     }
 
     fn stop(&self, status: &mut MutexGuard<'_, SlotStatus>, waits: bool) -> Result<(), StopReason> {
-        if matches!(status.state, SlotState::Starting | SlotState::Stopping) {
+        if matches!(status.state, SlotState::Starting | SlotState::Stopping(_)) {
             return Err(HUNG);
         }
         if let SlotState::Hung(_, stopped) = &status.state {
             return stopped.clone();
         }
-        // From now on, requests go to other servers.
-        let before = mem::replace(&mut status.state, SlotState::Stopping);
-        let SlotState::Running(RunningReplica { node, transport, state, .. }) = before else {
+        let before = mem::take(&mut status.state);
+        let SlotState::Running(RunningReplica { replica, node, transport, state }) = before else {
             status.state = before;
             return Ok(());
         };
+        status.state = SlotState::Stopping(Arc::clone(&replica));
         let stopped = unlocked(status, || {
             // A leader transfers its leadership while it stops, so it must receive messages until the end.
             let stopped = if waits { node.stop() } else { node.stop_without_waiting() };

@@ -179,6 +179,11 @@ impl Transfers {
         self.stop_deadline.is_some()
     }
 
+    /// Returns whether the node is stopping, and its leadership transfer is still in progress.
+    pub(crate) const fn is_transferring_before_stop(&self) -> bool {
+        self.is_handing_over
+    }
+
     /// Returns whether a node that is stopping can stop now. `is_drained` says whether it has answered its
     /// clients.
     pub(super) fn may_stop(&self, is_drained: bool, now: u64) -> bool {

@@ -93,6 +93,12 @@ impl RunningNode {
         }
         let Driver { raw, context, proposals, reads, membership, transfers, dispatch, snapshots, .. } =
             &mut self.driver;
+        let is_command = matches!(request, Request::Propose(_) | Request::ProposeEach(_));
+        if is_command && transfers.is_transferring_before_stop() {
+            // This makes the client wait for the successor. After `Stopped`, it would try a follower, which
+            // forwards the command back here, and may learn the outcome only when the successor commits.
+            return self.shared.refuse(request, RefusalReason::TransferringLeadership);
+        }
         if transfers.is_stopping() {
             // The node waits for the requests that it has accepted, and that must end under a steady load
             // too.

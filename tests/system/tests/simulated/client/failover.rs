@@ -58,7 +58,9 @@ fn an_idle_client_learns_of_servers_that_were_added_after_its_last_call() {
 fn a_refused_command_is_sent_again_when_the_next_leader_is_elected() {
     const ROUND_TRIP: Duration = Duration::from_micros(200);
     for (step, sync_ms) in (0..8).flat_map(|step| [1, 4, 15].map(|sync_ms| (step, sync_ms))) {
-        simulate(|| {
+        // The seed decides whether the first follower that the client tries is the successor.
+        let seeds = if step == 0 && sync_ms == 1 { 8 } else { 1 };
+        simulate_seeds(seeds, || {
             let (latency, sync) = (ROUND_TRIP / 2, sync_ms * MILLISECOND);
             os().set_default_link(Link { min_latency: latency, max_latency: latency, ..Link::default() });
             let mut servers = cluster_on_machines::<Words>(|builder| builder);

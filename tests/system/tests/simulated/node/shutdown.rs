@@ -22,7 +22,8 @@ fn i3_stopped_node_answers_waiting_and_later_requests() {
         // It waits for the outcomes for `stop_transfer_ticks`.
         takes(4 * TICK..5 * TICK + MILLISECOND, || nodes.take(N1).stop().unwrap());
         pending.into_iter().for_each(|ticket| assert_eq!(outcome(ticket), UNKNOWN));
-        assert_eq!([refusal_reason(&outcome(queued)), refusal_reason(&outcome(query))], [STOPPED; 2]);
+        assert_eq!(refusal_reason(&outcome(queued)), Some(RefusalReason::TransferringLeadership));
+        assert_eq!(refusal_reason(&outcome(query)), STOPPED);
         assert_eq!(refusal_reason(&outcome(handle.propose("too late"))), STOPPED);
         assert_eq!(refusal_reason(&outcome(handle.query(()))), STOPPED);
         assert!(matches!(handle.stop_reason(), Some(StopReason::Requested)));
