@@ -43,17 +43,16 @@ fn limited(directory: &Path) -> PathBuf {
     script
 }
 
-/// Returns the hello with which node `own` calls node `to`. Both are 0 for a client.
-fn hello(purpose: u8, own: u64, to: u64) -> Vec<u8> {
-    let cluster = own.min(1);
+/// Returns the hello with which node `own` calls node `to`. All ids are 0 for a client.
+fn hello(purpose: u8, cluster: u64, own: u64, to: u64) -> Vec<u8> {
     Hello { word: purpose, cluster, node: own, incarnation: own, other: to, life: own, ..Hello::GOOD }
         .to_bytes()
 }
 
 /// Returns the hello of an unknown node.
-fn false_peer(to: u64) -> Vec<u8> {
+fn false_peer(cluster: u64, to: u64) -> Vec<u8> {
     static INVENTED: AtomicU64 = AtomicU64::new(1000);
-    hello(MESSAGES, INVENTED.fetch_add(1, Ordering::Relaxed), to)
+    hello(MESSAGES, cluster, INVENTED.fetch_add(1, Ordering::Relaxed), to)
 }
 
 /// Opens connections again and again, sends `hello` on each, and keeps as many open as possible.
@@ -110,14 +109,15 @@ fn cluster_survives_descriptor_exhaustion_by_fake_peers_and_idle_clients() {
     let addresses = servers.member_addresses();
     let client = Client::<Registers>::builder(&addresses).timeout(REAL_TIMEOUT).build();
     write(&client, 0).unwrap();
+    let cluster = client.cluster_id().unwrap();
 
     let stop = AtomicBool::new(false);
     let (written, ended) = thread::scope(|scope| {
         for (id, address) in (1..).zip(&addresses) {
             let stop = &stop;
-            scope.spawn(move || crowd(address, || false_peer(id), stop));
+            scope.spawn(move || crowd(address, || false_peer(cluster, id), stop));
             scope.spawn(move || crowd(address, Vec::new, stop));
-            scope.spawn(move || crowd(address, || hello(VISIT, 0, 0), stop));
+            scope.spawn(move || crowd(address, || hello(VISIT, 0, 0, 0), stop));
         }
         let _leaves = Leaves(&stop);
         thread::sleep(Duration::from_secs(1));
