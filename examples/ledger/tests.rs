@@ -7,7 +7,7 @@ use std::{
 };
 
 use quorate::{
-    ServerBuilder, recovery,
+    ServerBuilder, logging, recovery,
     server::ServerError,
     state::{Commit, DatabaseSnapshot, OnDiskStateMachine as _},
 };
@@ -18,7 +18,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Returns a server that syncs the database, and compacts its log, after every few postings.
 fn builder(directory: &Path) -> ServerBuilder<OnDisk<Ledger>> {
-    Server::builder(directory).timeout(PATIENCE).configure(|config| {
+    Server::builder(directory).logger(logging::discard()).timeout(PATIENCE).configure(|config| {
         config.disk.segment_bytes = 1 << 20;
         config.raft.max_log_bytes_in_memory = 1;
         config.node.compact_after_bytes = 2_000;

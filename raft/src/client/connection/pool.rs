@@ -494,7 +494,11 @@ mod tests {
     #[test]
     fn server_with_an_unexpected_node_id_is_rejected() {
         let directory = tempfile::tempdir().unwrap();
-        let server = Server::builder(directory.path()).listen("127.0.0.1:0").start(()).unwrap();
+        let server = Server::builder(directory.path())
+            .logger(crate::logging::discard())
+            .listen("127.0.0.1:0")
+            .start(())
+            .unwrap();
         let (node, address) = server.addresses().remove(0);
         let address = address.unwrap();
         let pool =

@@ -118,7 +118,7 @@ mod tests {
     #[test]
     fn peer_counts_as_lost_once_it_is_reported_as_lost() {
         let directory = tempfile::tempdir().unwrap();
-        let server = Server::builder(directory.path()).start(()).unwrap();
+        let server = Server::builder(directory.path()).logger(crate::logging::discard()).start(()).unwrap();
         let peers = RemotePeers::new(&server.pool, &server.metadata, []);
         peers.lost.borrow_mut().insert(ServerId(9));
         assert_eq!([1, 9].map(|node| peers.is_lost(NodeId(node))), [false, true]);

@@ -2,14 +2,33 @@
 
 use std::sync::{Arc, Mutex};
 
-use quorate::logging::{Level, Logger};
+use quorate::{
+    internals::env::logging::Pairs,
+    logging::{Level, Logger},
+};
 use slog::{Drain, Never, OwnedKVList, Record, o};
 
 use super::try_os;
 
-/// Returns a logger that writes to the trace of the simulation. In real time, it prints warnings.
+/// Returns a logger that writes to the trace of the simulation. In real time, a failed test shows its warnings.
 pub(crate) fn to_trace() -> Logger {
-    try_os().map_or_else(|| quorate::logging::to_stderr(Level::Warning), |_| Logger::root(ToTrace, o!()))
+    match try_os() {
+        Some(_) => Logger::root(ToTrace, o!()),
+        None => Logger::root(ToTestOutput.filter_level(Level::Warning).ignore_res(), o!()),
+    }
+}
+
+/// Logs with `eprintln!`, which the test harness captures. It does not capture the library's `to_stderr`.
+struct ToTestOutput;
+
+impl Drain for ToTestOutput {
+    type Ok = ();
+    type Err = Never;
+
+    fn log(&self, record: &Record<'_>, values: &OwnedKVList) -> Result<(), Never> {
+        eprintln!("{} {} {}", record.level().as_short_str(), record.msg(), Pairs::of(record, values));
+        Ok(())
+    }
 }
 
 struct ToTrace;
