@@ -4,6 +4,10 @@ use std::time::Duration;
 
 use crate::support::*;
 
+fn cluster_with_segments_of(bytes: u64) -> [ServerProcess; 3] {
+    cluster_on_machines(move |builder| builder.configure(|config| config.disk.segment_bytes = bytes))
+}
+
 fn set_fsync_time(servers: &[ServerProcess], time: Duration) {
     for server in servers {
         server.process.machine().set_sync_time(time, time);
@@ -20,7 +24,7 @@ fn failover_succeeds_with_fsyncs_of_up_to_two_seconds() {
     for fsync in [400 * MILLISECOND, SECOND, 2 * SECOND] {
         for fail in failures {
             simulate(|| {
-                let mut servers = Vec::from(cluster_on_machines::<Words>(|builder| builder));
+                let mut servers = Vec::from(cluster_with_segments_of(1 << 20));
                 let client = client::<Words>(&ON_MACHINES).with_timeout(60 * SECOND);
                 assert_eq!(client.call(add("a")), Ok(1));
                 set_fsync_time(&servers, fsync);
@@ -68,5 +72,21 @@ fn node_without_a_leader_blames_its_slow_disk() {
             log.count("there is no leader, and this node's disk is slow") > 0
         });
         set_fsync_time(&servers, MILLISECOND);
+    });
+}
+
+/// A known limitation: a new segment takes several fsyncs, which the leader mistakes for one hung write.
+#[test]
+fn segment_rollover_on_slow_disks_causes_an_election() {
+    simulate(|| {
+        let servers = cluster_with_segments_of(64 << 10);
+        let client = client::<Words>(&ON_MACHINES).with_timeout(60 * SECOND);
+        client.call(add("a")).unwrap();
+        let before = term(&servers[0]);
+        set_fsync_time(&servers, 800 * MILLISECOND);
+        for count in 1..=16 {
+            assert_eq!(client.call(add(&"x".repeat(4_000))), Ok(count));
+        }
+        assert!(term(&servers[0]) > before);
     });
 }

@@ -186,6 +186,11 @@ fn draw_with(
     if actions.iter().any(|planned| matches!(planned.action, Action::CatchUp | Action::Congest(_))) {
         plan.on_disk = false;
         plan.nodes = settings::for_catching_up();
+    } else if let Some(planned) = draw_slow_disks(profile, &plan)
+        && is_kept(&planned.action)
+    {
+        actions.push(planned);
+        plan.nodes = settings::for_slow_disks(&plan.nodes);
     }
     actions.extend(faults::draw(profile, &plan));
     actions.sort_by_key(|planned| planned.at);
@@ -218,9 +223,6 @@ fn draw_actions(profile: Profile, plan: &Plan, random: &mut Random) -> Vec<Plann
     if profile == Profile::Mixed {
         actions.extend(draw_congestion(plan));
     }
-    if matches!(profile, Profile::Mixed | Profile::Sharded | Profile::Clients) {
-        actions.extend(draw_slow_disks(plan));
-    }
     actions
 }
 
@@ -251,15 +253,13 @@ fn draw_congestion(plan: &Plan) -> Option<Planned> {
 }
 
 /// Draws a failover on slow disks for some seeds, with fsyncs up to the documented limit.
-fn draw_slow_disks(plan: &Plan) -> Option<Planned> {
+fn draw_slow_disks(profile: Profile, plan: &Plan) -> Option<Planned> {
     let mut random = Random::new(plan.seed, "slow disks");
-    if !random.per_mille(300) {
+    if !matches!(profile, Profile::Mixed | Profile::Sharded | Profile::Clients) || !random.per_mille(250) {
         return None;
     }
     let election_timeouts = if plan.nodes.pre_vote { 4 } else { 2 };
-    // Leaders tolerate five election timeouts per write, unless the plan overrides that internal limit.
-    let election_timeout = NodeSettings::default().election_timeout();
-    let limit = election_timeouts * election_timeout.min(plan.nodes.tick * plan.nodes.write_stall_ticks / 5);
+    let limit = election_timeouts * NodeSettings::default().election_timeout();
     let fsync = if random.per_mille(300) { limit } else { random.duration(limit / 10, limit) };
     let action = Action::SlowDisks { fsync, has_fast_disk: random.per_mille(300) };
     Some(Planned::new(random.duration(Duration::ZERO, plan.fault_phase), action))

@@ -79,6 +79,20 @@ pub(crate) fn for_catching_up() -> NodeSettings {
     NodeSettings { compact_after_bytes: 2_000, max_log_bytes_in_memory: 1_000, ..NodeSettings::default() }
 }
 
+/// Returns the settings for [slow disks](crate::plan::Action::SlowDisks): the election rules of `drawn`, with
+/// the default timeouts and limits. A new segment or a compaction takes several fsyncs, so the usual tiny
+/// logs would multiply the latency of almost every write.
+pub(super) fn for_slow_disks(drawn: &NodeSettings) -> NodeSettings {
+    NodeSettings {
+        pre_vote: drawn.pre_vote,
+        check_quorum: drawn.check_quorum,
+        lease_reads: drawn.lease_reads,
+        priorities: drawn.priorities.clone(),
+        segment_bytes: 1 << 20,
+        ..NodeSettings::default()
+    }
+}
+
 fn either<T: Clone>(seed: u64, name: &str, usual: T, others: &[T]) -> T {
     let mut random = Random::new(seed, name);
     random.pick(others).cloned().filter(|_| random.per_mille(CHANGED)).unwrap_or(usual)
