@@ -114,6 +114,18 @@ impl DiskStorage {
         )
     }
 
+    /// Stages the hard state, unless an earlier frame contains it.
+    fn stage_hard_state(&mut self) -> Result<(), StorageError> {
+        if self.is_hard_state_dirty {
+            let mut writer = self.log.writer()?;
+            writer.collect_garbage(0)?;
+            writer
+                .stage(GroupFrame::new(self.group.id, self.hard_state, Change::Append), std::iter::empty())?;
+            self.is_hard_state_dirty = false;
+        }
+        Ok(())
+    }
+
     /// Returns the start of a log that has this snapshot, and begins after `base`.
     fn start(&self, snapshot: &Snapshot, base: EntryId) -> LogStart {
         let replica = self.group.state.read().start.replica;
@@ -174,19 +186,22 @@ impl StorageWriter for DiskStorage {
             self.is_hard_state_dirty = true;
         }
         self.hard_state = hard_state;
-        Ok(())
+        if !ready.must_sync {
+            return Ok(());
+        }
+        // If a vote were staged only by `sync`, each group would need its own fsync in a failover.
+        match self.stage_hard_state() {
+            // `sync` retries, and reports it.
+            Err(StorageError::Full(_)) => Ok(()),
+            staged => staged,
+        }
     }
 
     /// Flushes the staged data of all groups. If several groups sync one after another, only the first has to
     /// wait for the disk.
     fn sync(&mut self) -> Result<(), StorageError> {
+        self.stage_hard_state()?;
         let mut writer = self.log.writer()?;
-        if self.is_hard_state_dirty {
-            writer.collect_garbage(0)?;
-            writer
-                .stage(GroupFrame::new(self.group.id, self.hard_state, Change::Append), std::iter::empty())?;
-            self.is_hard_state_dirty = false;
-        }
         writer.flush()?;
         debug_assert_eq!(
             self.group.state.read().last_id().index,

@@ -44,6 +44,21 @@ fn groups_share_one_write_and_flush_but_keep_separate_logs() {
 }
 
 #[test]
+fn votes_of_all_groups_share_one_fsync() {
+    let (directory, files) = (directory(), Observed::default());
+    let log = try_open_log(&files, directory.path()).unwrap();
+    let mut groups = [1, 2, 3].map(|id| group(&log, id));
+    files.take_calls();
+    for storage in &mut groups {
+        storage.stage(&vote(hard_state(1, 2, 0))).unwrap();
+    }
+    for storage in &mut groups {
+        storage.sync().unwrap();
+    }
+    assert_eq!(files.take_calls().iter().filter(|call| call.starts_with("sync")).count(), 1);
+}
+
+#[test]
 fn group_that_was_never_written_is_not_persisted() {
     let directory = directory();
     let log = open_log(directory.path());
