@@ -35,8 +35,8 @@ pub struct Config {
     /// driver that keeps ticking and stepping the node during writes, as `Node` and `Server` do.
     ///
     /// Other timeouts are derived from it. A leader steps down if a write is not durable after five election
-    /// timeouts, or ten if its election was slow too. It considers a snapshot lost after ten election
-    /// timeouts without a [report](super::RawNode::report_snapshot).
+    /// timeouts, or up to 25 if its disk has been slow since its election. It considers a snapshot lost after
+    /// ten election timeouts without a [report](super::RawNode::report_snapshot).
     #[doc(alias = "election_tick")]
     pub election_ticks: u32,
 
@@ -238,7 +238,7 @@ impl Config {
         self.overrides.snapshot_ticks.unwrap_or(self.election_ticks.saturating_mul(10))
     }
 
-    /// Returns how long a leader waits for a write to become durable before it steps down.
+    /// Returns how long a leader without election backoff waits for a write before it steps down.
     pub(crate) fn write_stall_ticks(&self) -> u32 {
         self.overrides.write_stall_ticks.unwrap_or(self.election_ticks.saturating_mul(5))
     }

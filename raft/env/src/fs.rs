@@ -46,6 +46,7 @@ impl File {
     }
 
     /// Creates an empty file, and locks it while it is open. Returns `None` if another process has locked it.
+    /// Replaces an existing regular file, and rejects a symlink.
     #[cfg(unix)]
     pub fn create_locked(path: &Path) -> io::Result<Option<Self>> {
         let Some(env) = simulated() else {
@@ -87,7 +88,7 @@ fn create_locked(path: &Path) -> io::Result<Option<fs::File>> {
             Err(fs::TryLockError::WouldBlock) => return Ok(None),
             Err(fs::TryLockError::Error(error)) => return Err(error),
         }
-        // Another process may have finished and renamed the file after this one opened it. In that case, open
+        // Another process may have renamed or removed the file after this one opened it. In that case, open
         // a new one.
         let opened = inode_of(&file.metadata()?);
         if !fs::symlink_metadata(path).is_ok_and(|named| inode_of(&named) == opened) {

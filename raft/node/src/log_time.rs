@@ -36,7 +36,8 @@ const REFRESH_MIN: Duration = Duration::from_secs(5);
 /// its length.
 const REFRESH_DIVISOR: u32 = 10;
 
-/// The time at which a leader has added a command to the log, by that leader's monotonic clock.
+/// The time at which a leader received a command, by that leader's monotonic clock. Timestamps in the log
+/// can decrease if forwarded commands arrived out of order, so measure from the greatest one so far.
 ///
 /// The clocks of different leaders cannot be compared, so each term counts from 0. It begins no earlier than
 /// the last command of the terms before it.

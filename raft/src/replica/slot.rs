@@ -128,7 +128,7 @@ impl ReplicaSlot {
         }
     }
 
-    /// Returns the replica on this server, if there is one.
+    /// Returns the replica on this server if it is running, or still leads during a shutdown.
     pub(crate) fn replica(&self) -> Option<Arc<Replica>> {
         let status = self.status.lock();
         if let SlotState::Running(running) = &status.state {
@@ -137,8 +137,7 @@ impl ReplicaSlot {
         // A server that shuts down keeps its clients until it has transferred its leadership. Followers would
         // only forward their commands back to it.
         let SlotState::Stopping(replica) = &status.state else { return None };
-        let still_leads = replica.leads() && replica.node.stop_reason().is_none();
-        if status.closed.is_some() && still_leads { Some(Arc::clone(replica)) } else { None }
+        if status.closed.is_some() && replica.leads() { Some(Arc::clone(replica)) } else { None }
     }
 
     /// Returns whether this server has a replica, even if that is not running.

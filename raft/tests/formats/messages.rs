@@ -4,8 +4,9 @@ use bytes::{Bytes, BytesMut};
 use quorate::{
     NodeId,
     consensus::{
-        ChangeStep, ConfChange, Context, Entries, Entry, EntryId, EntryKind, Envelope, ForwardId, LogIndex,
-        MajorityConfig, Membership, Message, Proposal, Snapshot, Term, Transition, wire,
+        ChangeStep, ConfChange, Context, Entries, Entry, EntryId, EntryKind, Envelope, ForwardId,
+        ForwardOrder, LogIndex, MajorityConfig, Membership, Message, Proposal, Snapshot, Term, Transition,
+        wire,
     },
 };
 
@@ -79,6 +80,8 @@ fn messages() -> Vec<(&'static str, Message)> {
         ("heartbeat response", Message::HeartbeatResponse { applied: Some(commit), echo: bytes("round") }),
         ("commit notice", Message::CommitNotice { commit }),
         ("propose", Message::Propose { proposals: vec![forwarded()], order: None }),
+        ("first ordered propose", ordered_propose(None)),
+        ("next ordered propose", ordered_propose(Some(75))),
         ("propose accepted", Message::ProposeAccepted { sequences: vec![77, 78], first: commit }),
         ("propose refused", Message::ProposeRefused { sequences: vec![77, 78], is_storage_full: true }),
         ("transfer request", Message::TransferRequest),
@@ -87,6 +90,10 @@ fn messages() -> Vec<(&'static str, Message)> {
         ("read index", Message::ReadIndex { token: bytes("token") }),
         ("read index response", Message::ReadIndexResponse { token: bytes("token"), index: commit }),
     ]
+}
+
+fn ordered_propose(previous: Option<u64>) -> Message {
+    Message::Propose { proposals: vec![forwarded()], order: Some(ForwardOrder { previous, last: 77 }) }
 }
 
 fn envelope(message: Message) -> Envelope {

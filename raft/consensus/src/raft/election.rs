@@ -9,12 +9,13 @@
 //! takes two in sequence, the candidate's and then a voter's. Three rules let it succeed anyway:
 //!
 //! 1. The election timer does not expire while this node's vote is being written, and restarts afterwards.
-//! 2. Meanwhile the node rejects pre-votes, so that no rival abandons the election in progress. If its disk
+//! 2. Meanwhile the node rejects pre-votes, so that no rival disrupts the election in progress. If its disk
 //!    hangs, this costs the others nothing, because it could not vote for them either.
 //! 3. A candidate backs off if its own vote was slow, or if votes arrive after it has given up. A timeout
 //!    alone causes no backoff, so partitions and split votes do not slow down later elections.
 //!
-//! These rules only delay elections, so they cannot affect safety or shorten a lease.
+//! The backoff ends when the node follows a leader. The winner keeps it until one of its writes is fast, and
+//! waits longer before it takes its disk for hung. None of this affects safety or the timing of leases.
 
 use alloc::vec::Vec;
 
@@ -363,10 +364,12 @@ impl Raft {
     }
 
     /// Handles a vote response for an election that has ended. If there is still no leader, this node gave
-    /// up too early.
+    /// up too early. The backoff triples once per term, however many responses are late.
     pub(crate) fn on_late_vote_response(&mut self, voter: NodeId) {
-        if self.leader().is_none() && self.membership.voters.contains(voter) {
-            self.back_off(2 * self.election_backoff);
+        if self.leader().is_none() && self.membership.voters.contains(voter) && self.backoff_term < self.term
+        {
+            self.backoff_term = self.term;
+            self.back_off(3 * self.election_backoff);
         }
     }
 
@@ -400,6 +403,8 @@ impl Raft {
             debug!(self.logger, "asks for pre-votes itself, with a greater id -> refuse {candidate}");
         } else if let Some(voted_for) = self.vote {
             debug!(self.logger, "has voted for {voted_for} -> refuse {candidate}");
+        } else if self.is_writing_vote() {
+            debug!(self.logger, "its last vote is not durable yet -> refuse {candidate}");
         } else {
             debug!(self.logger, "{candidate} is behind term {} -> refuse", self.term);
         }
@@ -492,11 +497,17 @@ impl Raft {
     /// A leader whose disk hangs can commit little or nothing, but its heartbeats would keep the followers
     /// from electing another one. So it steps down.
     pub(crate) fn step_down_if_disk_stalls(&mut self) {
-        // If even its election was slow, all disks may be. Replacing such a leader early would gain nothing.
-        let factor = if self.election_backoff > 1 { 2 } else { 1 };
-        let limit = self.config.write_stall_ticks().saturating_mul(factor);
+        let Role::Leader(leader) = &mut self.role else { return };
+        let wrote_within_one_tick = self.log.durable() > leader.last_index_at_tick;
+        leader.last_index_at_tick = self.log.last_index();
+        if wrote_within_one_tick {
+            self.election_backoff = 1;
+        }
+        // If even its election was slow, all disks may be, and another leader would do no better. The limit
+        // then covers at least six fsyncs, because a storage may need several for one write.
+        let limit = self.config.write_stall_ticks().saturating_mul(self.election_backoff.div_ceil(2));
         let oldest = self.log.tick_writes(self.now);
-        if self.is_leader() && oldest.is_some_and(|since| self.now >= since + limit) {
+        if oldest.is_some_and(|since| self.now >= since + limit) {
             slog::warn!(
                 self.logger,
                 "the disk has finished no write for {limit} ticks -> step down, so that a node with a working disk can lead; check this disk"

@@ -85,6 +85,8 @@ pub(super) struct Raft {
     pub(super) vote: Option<NodeId>,
     /// The factor by which slow votes have stretched the timeout of an election: see `election.rs`.
     pub(super) election_backoff: u32,
+    /// The term in which a late vote last raised `election_backoff`.
+    pub(super) backoff_term: Term,
     /// Up to this index, changes of membership were settled when this node last led: see `conf_change.rs`.
     pub(super) settled: LogIndex,
     /// The transfer that was in progress when this node stepped down. Its outcome is known when there is a
@@ -136,6 +138,7 @@ impl Raft {
             election_timer: Tick::default(),
             election_timeout: config.election_ticks,
             election_backoff: 1,
+            backoff_term: Term::ZERO,
             vote_write: None,
             // This node may have answered a heartbeat right before it restarted, and a leader's lease may
             // depend on that answer. So it behaves as if it had just heard that leader.

@@ -72,6 +72,8 @@ pub(crate) struct Leader {
     pub(crate) uncommitted_after: LogIndex,
     /// When the last regular heartbeats were sent.
     pub(crate) heartbeat_sent: Tick,
+    /// The end of the log at the previous tick, to detect a disk that is fast again.
+    pub(crate) last_index_at_tick: LogIndex,
 }
 
 impl Leader {
@@ -260,6 +262,7 @@ impl Raft {
             // The no-op entry does not count against the limit for proposals.
             uncommitted_after: opening.index,
             heartbeat_sent: self.now,
+            last_index_at_tick: last.index,
         }));
         self.elections.won += 1;
         self.conclude_transfer();

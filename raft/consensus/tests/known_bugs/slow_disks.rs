@@ -227,11 +227,32 @@ fn fast_candidate_backs_off_for_a_slow_voter_that_cannot_win() {
 }
 
 #[test]
-fn leader_elected_on_a_slow_disk_waits_twice_as_long_for_writes() {
-    let mut cluster = after_leader_crash(2, true, 0);
-    Disks::attach(&mut cluster, &[4 * ELECTION; 2]).ticks_to_elect(&mut cluster, 60 * ELECTION).unwrap();
-    cluster.pass(9 * ELECTION);
-    assert!(cluster.leader().is_some());
-    cluster.pass(2 * ELECTION);
-    assert_eq!(cluster.leader(), None);
+fn leader_elected_on_a_slow_disk_tolerates_slow_writes_until_one_is_fast() {
+    for (has_fast_write, limit) in [(false, 25 * ELECTION), (true, 5 * ELECTION)] {
+        let mut cluster = after_leader_crash(2, true, 0);
+        Disks::attach(&mut cluster, &[4 * ELECTION; 2]).ticks_to_elect(&mut cluster, 60 * ELECTION).unwrap();
+        let leader = cluster.leader().unwrap();
+        if has_fast_write {
+            cluster.propose(leader, "fast");
+            cluster.finish_writes(leader);
+        }
+        cluster.propose(leader, "hangs");
+        cluster.pass(limit - 1);
+        assert!(cluster.leads(leader));
+        cluster.pass(2);
+        assert!(!cluster.leads(leader));
+    }
+}
+
+#[test]
+fn one_round_of_late_votes_raises_the_backoff_once() {
+    let mut cluster = Cluster::with_config(5, |config| config.pre_vote = false);
+    cluster.on(1, RawNode::campaign).unwrap();
+    cluster.deliver(|_| true);
+    cluster.on(1, RawNode::campaign).unwrap();
+    assert_eq!(cluster.deliver(|m| kind(m) == "vote_response"), 4);
+    cluster.tick(1, 3 * ELECTION - 1);
+    assert_eq!(cluster.term(1), 2);
+    cluster.tick(1, 3 * ELECTION);
+    assert_eq!(cluster.term(1), 3);
 }

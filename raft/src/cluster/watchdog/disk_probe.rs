@@ -23,7 +23,7 @@ const PROBES_TO_MEASURE: u64 = 5;
 /// What the probes have found.
 #[derive(Clone, Default)]
 pub(super) struct DiskStatus {
-    /// The number of the probe that is in progress.
+    /// Identifies the step of a probe that is in progress: waiting for the log, or its own write.
     pub(super) running: Option<u64>,
     /// The error of the last probe.
     pub(super) error: Option<String>,
@@ -68,7 +68,7 @@ impl DiskProbe {
     /// Makes one probe. Returns the pause before the next one.
     pub(super) fn run(&mut self) -> Duration {
         self.count += 1;
-        self.status.lock().running = Some(self.count);
+        self.status.lock().running = Some(2 * self.count);
         let error = match self.check_log() {
             Ok(()) => self
                 .write()
@@ -128,6 +128,7 @@ impl DiskProbe {
 
     fn write(&mut self) -> io::Result<()> {
         let Some(file) = &self.scratch else { return Ok(()) };
+        self.status.lock().running = Some(2 * self.count + 1);
         let start = Instant::now();
         let written = file.write_all_at(&[0], 0).and_then(|()| file.sync_data());
         let fsync_time = start.elapsed();

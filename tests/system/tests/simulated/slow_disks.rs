@@ -4,10 +4,6 @@ use std::time::Duration;
 
 use crate::support::*;
 
-fn cluster_with_segments_of(bytes: u64) -> [ServerProcess; 3] {
-    cluster_on_machines(move |builder| builder.configure(|config| config.disk.segment_bytes = bytes))
-}
-
 fn set_fsync_time(servers: &[ServerProcess], time: Duration) {
     for server in servers {
         server.process.machine().set_sync_time(time, time);
@@ -24,18 +20,16 @@ fn failover_succeeds_with_fsyncs_of_up_to_two_seconds() {
     for fsync in [400 * MILLISECOND, SECOND, 2 * SECOND] {
         for fail in failures {
             simulate(|| {
-                let mut servers = Vec::from(cluster_with_segments_of(1 << 20));
+                let mut servers = Vec::from(cluster_on_machines::<Words>(|builder| builder));
                 let client = client::<Words>(&ON_MACHINES).with_timeout(60 * SECOND);
                 assert_eq!(client.call(add("a")), Ok(1));
                 set_fsync_time(&servers, fsync);
                 let leader = servers.remove(servers.iter().position(|server| server.run(leads)).unwrap());
                 fail(&leader);
-                let t = Instant::now();
-                assert_eq!(client.call(add("a")), Ok(2));
-                println!("TOOK {fsync:?} {:?}", t.elapsed());
+                takes(3 * fsync..10 * fsync + SECOND, || assert_eq!(client.call(add("a")), Ok(2)));
 
                 let elected = term(&servers[0]);
-                for count in 3..8 {
+                for count in 3..20 {
                     assert_eq!(client.call(add("a")), Ok(count));
                 }
                 assert_eq!(term(&servers[0]), elected, "the new leader must stay");
@@ -75,11 +69,12 @@ fn node_without_a_leader_blames_its_slow_disk() {
     });
 }
 
-/// A known limitation: a new segment takes several fsyncs, which the leader mistakes for one hung write.
+/// A known limitation: a new segment takes several fsyncs, which a leader that was elected on a fast disk
+/// mistakes for one hung write.
 #[test]
 fn segment_rollover_on_slow_disks_causes_an_election() {
     simulate(|| {
-        let servers = cluster_with_segments_of(64 << 10);
+        let servers = cluster_on_machines::<Words>(|builder| builder);
         let client = client::<Words>(&ON_MACHINES).with_timeout(60 * SECOND);
         client.call(add("a")).unwrap();
         let before = term(&servers[0]);
