@@ -170,7 +170,8 @@ impl<T> Clone for Sender<T> {
     }
 }
 
-#[cfg(all(test, target_os = "linux"))]
+#[cfg(test)]
+#[cfg(target_os = "linux")]
 mod tests {
     use std::{fs, hint, thread};
 

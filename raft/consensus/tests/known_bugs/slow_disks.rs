@@ -1,7 +1,7 @@
 //! Elections while a disk hangs or is slow.
 
 use harness::{Cluster, kind};
-use quorate_consensus::{NodeId, RawNode, StateRole};
+use quorate_consensus::{NodeId, RawNode, StateRole, TransferOutcome};
 
 const ELECTION: u32 = 10;
 
@@ -255,4 +255,18 @@ fn one_round_of_late_votes_raises_the_backoff_once() {
     assert_eq!(cluster.term(1), 2);
     cluster.tick(1, 3 * ELECTION);
     assert_eq!(cluster.term(1), 3);
+}
+
+/// A known limitation: the timeout of a transfer does not grow with the fsync latency.
+#[test]
+fn transfer_on_slow_disks_times_out_but_elects_its_target() {
+    let mut cluster = Cluster::of(2);
+    cluster.elect(1);
+    let mut disks = Disks::attach(&mut cluster, &[2 * ELECTION; 2]);
+    cluster.on(1, |raw| raw.transfer_leader(NodeId(2))).unwrap();
+    for _ in 0..10 * ELECTION {
+        disks.pass_tick(&mut cluster);
+    }
+    assert_eq!(cluster.node(1).transfers[0].outcome, TransferOutcome::TimedOut);
+    assert!(cluster.leads(2));
 }

@@ -161,7 +161,7 @@ impl Context {
             "there is no leader, and no message from another node has arrived yet: check that the others are running, and \
              that they have the right address of this one"
         } else if writes.are_slow(self) {
-            "there is no leader, and this node's disk is slow: an fsync takes longer than the election timeout; check \
+            "there is no leader, and this node's disk is slow: a write takes longer than the election timeout; check \
              that a majority of the voters is reachable and has healthy disks"
         } else {
             "there is no leader, so commands are refused: check that a majority of the voters is running, and that they \
