@@ -142,7 +142,8 @@ fn killed_server_is_freed_whether_its_process_or_the_test_holds_it() {
             drop(server);
             sleep(MILLISECOND);
             assert_eq!(Arc::strong_count(&state.copies), 1);
-            assert_between(begin.elapsed(), MILLISECOND, 2 * MILLISECOND);
+            // The transport connects to its listener to wake it, which takes round trips of up to 0.6 ms.
+            assert_between(begin.elapsed(), MILLISECOND, 3 * MILLISECOND);
         });
     }
 }
