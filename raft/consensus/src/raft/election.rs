@@ -366,6 +366,7 @@ impl Raft {
     /// Handles a vote response for an election that has ended. If there is still no leader, this node gave
     /// up too early. The backoff triples once per term, however many responses are late.
     pub(crate) fn on_late_vote_response(&mut self, voter: NodeId) {
+        self.ignore(voter, "vote_response", "its election has ended");
         if self.leader().is_none() && self.membership.voters.contains(voter) && self.backoff_term < self.term
         {
             self.backoff_term = self.term;

@@ -142,10 +142,7 @@ impl Raft {
             Message::VoteRequest { .. } => {
                 self.send_after_write(from, Message::VoteResponse { granted: false, committed: None });
             }
-            Message::VoteResponse { .. } => {
-                self.ignore(from, message.name(), "it is of an older term");
-                self.on_late_vote_response(from);
-            }
+            Message::VoteResponse { .. } => self.on_late_vote_response(from),
             Message::PreVoteResponse { .. }
             | Message::AppendAccepted { .. }
             | Message::AppendRejected { .. }
@@ -220,10 +217,7 @@ impl Raft {
             (Message::TimeoutNow, Follower) => self.on_timeout_now(from),
 
             // Late answers to requests that this node has made in another role.
-            (Message::VoteResponse { granted: true, .. }, Follower | PreCandidate) => {
-                self.ignore(from, name, "nobody waits for it");
-                self.on_late_vote_response(from);
-            }
+            (Message::VoteResponse { granted: true, .. }, Follower | PreCandidate) => self.on_late_vote_response(from),
             (Message::PreVoteResponse { .. }, Follower | Candidate | Leader)
             | (Message::VoteResponse { .. }, Follower | PreCandidate | Leader)
             | (Message::AppendAccepted { .. } | Message::HeartbeatResponse { .. }, Follower | PreCandidate | Candidate)
