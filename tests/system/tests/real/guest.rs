@@ -157,7 +157,10 @@ fn threads_and_descriptors() -> Vec<String> {
     let threads = entries("/proc/self/task").filter_map(|task| fs::read_to_string(task.join("comm")).ok());
     let files =
         entries("/proc/self/fd").filter_map(|file| Some(fs::read_link(file).ok()?.display().to_string()));
-    threads.chain(files).collect()
+    // Linux may omit a live thread from the directory while another one exits. This count is exact.
+    let status = fs::read_to_string("/proc/self/status").unwrap();
+    let count = status.lines().find(|line| line.starts_with("Threads:")).unwrap().to_owned();
+    threads.chain(files).chain([count]).collect()
 }
 
 #[test]
@@ -188,6 +191,6 @@ fn no_thread_and_no_descriptor_stays_when_everything_is_dropped() {
         while threads_and_descriptors() != before && start.elapsed() < 30 * SECOND {
             sleep(100 * MILLISECOND);
         }
-        assert_eq!(threads_and_descriptors(), before);
+        assert_eq!(threads_and_descriptors(), before, "after {:?}", start.elapsed());
     });
 }
