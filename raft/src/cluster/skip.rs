@@ -166,6 +166,9 @@ impl Skipper {
             Ordering::Equal if failure.cause == FailureCause::Promise => {
                 waits("awaits the end of an earlier attempt")
             }
+            Ordering::Equal if failure.cause == FailureCause::BatchCommit => {
+                waits("is retrying a failed batch")
+            }
             Ordering::Equal if failure.method != Method::Apply => Err(Rejection::Failed(format!(
                 "`{}` has failed on {server}, and only commands can be skipped: correct the program, and restart the servers",
                 failure.method
@@ -175,7 +178,7 @@ impl Skipper {
     }
 
     /// Restarts the replicas that are halted at a command that was skipped, or that they have promised to
-    /// await.
+    /// await, and those that must retry a batch.
     pub(crate) async fn restart_unblocked(&self) {
         let mut running = BTreeMap::new();
         loop {
@@ -186,7 +189,7 @@ impl Skipper {
                     Some(false) => failure.cause == FailureCause::Promise,
                     None => false,
                 };
-                if may_restart {
+                if may_restart || failure.cause == FailureCause::BatchCommit {
                     let restart = move |replicas: &Replicas| replicas.restart(group);
                     running.entry(group).or_insert_with(|| self.replicas.spawn(restart));
                 }

@@ -9,6 +9,9 @@
 //! A halt is not stored. After a restart the replica makes the call again, so a corrected program simply
 //! continues.
 //!
+//! If the commit of a whole batch fails, any of its commands may be the cause. The replica halts at the first
+//! one and acknowledges none. It is then restarted, and commits these commands one at a time.
+//!
 //! # Skipping a command
 //! The [placement](crate::metadata::Placement) of each group has a list of skipped indexes, and the number of
 //! a **round**.
@@ -82,6 +85,8 @@ pub(crate) struct Failures {
     halted: Mutex<BTreeMap<GroupId, Arc<Failure>>>,
     /// Whether `halted` has any entry, so that the usual request needs no lock.
     is_any_halted: AtomicBool,
+    /// The last index of each batch whose commit has failed, until its replica is restarted.
+    failed_batches: Mutex<BTreeMap<GroupId, u64>>,
     logger: Logger,
 }
 
@@ -95,6 +100,10 @@ pub(super) struct ApplyGuard {
     applied: u64,
     /// The last method that has changed the state for this entry, unless that is committed.
     uncommitted: Option<Method>,
+    /// The first of the earlier entries whose changes are not committed.
+    batch_start: Option<u64>,
+    /// The last index of a batch whose commit has failed before the replica was restarted.
+    failed_batch_end: Option<u64>,
     /// The method whose call or commit has begun and not succeeded, and the cause if the call was not even
     /// made.
     current: Option<(Method, Option<FailureCause>)>,
@@ -112,6 +121,7 @@ impl Failures {
             applying: Arc::new(ApplyingFile::open(directory.shared_files(), directory.join("applying"))?),
             halted: Mutex::default(),
             is_any_halted: AtomicBool::new(false),
+            failed_batches: Mutex::default(),
             logger: logger.clone(),
         })
     }
@@ -138,6 +148,8 @@ impl ApplyGuard {
             index: 0,
             applied: 0,
             uncommitted: None,
+            batch_start: None,
+            failed_batch_end: failures.failed_batches.lock().remove(&group),
             current: None,
             detector: is_tracked.then(|| Box::new(failures.applying.detector(group, last.0))),
             failure: None,
@@ -153,8 +165,16 @@ impl ApplyGuard {
     }
 
     pub(super) const fn end_entry(&mut self) {
+        if self.uncommitted.is_some() && self.batch_start.is_none() {
+            self.batch_start = Some(self.index);
+        }
         self.applied = self.index;
         self.uncommitted = None;
+    }
+
+    /// Returns whether the current entry must be committed alone, to find out whether it has failed a batch.
+    pub(super) fn is_retrying_batch(&self) -> bool {
+        self.failed_batch_end.is_some_and(|end| self.index <= end)
     }
 
     /// Returns whether the command at `index` is skipped. Fails if the replica has promised not to apply it
@@ -191,14 +211,21 @@ impl ApplyGuard {
         self.uncommitted.is_some()
     }
 
-    /// Commits the changes. A database may find only now that they are wrong, so a failure is that of the
-    /// last call.
+    /// Commits the changes. A database may find only now that they are wrong, so a failure is blamed on the
+    /// last call, or on the batch if the transaction spans several entries.
     pub(super) fn commit<T>(
         &mut self,
         commit: impl FnOnce() -> Result<T, DatabaseError>,
     ) -> Result<T, DatabaseError> {
-        self.current = self.uncommitted.take().map(|method| (method, None));
-        commit().inspect(|_| self.current = None)
+        let last_call = self.uncommitted.take();
+        self.current = match self.batch_start {
+            Some(_) => Some((Method::Apply, Some(FailureCause::BatchCommit))),
+            None => last_call.map(|method| (method, None)),
+        };
+        let result = commit()?;
+        self.current = None;
+        self.batch_start = None;
+        Ok(result)
     }
 
     /// Halts the replica after an error or a panic. Returns `false` if no call to the user's state was the
@@ -218,7 +245,7 @@ impl ApplyGuard {
             },
             Err(payload) => (FailureCause::Panic, panic_message(&**payload).to_owned()),
         };
-        let failure = Failure {
+        let mut failure = Failure {
             group: self.name.clone(),
             index: self.index,
             method,
@@ -226,6 +253,13 @@ impl ApplyGuard {
             message: shorten(message),
             command: (method == Method::Apply).then(show_command).map(shorten),
         };
+        if refusal == Some(FailureCause::BatchCommit)
+            && let Some(first) = self.batch_start
+        {
+            failure = Failure { index: first, cause: FailureCause::BatchCommit, command: None, ..failure };
+            self.applied = first - 1;
+            self.failures.failed_batches.lock().insert(self.group, self.index);
+        }
         error!(self.failures.logger, "cannot apply the log: {failure}"; "command" => &failure.command);
         self.set_failure(Some(Arc::new(failure)));
         true
@@ -234,6 +268,7 @@ impl ApplyGuard {
     /// Records that the state was replaced with one that contains the log up to `last`.
     pub(super) fn on_restored(&mut self, last: LogIndex) {
         self.applied = last.0;
+        self.batch_start = None;
         self.uncommitted = None;
         if self.failure.is_some() {
             self.set_failure(None);

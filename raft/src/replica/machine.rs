@@ -27,7 +27,7 @@ use crate::{
     health::{Conditions, Kind},
     node::{
         Failure, Method, Options, StartError, StateMachine, SyncFn, UnknownCommand,
-        extension::{Extension, LogClock, Report, Setup},
+        extension::{Extension, LogClock, Report, Setup, Timestamp},
     },
     sessions::{
         FormatError, Reply, SessionCommand, SessionRefusal, SessionResponse, SessionTable, SessionUsage,
@@ -88,6 +88,22 @@ struct Journal {
     has_open_batch: bool,
     /// Whether there may be commits since the last sync that has blocked.
     is_unsynced: bool,
+}
+
+impl Journal {
+    fn push(&mut self, command: JournalEntry) {
+        if let Some(commands) = &mut self.commands {
+            commands.push(command);
+        }
+    }
+
+    fn replace_last_reply(&mut self, reply: Reply) {
+        if let Some(commands) = &mut self.commands
+            && let Some((_, _, last_reply)) = commands.last_mut()
+        {
+            *last_reply = Some(reply);
+        }
+    }
 }
 
 /// The index of a command, its bytes without the payload, and its reply.
@@ -156,51 +172,79 @@ impl ReplicaMachine {
                 return Ok(SessionResponse::Refused(SessionRefusal::NotUnderstood));
             }
         };
-        // Each entry lets time pass, whatever its command is.
+        self.advance_time(timestamp)?;
+        let has_own_commit = self.needs_own_commit(&command);
+        if has_own_commit && command.payload().is_some() {
+            self.commit_earlier_changes(index, timestamp)?;
+        }
+        let mut response =
+            self.sessions.apply(index, &command, |payload| self.state.apply(index, payload))?;
+        self.record_command(index, bytes, &command, &response);
+        self.applied = id;
+        // A digest reads a view, which shows only what is committed.
+        if (has_own_commit || self.state.is_digest_due)
+            && let Commit::Rejected(reply) = self.commit()?
+        {
+            self.commit_rejection(&command, &reply)?;
+            response = SessionResponse::Applied(reply);
+        }
+        if self.state.is_digest_due {
+            self.state.begin_digest(index);
+        }
+        Ok(response)
+    }
+
+    /// Advances the sessions and the application's state machine to the timestamp of an entry.
+    fn advance_time(&mut self, timestamp: Timestamp) -> Result<(), DatabaseError> {
         self.state.is_changed = true;
         self.state.notify_and_migrate()?;
         let passed = Duration::from_millis(self.sessions.advance_time(timestamp));
         if !passed.is_zero() {
             self.state.guard.call(Method::AdvanceTime, || self.state.user.advance_time(passed))?;
         }
-        let payload = command.payload().map(Bytes::as_ref);
-        let has_own_commit = self.state.user.database().is_some_and(|it| it.needs_own_commit(payload));
-        let has_open_batch = self.journal.as_ref().is_some_and(|journal| journal.has_open_batch);
-        if has_own_commit && payload.is_some() && (has_open_batch || self.state.guard.has_called()) {
-            // The database may roll the command back, but not the time or earlier commands. If the process
-            // ends after this commit, the entry is applied again, and finds that no more time has passed.
-            self.record((index, stamp(SessionCommand::AdvanceTime.encode(), timestamp), None));
-            self.commit()?;
-        }
+        Ok(())
+    }
 
-        let mut response =
-            self.sessions.apply(index, &command, |payload| self.state.apply(index, payload))?;
+    /// Returns whether `command` gets a database transaction of its own.
+    fn needs_own_commit(&mut self, command: &SessionCommand) -> bool {
+        let Some(database) = self.state.user.database() else { return false };
+        database.needs_own_commit(command.payload().map(Bytes::as_ref))
+            || self.state.guard.is_retrying_batch()
+    }
+
+    /// Commits earlier commands and the time of the entry at `index`, so that a rollback of its command cannot undo
+    /// them. After a crash, the entry is applied again, and finds that no more time has passed.
+    fn commit_earlier_changes(&mut self, index: LogIndex, timestamp: Timestamp) -> Result<(), DatabaseError> {
+        let Some(journal) = &mut self.journal else { return Ok(()) };
+        if journal.has_open_batch || self.state.guard.has_called() {
+            journal.push((index, stamp(SessionCommand::AdvanceTime.encode(), timestamp), None));
+            let _done = self.commit()?;
+        }
+        Ok(())
+    }
+
+    /// Adds an applied command to the next commit's record. `bytes` is its encoding.
+    fn record_command(
+        &mut self,
+        index: LogIndex,
+        bytes: &Bytes,
+        command: &SessionCommand,
+        response: &SessionResponse,
+    ) {
+        let Some(journal) = &mut self.journal else { return };
+        let header = bytes.slice(..bytes.len() - command.payload().map_or(0, Bytes::len));
+        let reply = if let SessionResponse::Applied(reply) = response { Some(reply.clone()) } else { None };
+        journal.has_open_batch = true;
+        journal.push((index, header, reply));
+    }
+
+    /// Commits the index and the new reply of a command that the database has rolled back.
+    fn commit_rejection(&mut self, command: &SessionCommand, reply: &Reply) -> Result<(), DatabaseError> {
+        self.sessions.replace_response(command, reply.clone());
         if let Some(journal) = &mut self.journal {
-            journal.has_open_batch = true;
-            let head = bytes.slice(..bytes.len() - command.payload().map_or(0, Bytes::len));
-            let reply =
-                if let SessionResponse::Applied(reply) = &response { Some(reply.clone()) } else { None };
-            self.record((index, head, reply));
+            journal.replace_last_reply(reply.clone());
         }
-        self.applied = id;
-        // A view of a state on disk shows only what is committed.
-        if (has_own_commit || self.state.is_digest_due)
-            && let Some(instead) = self.commit()?
-        {
-            // The command has had no effect, but its index and its new reply must still be stored.
-            self.sessions.replace_response(&command, instead.clone());
-            let commands = self.journal.iter_mut().flat_map(|journal| journal.commands.iter_mut().flatten());
-            if let Some((.., reply)) = commands.last() {
-                *reply = Some(instead.clone());
-            }
-            self.commit()?;
-            response = SessionResponse::Applied(instead);
-        }
-        if mem::take(&mut self.state.is_digest_due) {
-            let GroupState { group, user, state_type, digests, .. } = &self.state;
-            digests.begin(*group, index, &**user, *state_type);
-        }
-        Ok(response)
+        self.commit().map(drop)
     }
 
     /// Migrates a group that begins with a later version than 1 at its first entry, so that no read sees
@@ -211,21 +255,15 @@ impl ReplicaMachine {
             // A recovered log begins with the initial state at this entry, which must not replace the record
             // of the migration.
             self.applied = first;
-            self.commit()?;
+            let _done = self.commit()?;
         }
         Ok(())
     }
 
-    fn record(&mut self, command: JournalEntry) {
-        if let Some(commands) = self.journal.as_mut().and_then(|journal| journal.commands.as_mut()) {
-            commands.push(command);
-        }
-    }
-
-    /// Commits a state on disk. If the database rejects the last command instead, returns the reply to that.
-    fn commit(&mut self) -> Result<Option<Reply>, DatabaseError> {
+    /// Commits an on-disk state machine. Only a command with a transaction of its own can be rejected.
+    fn commit(&mut self) -> Result<Commit<Reply>, DatabaseError> {
         let (Some(journal), Some(database)) = (&mut self.journal, self.state.user.database()) else {
-            return Ok(None);
+            return Ok(Commit::Done);
         };
         let commands = if database.replaces_records() { None } else { journal.commands.clone() };
         let record = Record {
@@ -234,19 +272,21 @@ impl ReplicaMachine {
             sessions: commands.is_none().then(|| self.sessions.contents()),
             commands: commands.unwrap_or_default(),
         };
-        Ok(match self.state.guard.commit(|| database.commit(&codec::encode(&record)))? {
-            Commit::Done => {
-                **journal = Journal { commands: Some(Vec::new()), is_unsynced: true, ..Journal::default() };
-                None
-            }
-            Commit::Rejected(reply) => Some(reply),
-        })
+        let commit = self.state.guard.commit(|| database.commit(&codec::encode(&record)))?;
+        if commit == Commit::Done {
+            **journal = Journal { commands: Some(Vec::new()), is_unsynced: true, ..Journal::default() };
+        }
+        Ok(commit)
     }
 
     /// Commits the entries that have no commit of their own.
     fn commit_rest(&mut self) -> Result<(), DatabaseError> {
         if self.failure().is_none() && self.journal.as_ref().is_some_and(|journal| journal.is_uncommitted) {
-            self.commit()?;
+            let committed = self.guarded(self.applied, &Bytes::new(), Self::commit);
+            // An error would stop the node, but a halted replica keeps running.
+            if self.failure().is_none() {
+                return committed.map(drop);
+            }
         }
         Ok(())
     }
@@ -331,6 +371,11 @@ impl GroupState {
             self.versions.activate(self.group, system.version);
         }
         Ok(())
+    }
+
+    fn begin_digest(&mut self, index: LogIndex) {
+        self.is_digest_due = false;
+        self.digests.begin(self.group, index, &*self.user, self.state_type);
     }
 
     fn on_loaded(&mut self) {

@@ -86,8 +86,11 @@ impl<R> Commit<R> {
 ///
 /// # Errors
 /// If a command, a timer or a migration returns an error, or the commit that follows it, the replica [stops
-/// applying](crate::node::Failure) and names the index. After any other error, the server or the group stops
-/// with [`StopReason::State`](crate::node::StopReason::State). Nothing is lost: after a restart, the state
+/// applying](crate::node::Failure) and names the index. If the commit of a [batch](Self::BATCH_COMMITS) fails,
+/// the replica first reopens the database, and commits those commands one at a time to find that index.
+///
+/// After any other error, the server or the group stops with
+/// [`StopReason::State`](crate::node::StopReason::State). Nothing is lost: after a restart, the state
 /// continues from the last commit, and the log has all later commands. So return only errors of the disk and
 /// the database this way. Report invalid commands in the reply.
 pub trait OnDiskStateMachine: Send + Sized + 'static {
@@ -176,8 +179,11 @@ pub trait OnDiskStateMachine: Send + Sized + 'static {
     /// so no open transaction.
     ///
     /// The metadata contain the index up to which the log was applied, and what has changed in the sessions
-    /// of clients. They usually have about a hundred bytes for each command. The keys count up from 0, and
-    /// from time to time they begin there again. Never delete any.
+    /// of clients. The keys count up from 0, and from time to time they begin there again. Never delete any.
+    ///
+    /// **Accept a value of any size**, and split it if the database limits values. It usually has about 100 bytes
+    /// per command, but also contains all replies since the last commit. Key 0 holds the whole session table,
+    /// with up to 64 MiB of replies.
     ///
     /// # Errors
     /// If the database has failed. Nothing of the transaction may be visible then. If only the command is at

@@ -455,6 +455,12 @@ impl<S: StateMachine> Applier<S> {
         self.is_in_batch = false;
         self.state_machine.end_batch().map_err(StateError::new)?;
         report.batches += 1;
+        if let Some(index) = self.failure().map(|failure| failure.index) {
+            // A failed commit also undoes commands whose `apply` has succeeded.
+            for (_, outcome) in self.outcomes.iter_mut().filter(|(entry, _)| entry.0 >= index) {
+                *outcome = Outcome::Unknown(UnknownReason::StateMachineFailed { index });
+            }
+        }
         let Some(&(last, _)) = self.outcomes.last() else { return Ok(()) };
         // Release the lock before the clients get their outcomes, because a callback may take long.
         let waiters = self.waiters.lock().take_commands(last);

@@ -56,6 +56,9 @@ pub enum FailureCause {
     Abort,
     /// The replica has promised to await the outcome of a skip.
     Promise,
+    /// The commit of a transaction with several entries has failed, and the index is the first of them. The
+    /// replica restarts by itself, and commits these entries one at a time to find the cause.
+    BatchCommit,
 }
 
 /// Prints the name that serde gives the variant.
@@ -79,6 +82,9 @@ impl fmt::Display for Failure {
             ),
             FailureCause::Promise => {
                 write!(f, "{message}. It continues by itself when a majority of the servers is running")
+            }
+            FailureCause::BatchCommit => {
+                write!(f, "a batch commit failed ({message}); retrying its commands one at a time")
             }
             FailureCause::Panic | FailureCause::Error | FailureCause::Abort => {
                 write!(f, "`{method}` has failed (")?;

@@ -126,6 +126,40 @@ fn earlier_commands_of_a_failed_transaction_are_applied_again() {
 }
 
 #[test]
+fn command_that_fails_a_batch_commit_is_named_and_can_be_skipped() {
+    simulate(|| {
+        let addresses = addresses::<3>();
+        let program =
+            |address: &String| (server(address).cluster(&addresses), OnDisk::new(Table::<true>::open));
+        let start_all = || start_with(addresses.each_ref().map(program)).map(Result::unwrap);
+        let culprit = |server: &Server<_>| {
+            let failure = eventually("a command is named", || {
+                server.status()?.failure.filter(|failure| failure.cause == FailureCause::Error)
+            });
+            assert_eq!(failure.command.as_deref(), Some(r#"{"Push":1001}"#));
+            failure.index
+        };
+        let servers = start_all();
+        let leader = &servers[leader(&servers)];
+        leader.call(Push(0)).unwrap();
+        let mut calls = [1, 2, 3, DANGLING, 4].map(|number| leader.call_async(Push(number)));
+        for call in &mut calls[3..] {
+            assert!(call.wait(TIMEOUT).unwrap_err().may_have_taken_effect());
+        }
+        let indexes = servers.each_ref().map(culprit);
+
+        drop((calls, servers));
+        let servers = start_all();
+        assert_eq!(servers.each_ref().map(culprit), indexes);
+        assert_refused(skip(&servers[0], indexes[0] - 1), "has applied index");
+        skip(&servers[0], indexes[0]).wait(TIMEOUT).unwrap();
+        for server in &servers {
+            assert_eq!(read_when_healed(server, Vec::clone), [0, 1, 2, 3, 4]);
+        }
+    });
+}
+
+#[test]
 fn failed_group_with_a_compacted_log_does_not_block_a_new_voter() {
     simulate_with_panics(|| {
         let start_group = |server: &Server<List>| {
