@@ -241,7 +241,8 @@ impl<S: State> Group<S> {
     ///
     /// # Errors
     /// [`CallError::WaitTimedOut`] if the reply has not changed until the timeout: in that case, call this
-    /// again. Otherwise the same as [`query`](Self::query).
+    /// again. Otherwise the same as [`query`](Self::query). An unavailable cluster is reported only if it has
+    /// not answered during the whole timeout, so a failover does not end the loop above.
     pub fn watch(&self, command: impl Borrow<S::Command>, seen: &S::Reply) -> Result<S::Reply, CallError> {
         self.watch_async(command, seen).wait(self.timeout)
     }

@@ -7,7 +7,10 @@
 use std::{
     any::Any,
     panic::resume_unwind,
-    sync::{Arc, Weak},
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicBool, Ordering},
+    },
     task::{Context, Poll},
     time::Duration,
 };
@@ -62,6 +65,8 @@ pub(super) struct Reader {
     pub(super) task: Mutex<Option<Arc<Task>>>,
     /// Why the last attempt that has ended has brought no result, and when it has ended.
     last_error: Mutex<Option<(CallError, Instant)>>,
+    /// Whether a replica has found no change since the caller's last timeout.
+    was_unchanged: AtomicBool,
 }
 
 /// Gets a state, and returns `None` if that is not the one for which the caller waits.
@@ -106,7 +111,7 @@ pub(super) fn run_closure<S: State, T: Send + 'static>(
                 let found = result.unwrap_or_else(|panic| resume_unwind(panic));
                 return found.downcast().map(|found| *found).or(Err(CallError::TypeMismatch));
             }
-            reader.record(CallError::WaitTimedOut);
+            reader.record_unchanged();
             next_fetch.await;
             next_fetch = sleep(FETCH_INTERVAL);
             answer = reader.send(reader.later_consistency()).await?;
@@ -148,6 +153,7 @@ impl Reader {
             mode: if is_batched { Mode::Batched } else { Mode::Alone },
             task: Mutex::new(None),
             last_error: Mutex::new(None),
+            was_unchanged: AtomicBool::new(false),
         })
     }
 
@@ -193,7 +199,7 @@ impl Reader {
         let outcome = if self.waits {
             let on_waiting = || {
                 self.count(replica, &Outcome::Applied(()), begun);
-                self.record(CallError::WaitTimedOut);
+                self.record_unchanged();
             };
             replica.wait_until(options, check, CONFIRM_INTERVAL, on_waiting).await
         } else {
@@ -234,8 +240,24 @@ impl Reader {
         *self.last_error.lock() = Some((error, Instant::now()));
     }
 
+    /// Records that a replica has not found the awaited change.
+    pub(super) fn record_unchanged(&self) {
+        self.record(CallError::WaitTimedOut);
+        self.was_unchanged.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether an attempt may wait for a change on the replica in this process, which takes seconds.
+    pub(super) fn may_wait_locally(&self) -> bool {
+        self.waits && self.route.slot.is_some()
+    }
+
     /// Returns the error for a caller whose timeout has passed.
     fn timeout_error(&self) -> CallError {
+        // A timeout may expire in the middle of a short failover. Like a command, a watch must fail only if the
+        // cluster was unavailable for the whole timeout.
+        if self.was_unchanged.swap(false, Ordering::Relaxed) {
+            return CallError::WaitTimedOut;
+        }
         let last_error = self.last_error.lock().clone();
         let recent = last_error.filter(|(_, time)| time.elapsed() < LAST_ERROR_LIFETIME);
         self.route.explain_read(recent.map(|(error, _)| error), self.preference)
@@ -262,7 +284,11 @@ impl Drop for CancelGuard {
         let _read = self.reader.queue.state.lock().reads.remove(number);
         let task = self.reader.task.lock().take();
         if let Some(task) = task {
+            // A cancelled attempt reports no outcome.
             task.cancel();
+            let mut state = self.reader.queue.state.lock();
+            state.reads.release(number);
+            self.reader.queue.send_due(state);
         }
     }
 }

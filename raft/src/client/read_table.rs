@@ -33,6 +33,10 @@ const WATCH_BYTES_MAX: usize = 12 << 20;
 /// What a server charges for a request besides its bytes.
 const WATCH_OVERHEAD: usize = 2 << 10;
 
+/// The maximum number of batched reads in flight, and of reads that are sent alone. Without a limit, a burst
+/// would expire in the server's queue, and be retried again and again.
+const WINDOW: usize = 1_024;
+
 #[derive(Default)]
 pub(super) struct ReadTable {
     next_number: u64,
@@ -44,8 +48,11 @@ pub(super) struct ReadTable {
     alone: VecDeque<u64>,
     watches: VecDeque<u64>,
     paused: BTreeSet<u64>,
-    /// The number of batched reads in flight. It is reset when later reads have waited too long for them.
-    in_flight: usize,
+    /// The reads in flight that were sent alone, and count against their [`WINDOW`].
+    alone_in_flight: BTreeSet<u64>,
+    batched_in_flight: usize,
+    /// The batched reads for which the next batch waits. Reset when it has waited too long.
+    awaited: usize,
     /// When the batched reads are sent, although no batch is due.
     pub(super) batch_deadline: Option<Instant>,
     /// What the watches in flight count for [`WATCH_BYTES_MAX`].
@@ -158,6 +165,12 @@ impl ReadTable {
         self.slots.remove(&number)
     }
 
+    /// Frees the place in the window of a read that was sent alone. A dropped read keeps its place until its
+    /// attempt has ended, so that the window also limits reads for which nobody waits.
+    pub(super) fn release(&mut self, number: u64) {
+        self.alone_in_flight.remove(&number);
+    }
+
     /// Makes the paused reads ready, the oldest first.
     pub(super) fn resume(&mut self) {
         for number in mem::take(&mut self.paused) {
@@ -177,7 +190,13 @@ impl ReadTable {
 
     /// Returns the reads for the next request, if one is due.
     pub(super) fn take_batch(&mut self) -> Option<ReadBatch> {
-        if let Some(batch) = take_next(&mut self.alone, &self.slots) {
+        if self.alone_in_flight.len() < WINDOW
+            && let Some(batch) = take_next(&mut self.alone, &self.slots)
+        {
+            let (number, reader) = &batch.readers[0];
+            if !reader.may_wait_locally() {
+                self.alone_in_flight.insert(*number);
+            }
             return Some(batch);
         }
         if self.watch_bytes < WATCH_BYTES_MAX
@@ -199,24 +218,25 @@ impl ReadTable {
             batch.readers.push((number, Arc::clone(&slot.reader)));
             batch.attempt = batch.attempt.min(slot.attempt);
         }
-        self.in_flight += batch.readers.len();
+        self.batched_in_flight += batch.readers.len();
+        self.awaited += batch.readers.len();
         Some(batch)
     }
 
     /// Returns whether the batched reads are sent now. If they wait, sets their deadline.
     fn is_batch_due(&mut self) -> bool {
-        let Some(first) = self.batched.front() else {
+        if self.batched.is_empty() || self.batched_in_flight >= WINDOW {
             self.batch_deadline = None;
             return false;
-        };
-        let bytes = self.slots.get(first).map_or(0, |slot| slot.reader.read.size());
-        if !is_batch_due(self.batched.len(), bytes, self.in_flight) {
+        }
+        let bytes = self.slots.get(&self.batched[0]).map_or(0, |slot| slot.reader.read.size());
+        if !is_batch_due(self.batched.len(), bytes, self.awaited) {
             let now = Instant::now();
             if now < *self.batch_deadline.get_or_insert(now + BATCH_DELAY_MAX) {
                 return false;
             }
             // The batches in flight are slow or hang, so later reads must not wait for them either.
-            self.in_flight = 0;
+            self.awaited = 0;
         }
         self.batch_deadline = None;
         true
@@ -225,9 +245,12 @@ impl ReadTable {
     /// Handles the outcomes of the first reads of a batch. Returns those that have ended.
     pub(super) fn on_outcomes(&mut self, batch: &ReadBatch, outcomes: Vec<ReadOutcome>) -> Vec<EndedRead> {
         match batch.mode {
-            Mode::Batched => self.in_flight = self.in_flight.saturating_sub(batch.readers.len()),
+            Mode::Batched => {
+                self.batched_in_flight -= batch.readers.len();
+                self.awaited = self.awaited.saturating_sub(batch.readers.len());
+            }
             Mode::Watch => self.watch_bytes -= batch.watch_bytes(),
-            Mode::Alone => {}
+            Mode::Alone => self.release(batch.readers[0].0),
         }
         let mut outcomes = outcomes.into_iter();
         batch
@@ -249,7 +272,7 @@ impl ReadTable {
             // again, and each would cost a round trip.
             None => Mode::Alone,
             Some(ReadOutcome::Answered(Answer::Encoded(result))) if reader.is_unchanged(&result) => {
-                reader.record(CallError::WaitTimedOut);
+                reader.record_unchanged();
                 let slot = self.slots.get_mut(&number)?;
                 slot.consistency = reader.later_consistency();
                 // A replica in this process waits for the change in any mode.
@@ -257,7 +280,12 @@ impl ReadTable {
             }
             Some(ReadOutcome::Retry(error)) => {
                 reader.record(error);
-                self.slots.get_mut(&number)?.attempt = Attempt::Retry;
+                let slot = self.slots.get_mut(&number)?;
+                slot.attempt = Attempt::Retry;
+                if slot.mode == Mode::Watch {
+                    // The next server would hold a watch back, and the error would be stale meanwhile.
+                    slot.mode = reader.mode;
+                }
                 self.paused.insert(number);
                 return None;
             }

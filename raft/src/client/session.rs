@@ -32,6 +32,10 @@ use crate::{
     util::backoff::RETRY_PAUSE,
 };
 
+/// How long a command is retried after it was first rejected because of a full disk. The leader transfers its
+/// leadership meanwhile, if another voter has free space.
+const STORAGE_FULL_GRACE: Duration = Duration::from_secs(2);
+
 /// Sends commands so that each is applied at most once. It is closed when this is dropped and its commands
 /// have ended.
 pub(super) struct Session {
@@ -91,6 +95,19 @@ struct QueuedCommand {
     /// Whether it needs a request of its own, because its batch was refused for a reason that may concern
     /// only one command.
     is_alone: bool,
+    /// When the command was first rejected because of a full disk.
+    storage_full_since: Option<Instant>,
+}
+
+impl QueuedCommand {
+    /// Returns whether `refusal` reports a full disk, and the [grace period](STORAGE_FULL_GRACE) is not over.
+    fn awaits_leader_with_space(&mut self, refusal: &CallError) -> bool {
+        if refusal.refusal_reason() != Some(RefusalReason::StorageFull) {
+            return false;
+        }
+        let since = self.storage_full_since.get_or_insert_with(Instant::now);
+        since.elapsed() < STORAGE_FULL_GRACE
+    }
 }
 
 struct Command {
@@ -211,9 +228,17 @@ fn push(queue: &Arc<RequestQueue>, command: Command) -> Ticket<CommandResult> {
     // Only with the same number do the servers recognize a command that they may have applied.
     let sequence =
         if command.is_in_doubt { command.sequence.load(Relaxed) } else { session.assign_sequence(&command) };
-    session
-        .slots
-        .insert(sequence, QueuedCommand { command, caller, refusal: None, wait: None, is_alone: false });
+    session.slots.insert(
+        sequence,
+        QueuedCommand {
+            command,
+            caller,
+            refusal: None,
+            wait: None,
+            is_alone: false,
+            storage_full_since: None,
+        },
+    );
     session.ready.insert(sequence);
     queue.send_due(state);
     ticket
@@ -407,7 +432,7 @@ impl SessionState {
         if batch.sequences.len() > 1 && (may_concern_one(&refusal) || is_refused_again) {
             slot.is_alone = true;
             self.ready.insert(sequence);
-        } else if is_retryable {
+        } else if is_retryable || slot.awaits_leader_with_space(&refusal) {
             slot.refusal = Some((refusal, batch.sent_at.elapsed()));
             self.paused.insert(sequence);
         } else {

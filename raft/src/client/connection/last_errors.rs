@@ -33,6 +33,9 @@ impl ServerProblem {
             Response::Refused { reason: RefusalReason::StateMachineFailed { .. }, .. } => {
                 "its state machine has failed"
             }
+            Response::Refused { reason: RefusalReason::StorageFull, .. } => {
+                "its disk, or its leader's, is full"
+            }
             Response::Unknown => "it could not reach a majority of the servers",
             Response::NoMember => "it does not belong to a cluster yet",
             Response::NoGroup => return Some(Self::NoGroup),

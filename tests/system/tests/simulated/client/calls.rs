@@ -145,3 +145,26 @@ fn dropping_a_pending_cancels_a_command_that_was_not_sent() {
         drop(kept);
     });
 }
+
+#[test]
+fn full_disk_fails_a_call_only_if_no_server_has_space() {
+    simulate(|| {
+        let servers = cluster_on_machines::<Words>(|builder| builder);
+        let client = client::<Words>(&ON_MACHINES);
+        let large = add(&"x".repeat(3_000));
+        client.call(&large).unwrap();
+        let fill_disk = |server: &ServerProcess| server.process.machine().disk().set_capacity(Some(0));
+        let leader = servers.iter().find(|server| server.run(leads)).unwrap();
+        fill_disk(leader);
+        for count in 2..150 {
+            assert_eq!(client.call(&large), Ok(count));
+        }
+        assert!(!leader.run(leads));
+
+        for server in &servers {
+            fill_disk(server);
+        }
+        let error = (0..1_000).find_map(|_| block_on(client.call_async(&large)).err()).unwrap();
+        assert_eq!(refusal_reason(&error), Some(RefusalReason::StorageFull), "{error}");
+    });
+}

@@ -104,3 +104,35 @@ pub(super) fn burst(load: Load, cost: Cost, count: usize) -> RawClient {
     send(&mut connection, load, cost, count);
     connection
 }
+
+#[test]
+fn burst_of_background_reads_waits_in_the_client() {
+    simulate(|| {
+        let server = server(ADDRESS).start(Costly::default()).unwrap();
+        let client = client::<Costly>(&[ADDRESS]).with_background_reads();
+        client.call(Cost::Free).unwrap();
+        // The 16 threads of the server need 6 s for these, and its queue expires after 3 s.
+        let reads: Vec<_> = (0..10_000).map(|_| client.query_async(Cost::Millis(10))).collect();
+        takes_ms(6_000..7_500, || {
+            for mut read in reads {
+                read.wait(TIMEOUT).unwrap();
+            }
+        });
+        let metrics = server.metrics().render();
+        let throttled =
+            metrics.lines().filter(|line| line.contains("throttles_total") && line.contains("\"refused\""));
+        assert_eq!(throttled.map(|line| line.ends_with(" 0")).collect::<Vec<_>>(), [true], "{metrics}");
+    });
+}
+
+#[test]
+fn dropped_reads_free_the_window() {
+    simulate(|| {
+        let server = server(ADDRESS).start(Costly::default()).unwrap();
+        let client = client::<Costly>(&[ADDRESS]);
+        for group in [&*server, &*client].map(Group::with_background_reads) {
+            drop((0..2_000).map(|_| group.query_async(Cost::Millis(1))).collect::<Vec<_>>());
+            group.query(Cost::Free).unwrap();
+        }
+    });
+}

@@ -123,3 +123,50 @@ fn many_waiting_readers_do_not_hold_up_a_busy_state() {
         assert!(looks <= most, "{READERS} have looked {looks} times in {:?}", begin.elapsed());
     });
 }
+
+/// The timeouts of the loops are spread out, so some expire during the failover, and some soon after it.
+#[test]
+fn failover_ends_no_watch_loop() {
+    for is_killed in [true, false] {
+        simulate(|| {
+            let servers = cluster_on_machines::<Words>(|builder| builder);
+            let writer = client::<Words>(&ON_MACHINES);
+            writer.call(add("b")).unwrap();
+            let loops = [(); 50].map(|()| {
+                sleep(TIMEOUT / 50);
+                let client = client::<Words>(&ON_MACHINES);
+                spawn(move || {
+                    loop {
+                        match client.watch(count("a"), &0) {
+                            Err(CallError::WaitTimedOut) => {}
+                            result => return result,
+                        }
+                    }
+                })
+            });
+            let leader = &servers.iter().find(|server| server.run(leads)).unwrap().process;
+            if is_killed {
+                leader.kill()
+            } else {
+                leader.pause()
+            }
+            sleep(TIMEOUT);
+            writer.call(add("a")).unwrap();
+            for join in loops {
+                assert_eq!(join(), Ok(1));
+            }
+        });
+    }
+}
+
+#[test]
+fn watch_fails_after_a_whole_timeout_without_an_answer() {
+    simulate(|| {
+        let server = single_server();
+        let mut watch = client::<Words>(&[ADDRESS]).watch_async(count("a"), &0);
+        sleep(SECOND);
+        drop(server);
+        assert_eq!(watch.wait(SECOND), Err(CallError::WaitTimedOut));
+        assert!(matches!(watch.wait(SECOND), Err(CallError::Unreachable(_))));
+    });
+}
