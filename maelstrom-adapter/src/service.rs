@@ -237,6 +237,10 @@ impl<S: Replicated> Service<S> {
             // election a little later.
             handle.campaign();
         }
+        if links.cluster().names().len() == 1 {
+            // A sole voter elects itself at once, but its fsyncs may take longer than a request waits for a leader.
+            handle.status_changes().find(|status| status.core.leader.is_some());
+        }
         let (open_guard, all_answered) = mpsc::channel();
         let outbox = outbox.clone();
         self.member =

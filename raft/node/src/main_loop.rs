@@ -115,6 +115,7 @@ impl RunningNode {
             self.renew_leadership_guard(now);
             self.driver.tick();
         }
+        self.driver.campaign_if_sole_voter();
         self.driver.ask_for_read_index();
 
         // 3. Take the `Ready`, and turn it into messages and jobs. A leader's appends need not wait for its

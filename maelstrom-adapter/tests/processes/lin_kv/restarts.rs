@@ -32,9 +32,9 @@ fn a_node_that_was_killed_goes_on_from_its_directory() {
         let mut node = Lone::on(&directory);
         assert_eq!(node.call(&init(&["n1"]))["type"], "init_ok");
         if life > 1 {
-            assert_eq!(node.insist(&read("k"))["value"], json!(life - 1));
+            assert_eq!(node.call(&read("k"))["value"], json!(life - 1));
         }
-        assert_eq!(node.insist(&write("k", life))["type"], "write_ok");
+        assert_eq!(node.call(&write("k", life))["type"], "write_ok");
         // The node is killed here.
     }
 }

@@ -181,6 +181,19 @@ impl Driver {
         }
     }
 
+    /// Starts an election if this node is the only voter. No other node can win one, so waiting for the election
+    /// timeout would only delay clients.
+    pub(super) fn campaign_if_sole_voter(&mut self) {
+        let is_leaderless = self.raw.role() == StateRole::Follower && self.raw.leader().is_none();
+        if !is_leaderless || self.transfers.is_stopping() {
+            return;
+        }
+        if self.raw.membership().voters.nodes().eq([self.raw.id()]) {
+            // For example, a membership change may not be applied yet. The next iteration tries again.
+            let _rejected = self.raw.campaign();
+        }
+    }
+
     /// Takes a reading of the loop's clock, for the timestamps of the commands that are proposed next.
     pub(super) fn advance_log_clock(&mut self, now: Duration) {
         if let Some(log_clock) = &mut self.log_clock {

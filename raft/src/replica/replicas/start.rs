@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{Replicas, Runtime, remove_earlier_replica};
 use crate::{
-    consensus::{Envelope, Membership, Storage as _, StorageWriter as _},
+    consensus::{Envelope, Storage as _, StorageWriter as _},
     env::sync::Mutex,
     error::ServerError,
     group::GroupId,
@@ -53,11 +53,7 @@ impl Replicas {
             }
         };
         let node = running.node.handle();
-        let core = node.status().core;
-        // A node that is the only voter need not wait for an election timeout.
-        if core.membership.voters == Membership::of_voters([spec.node]).voters
-            || (spec.campaigns_first && core.last_index.0 == 0)
-        {
+        if spec.campaigns_first && node.status().core.last_index.0 == 0 {
             node.campaign();
         }
         match &self.transport {
