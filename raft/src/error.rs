@@ -48,6 +48,19 @@ pub enum ServerError {
     /// The other servers do not let this one create or join a cluster.
     #[error(transparent)]
     Join(#[from] JoinError),
+    /// At its first start, a restored server has found another cluster at one of its configured addresses.
+    /// Usually, the same backup was restored on several machines. The directory is unchanged.
+    #[error(
+        "this server would start a second cluster: its configured peer {address} already belongs to cluster \
+         {cluster:016x}; join that cluster with a new directory. To start from this directory on purpose, stop \
+         that server or remove it from the address list"
+    )]
+    RivalCluster {
+        /// The address of the other server.
+        address: String,
+        /// The id of its cluster.
+        cluster: u64,
+    },
     /// The timeout has passed before the other servers were ready. It is safe to try again.
     #[error("the server did not start in time: it has waited for {waited_for}")]
     TimedOut {
@@ -190,7 +203,7 @@ pub enum ServerError {
 }
 
 quorate_consensus::debug_with_message! {
-    ServerError: InvalidSetting, DirectoryInUse, DirectoryNotEmpty, Join, TimedOut, GroupTimedOut,
+    ServerError: InvalidSetting, DirectoryInUse, DirectoryNotEmpty, Join, RivalCluster, TimedOut, GroupTimedOut,
     GroupRefused, GroupRemoved, TypeMismatch, WouldDeadlock, ProgramTooOld, UnknownFormat, Removed, Directory,
     Damaged, NotRepaired, Listen, Thread, Signals, Secret, Network, Log, Node, Stopped
 }

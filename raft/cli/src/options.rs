@@ -6,7 +6,7 @@ use clap::{Args, Parser, Subcommand};
 use clap_complete::Shell;
 use quorate::{
     admin::{Admin, MAIN_GROUP},
-    internals::env::util::is_address,
+    internals::env::util::{invalid_address, is_address},
     tcp::Tls,
 };
 
@@ -75,9 +75,7 @@ impl Options {
             );
         }
         if let Some(wrong) = self.servers.iter().find(|server| !is_address(server)) {
-            return usage(&format!(
-                "`{wrong}` is no address of a server: write it as host:port, such as 10.0.0.1:7000"
-            ));
+            return usage(&invalid_address(wrong));
         }
         let builder = match self.cluster_id.as_ref().map(|id| u64::from_str_radix(id, 16)) {
             None => Admin::builder(&self.servers),

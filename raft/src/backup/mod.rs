@@ -148,9 +148,10 @@ impl Backup {
             Some((GroupId::METADATA, last)) if self.copy_state(&mut state, |_| {}).is_ok() => last,
             _ => return Err(self.damaged("it has no metadata")),
         };
-        let members = read_metadata(&mut &state[..]).map_err(|error| self.damaged(error))?.members;
+        let metadata = read_metadata(&mut &state[..]).map_err(|error| self.damaged(error))?;
+        let free_node = metadata.members.free_node();
         let cluster = self.reader.contents.manifest.cluster;
-        Ok((Predecessor { cluster, free_node: members.free_node() }, last, state))
+        Ok((Predecessor { cluster, ancestors: metadata.predecessors, free_node }, last, state))
     }
 
     /// Returns the group whose state follows, with the last entry in that. Returns `None` at the end and

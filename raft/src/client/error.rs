@@ -7,6 +7,7 @@ use crate::{
     sessions::SessionRefusal,
     state::EncodingError,
     tcp::Role,
+    util::invalid_address,
 };
 
 /// The error of a call or a read.
@@ -23,8 +24,8 @@ pub enum CallError {
          are running"
     )]
     Unreachable(Arc<str>),
-    /// The [`Client`](crate::Client) was given this address, which lacks a host or a port. Nothing was done.
-    #[error("`{0}` is not an address with a port: write it as host:port")]
+    /// The [`Client`](crate::Client) was given this address, which is not of the form `host:port`. Nothing was done.
+    #[error("{}", invalid_address(.0))]
     InvalidAddress(Arc<str>),
     /// The servers and this program do not accept each other's secret or certificate
     /// (`docs/guide/security.md`), or only one side has any. Nothing was done. The text says what is wrong

@@ -26,7 +26,7 @@ pub use self::{
 pub(crate) use self::{
     connection::{
         ClusterPin, Connection, ConnectionPool, Download, Forwarder, GroupRef, Preference, Router, RpcError,
-        value_in,
+        expand_seed, expand_seeds, value_in,
     },
     pending::Waitable,
 };

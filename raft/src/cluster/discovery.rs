@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     admin::rpc::{self, Rpc as _},
-    client::ConnectionPool,
+    client::{ConnectionPool, expand_seeds},
     env,
     metadata::{OptionalAddress, ServerId},
     protocol::{AnnounceReply, Rejection, Response},
@@ -48,7 +48,8 @@ impl Discovery {
                 pauses.reset();
                 tick().await;
             }
-            let addresses = seeds.iter().chain(&hints).cloned().collect();
+            let mut addresses = hints.clone();
+            addresses.extend(expand_seeds(seeds).await);
             let Some(found) = discover(&self.peers.pool, &self.metadata, address, addresses).await else {
                 return;
             };

@@ -19,6 +19,7 @@ mod placement;
 pub(crate) mod reconciler;
 mod registration;
 mod repair;
+mod rivals;
 mod skip;
 mod startup;
 mod status;
@@ -42,6 +43,7 @@ pub(crate) use self::{
     placement::PlacementController,
     registration::Registrar,
     repair::{Rebuilder, RemotePeers, RepairSource, Repairs},
+    rivals::{Rival, RivalDetector, find_rival},
     skip::Skipper,
     startup::{Join, JoinService},
     status::Reporter,

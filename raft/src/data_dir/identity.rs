@@ -1,5 +1,7 @@
 //! The file `identity`: which server of which cluster a directory belongs to.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -16,6 +18,9 @@ pub(crate) struct IdentityFile {
     /// When the directory was first used, in milliseconds since 1970.
     pub(crate) created_ms: u64,
     pub(crate) stage: Stage,
+    /// The clusters from which this directory was restored, directly or in several steps. The metadata list them
+    /// too, but the first start needs them before it opens the log.
+    pub(crate) restored_from: BTreeSet<u64>,
 }
 
 /// The stages in the life of a server.
@@ -38,6 +43,11 @@ pub(crate) enum Stage {
 impl IdentityFile {
     /// Returns the identity of a new directory.
     pub(super) fn new() -> Self {
-        Self { dir_id: env::random_u64(), created_ms: env::unix_millis(), stage: Stage::New }
+        Self {
+            dir_id: env::random_u64(),
+            created_ms: env::unix_millis(),
+            stage: Stage::New,
+            restored_from: BTreeSet::new(),
+        }
     }
 }

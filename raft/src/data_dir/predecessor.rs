@@ -1,9 +1,7 @@
 //! Reads the metadata of a cluster from the data of their group, without running it. A [restored
 //! cluster](super::RestoredCluster) continues with these data.
 
-use std::io::Read;
-
-use serde::{Deserialize, Serialize};
+use std::{collections::BTreeSet, io::Read};
 
 use crate::{
     consensus::{ConfChange, Entry, EntryKind, Membership, WriteSnapshotFn},
@@ -14,10 +12,12 @@ use crate::{
 };
 
 /// What a restored cluster must know about the old one.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug)]
 pub(crate) struct Predecessor {
     /// The id of the old cluster.
     pub(crate) cluster: u64,
+    /// The predecessors of the old cluster.
+    pub(crate) ancestors: BTreeSet<u64>,
     /// A node id above all in the restored metadata. A server that joined the old cluster after a backup may
     /// have had it.
     pub(crate) free_node: u64,

@@ -125,7 +125,7 @@ impl RestoredCluster {
     /// file `identity`. Groups that were not added are removed, except that the main group begins again.
     pub(crate) fn finish(mut self) -> Result<MemberInfo, RecoveryError> {
         let IdentityFile { dir_id, created_ms: clock_ms, .. } = IdentityFile::new();
-        let Predecessor { cluster: predecessor, free_node } = self.predecessor;
+        let Predecessor { cluster: predecessor, free_node, .. } = self.predecessor;
         let node = ServerId(free_node);
         if !self.groups.contains_key(&GroupId::MAIN) {
             let empty = initial_snapshot(SystemState::new(0, 1), None);
@@ -152,7 +152,9 @@ impl RestoredCluster {
         if files.list(&self.path).map_err(&failed)?.contains(&PathBuf::from("states")) {
             files.sync_directory(&states).map_err(RecoveryError::io("write to", &states))?;
         }
-        let identity = IdentityFile { dir_id, created_ms: clock_ms, stage };
+        let mut restored_from = self.predecessor.ancestors;
+        restored_from.insert(predecessor);
+        let identity = IdentityFile { dir_id, created_ms: clock_ms, stage, restored_from };
         MetaFile::new(file_system(), self.path.join("identity")).write(&identity).map_err(&failed)?;
         files.remove(&self.path.join(MARKER)).map_err(&failed)?;
         sync_directories_above(files, &self.path)

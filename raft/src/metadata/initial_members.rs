@@ -52,6 +52,11 @@ impl InitialMembers {
         first.max(1)
     }
 
+    /// Returns the lowest id that a server of this cluster can have.
+    pub(crate) const fn first_node(&self) -> ServerId {
+        ServerId(self.first_node)
+    }
+
     /// Returns the members with their node ids.
     pub(crate) fn nodes(&self) -> impl Iterator<Item = (ServerId, &InitialMember)> {
         (0..).map(|offset| ServerId(self.first_node.saturating_add(offset))).zip(&self.members)

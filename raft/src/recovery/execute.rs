@@ -54,7 +54,8 @@ impl RecoveryPlan {
         // Each entry of the metadata that is lost may have added a server.
         let GroupPlan { last, end, .. } = &self.groups[0];
         let free_node = self.free_node.saturating_add(end.0.saturating_sub(last.index.0));
-        let predecessor = Predecessor { cluster: self.server.cluster, free_node };
+        let ancestors = self.metadata.predecessors.clone();
+        let predecessor = Predecessor { cluster: self.server.cluster, ancestors, free_node };
         let mut successor = RestoredCluster::begin(into.as_ref(), predecessor)?;
         for (done, plan) in self.groups.iter().enumerate() {
             on_progress(done, self.groups.len());

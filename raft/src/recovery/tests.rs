@@ -217,7 +217,8 @@ fn survivors_that_have_committed_different_entries_are_not_merged() {
 /// The entry of the metadata that has decided the skip may be lost.
 #[test]
 fn skip_recorded_only_in_a_survivors_file_is_kept() {
-    let (directory, predecessor) = (tempfile::tempdir().unwrap(), Predecessor { cluster: 7, free_node: 4 });
+    let (directory, predecessor) =
+        (tempfile::tempdir().unwrap(), Predecessor { cluster: 7, ancestors: [].into(), free_node: 4 });
     let mut survivor = RestoredCluster::begin(directory.path(), predecessor).unwrap();
     let metadata = initial_snapshot(SystemState::new(0, 1), Some(&example(3, "orders").1));
     survivor.add_group(GroupId::METADATA, EntryId::new(1, 1), metadata).unwrap();

@@ -227,7 +227,9 @@ impl MetadataCache {
     fn update_peers(&self, before: &MemberTable) {
         let ClusterMetadata { members, predecessors, .. } = &*self.snapshot();
         let _changing = self.announced.lock();
-        for (node, member) in members.iter() {
+        // The log of a restored cluster starts with the servers of its predecessor, which must not be dialed.
+        let first_node = self.initial_members.first_node();
+        for (node, member) in members.iter().filter(|(node, _)| *node >= first_node) {
             let has_moved = before.get(node).is_none_or(|before| before.address != member.address);
             // A missing address only says that the server has left its old one. If it is older than the book
             // after all, the reconciler discovers the servers again.

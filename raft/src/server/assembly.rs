@@ -1,6 +1,6 @@
 //! Starts and stops the parts of a server that belongs to a cluster.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use slog::{o, warn};
 
@@ -13,11 +13,11 @@ use crate::{
     client::{ConnectionPool, Group},
     cluster::{
         Backups, Discovery, EventLog, Lifecycle, MembershipController, MetadataStore, Operations, Peers,
-        PlacementController, PriorityController, Rebuilder, Registrar, Repairs, Reporter, Skipper, Upgrader,
-        Verifier, Watchdog, Workers, reconciler,
+        PlacementController, PriorityController, Rebuilder, Registrar, Repairs, Reporter, RivalDetector,
+        Skipper, Upgrader, Verifier, Watchdog, Workers, reconciler,
     },
     data_dir::DataDir,
-    env::{sync::Mutex, thread},
+    env::{net::resolve, sync::Mutex, thread},
     error::ServerError,
     group::{GroupId, MAIN_NAME},
     health::Conditions,
@@ -147,7 +147,6 @@ impl StartingServer {
         // So the server knows its groups and the other servers as soon as it has started.
         let _applied = replica.local_barrier().wait(Duration::from_secs(1));
         let metadata = Arc::new(MetadataStore::new(Arc::clone(&replicas.metadata), replica));
-        self.warn_if_alone(&metadata);
 
         let repair_metrics = Arc::clone(&repairer.metrics);
         let dispatcher = self
@@ -164,19 +163,6 @@ impl StartingServer {
         let main = Group::local(slot, &pool);
         let threads = Arc::new(Mutex::new(threads));
         Ok(Server { main, metadata, replicas, pool, reporter, dispatcher, metrics, threads })
-    }
-
-    /// This is no error, because a cluster may have shrunk, or be restored from a backup.
-    fn warn_if_alone(&self, metadata: &MetadataStore) {
-        let names_others =
-            self.settings.mode.addresses().iter().any(|it| self.address.0.as_ref() != Some(it));
-        if names_others && metadata.latest_addresses().len() == 1 {
-            warn!(
-                self.settings.logger,
-                "this server is alone in its cluster, so nothing is replicated. Its directory was used before, so \
-                 `cluster` and `join` add no member: let the others join it, or start with empty directories"
-            );
-        }
     }
 
     /// Builds all controllers, and starts their threads and loops.
@@ -220,6 +206,7 @@ impl StartingServer {
         let membership = MembershipController::new(metadata, replicas, peers, named);
         let upgrader = Upgrader::new(metadata, replicas, peers, named);
         let discovery = Discovery::new(metadata, peers);
+        let rivals = RivalDetector::new(metadata, peers, conditions);
         let priorities =
             threads.priorities.insert(PriorityController::new(metadata, replicas, peers)).clone();
         let dir_id = directory.identity().dir_id;
@@ -241,6 +228,7 @@ impl StartingServer {
                 Box::pin(upgrader.run()),
                 Box::pin(verifier.compare_fresh()),
                 Box::pin(verifier.run()),
+                Box::pin(rivals.run(mode.addresses())),
                 Box::pin(lifecycle.run(discovery.run(&address, mode.addresses()))),
                 Box::pin(async { drop(stopped.await) }),
             ]);
@@ -310,8 +298,15 @@ impl StartingServer {
         let cluster = self.info.cluster();
         let node = self.info.node.node_id();
         let identity = Identity { cluster, node, incarnation: self.directory.identity().dir_id };
-        let bind =
-            || TcpTransport::bind_with(address, Some(identity), self.settings.config.tcp.clone(), conditions);
+        let resolved = resolve_listen_address(address)?;
+        let bind = || {
+            TcpTransport::bind_with(
+                &resolved[..],
+                Some(identity),
+                self.settings.config.tcp.clone(),
+                conditions,
+            )
+        };
         let bound = match bind() {
             Err(TcpError::Incarnations { path, cause })
                 if !is_exhausted(&cause) && cause.kind() != io::ErrorKind::PermissionDenied =>
@@ -368,6 +363,10 @@ fn with_server_id(conditions: &Conditions, metadata: &MetadataStore) -> Conditio
 
 fn scrubber(config: &ServerConfig) -> Scrubber {
     Scrubber::new(config.scrub_interval, config.scrub_bytes_per_second)
+}
+
+pub(super) fn resolve_listen_address(address: &str) -> Result<Vec<SocketAddr>, ServerError> {
+    resolve(address).map_err(|cause| ServerError::Listen { address: address.to_owned(), cause })
 }
 
 /// Tells the error in the terms of a server's builder.

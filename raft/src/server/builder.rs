@@ -235,7 +235,8 @@ impl<R: State> ServerBuilder<R> {
     }
 
     /// Joins the cluster to which the server at `member` belongs. You can call this several times to name
-    /// several members. At least one of them must be running.
+    /// several members. At least one of them must be running. A DNS name with several IP addresses stands for all
+    /// of them, and may include this server.
     ///
     /// A server that belongs to a cluster already only looks for its members at these addresses, in case they
     /// have moved (`docs/guide/membership.md`).

@@ -286,7 +286,14 @@ fn identities() -> Vec<IdentityFile> {
     let member = |log| Stage::Member { info: member_info(), log };
     let stages =
         [Stage::New, Stage::Prepared(initial_members()), member(None), member(Some(7)), Stage::Removed];
-    stages.map(|stage| IdentityFile { dir_id: 1004, created_ms: 1_700_000_000_000, stage }).into()
+    stages
+        .map(|stage| IdentityFile {
+            dir_id: 1004,
+            created_ms: 1_700_000_000_000,
+            stage,
+            restored_from: [7].into(),
+        })
+        .into()
 }
 
 fn create(name: &str) -> GroupChange {

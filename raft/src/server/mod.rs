@@ -23,8 +23,8 @@
 //! - Never copy a directory to start a second server. If two processes run with the same data, the other
 //!   servers notice it, and ignore both of them.
 //!
-//! The servers cannot detect the following two mistakes. Both create a second, empty cluster beside the old
-//! one:
+//! Two mistakes create a second, empty cluster next to the old one. A server that is alone in it raises the
+//! condition `rival_cluster` while the old servers dial it, but a larger cluster does not notice:
 //!
 //! - The directories of several servers are emptied, and then these servers create a cluster with a list that
 //!   contains none of the servers that still have their data.

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use super::assembly::StartingServer;
 use crate::{
-    client::ConnectionPool,
+    client::{ConnectionPool, expand_seeds},
     cluster::{RemotePeers, discover},
     consensus::{Envelope, NodeId, SnapshotStatus},
     env::{self, Instant, thread},
@@ -80,6 +80,7 @@ impl StartingServer {
             );
 
             // The servers may have moved, and only some of them may know where the others are.
+            addresses.extend(block_on(expand_seeds(self.settings.mode.addresses())));
             addresses.extend(
                 block_on(discover(pool, &replicas.metadata, &self.address, addresses.clone()))
                     .unwrap_or_default(),

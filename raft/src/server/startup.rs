@@ -2,27 +2,29 @@
 
 use std::{
     collections::BTreeSet,
+    net::SocketAddr,
     sync::{Arc, Weak},
     time::Duration,
 };
 
-use slog::info;
+use slog::{info, warn};
 
 use super::{
-    assembly::{StartingServer, listen_error},
+    assembly::{StartingServer, listen_error, resolve_listen_address},
     builder::{BootstrapMode, Settings},
 };
 use crate::{
     client::{ClusterPin, ConnectionPool},
-    cluster::{EventLog, Join, JoinService},
+    cluster::{EventLog, Join, JoinService, Rival, find_rival},
     data_dir::{DataDir, Stage},
-    env::sync::Mutex,
+    env::{net::resolve, sync::Mutex},
     error::ServerError,
     health::Conditions,
     metadata::{MemberInfo, NewMember, OptionalAddress},
     rpc::{AdmissionControl, RpcServer, Service},
+    task::block_on,
     tcp::TcpTransport,
-    util::is_address,
+    util::{invalid_address, is_address},
 };
 
 /// The maximum number of connections to a server that has no cluster yet.
@@ -34,6 +36,7 @@ const NO_ADDRESS: &str =
 impl Settings {
     /// Does everything that must happen before the server runs, until it belongs to a cluster.
     pub(super) fn enter_cluster(mut self) -> Result<StartingServer, ServerError> {
+        self.validate_addresses()?;
         let mut address = self.own_address()?;
         let events = EventLog::default();
         self.logger = events.logger(self.logger);
@@ -43,6 +46,9 @@ impl Settings {
         self.config.tcp.incarnations = Some(directory.join("incarnations"));
         self.config.tcp.snapshot_directory = Some(directory.join("arriving"));
         self.log_start(&directory, &address);
+        if let Some(warning) = self.loopback_warning() {
+            warn!(self.logger, "{warning}");
+        }
         let info = self.own_info(&mut directory, &mut address)?;
         Ok(StartingServer { settings: self, directory, info, address, events })
     }
@@ -57,7 +63,13 @@ impl Settings {
             Stage::Member { info, .. } if address.get().is_none() && info.addresses.len() > 1 => {
                 wrong("listen", NO_ADDRESS)
             }
-            Stage::Member { info, .. } => Ok(info),
+            Stage::Member { info, .. } => {
+                // A restored server has no address until its first start has stored one.
+                if info.addresses.values().all(|address| address.get().is_none()) {
+                    self.check_for_rival(&info, directory)?;
+                }
+                Ok(info)
+            }
             Stage::Removed => Err(ServerError::Removed),
             Stage::New | Stage::Prepared(_) => {
                 let info = self.create_or_join(directory, address)?;
@@ -74,11 +86,58 @@ impl Settings {
         }
     }
 
+    /// Fails if another cluster answers at one of the configured addresses.
+    fn check_for_rival(&self, info: &MemberInfo, directory: &DataDir) -> Result<(), ServerError> {
+        let pin = ClusterPin::of_server(Some(info.cluster()));
+        let pool = ConnectionPool::new(self.config.tcp.clone(), Weak::new(), pin, Vec::new);
+        let rival = block_on(find_rival(&pool, self.mode.addresses(), &directory.identity().restored_from));
+        pool.close();
+        match rival {
+            Some(Rival { address, cluster }) => Err(ServerError::RivalCluster { address, cluster }),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks that all configured addresses have the form `host:port`.
+    fn validate_addresses(&self) -> Result<(), ServerError> {
+        let list_setting = if matches!(self.mode, BootstrapMode::Join(_)) { "join" } else { "cluster" };
+        let settings = [
+            ("listen", self.listen.as_slice()),
+            ("advertise", self.advertise.as_slice()),
+            (list_setting, self.mode.addresses()),
+        ];
+        for (setting, addresses) in settings {
+            if let Some(address) = addresses.iter().find(|address| !is_address(address)) {
+                return wrong(setting, invalid_address(address));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns a warning if the server listens on a host name that resolves to a loopback address. Debian maps
+    /// a machine's own name to 127.0.1.1.
+    fn loopback_warning(&self) -> Option<String> {
+        let listen = self.listen.as_ref()?;
+        let is_intended = listen.parse::<SocketAddr>().is_ok() || listen.contains("localhost");
+        if is_intended {
+            return None;
+        }
+        let bound = *resolve(listen).ok()?.first()?;
+        if !bound.ip().is_loopback() {
+            return None;
+        }
+        Some(format!(
+            "{listen} resolves to the loopback address {bound} here, which other machines cannot reach; use \
+             `listen(\"0.0.0.0:{}\")` with `advertise(\"{listen}\")`",
+            bound.port()
+        ))
+    }
+
     /// Has `service` respond to other servers until the result is dropped, if this server listens.
     fn listen_with(&self, service: impl Service + 'static) -> Result<Option<TcpTransport>, ServerError> {
         let Some(listen) = &self.listen else { return Ok(None) };
         let port = TcpTransport::bind_with(
-            listen,
+            &resolve_listen_address(listen)?[..],
             None,
             self.config.tcp.clone(),
             &Conditions::new(self.logger.clone()),
@@ -128,10 +187,6 @@ impl Settings {
                     "other servers cannot connect to {address}: use `advertise` to set the address at which they reach this server"
                 ),
             ),
-            Some(address) if !is_address(address) => {
-                let setting = if self.advertise.is_some() { "advertise" } else { "listen" };
-                wrong(setting, format!("`{address}` is not an address with a port: write it as host:port"))
-            }
             Some(address) => Ok(address.as_str().into()),
         }
     }
@@ -154,10 +209,6 @@ impl Settings {
                 "join",
                 "a learner cannot create a cluster: name a server of an existing one with `join`",
             );
-        }
-        if let Some(other) = self.mode.addresses().iter().find(|other| !is_address(other)) {
-            let setting = if matches!(self.mode, BootstrapMode::Join(_)) { "join" } else { "cluster" };
-            return wrong(setting, format!("`{other}` is not an address with a port: write it as host:port"));
         }
         let service = Arc::new(Mutex::new(JoinService::default()));
         let shared = Arc::clone(&service);
@@ -185,7 +236,18 @@ impl Settings {
         let logger = &self.logger;
         let known = self.known_version;
         let port = port.as_ref();
-        let mut join = Join { pool, timeout, logger, directory, own, known, service, port, last_error: None };
+        let mut join = Join {
+            pool,
+            timeout,
+            logger,
+            directory,
+            own,
+            known,
+            service,
+            port,
+            loopback_warning: self.loopback_warning(),
+            last_error: None,
+        };
         match &self.mode {
             BootstrapMode::Alone => join.bootstrap(&BTreeSet::from([address.clone().into()]), Duration::ZERO),
             BootstrapMode::Create(addresses) if !is_learner => {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{connect_error::ConnectError, sockets::Socket, statistics::ConnectionRefusal::ConnectFailed};
 use crate::{
     env::net::{TcpStream, resolve},
-    util::is_address,
+    util::{invalid_address, is_address},
 };
 
 /// Tries each IP address that `address` resolves to.
@@ -15,7 +15,7 @@ pub(super) fn connect_tcp(
     is_stopping: impl Fn() -> bool,
 ) -> Result<Socket, ConnectError> {
     if !is_address(address) {
-        return Err(ConnectFailed.error("its address is not of the form host:port"));
+        return Err(ConnectFailed.error(invalid_address(address)));
     }
     let unresolved = |error| ConnectFailed.error(format!("its address cannot be resolved: {error}"));
     let mut last = ConnectFailed.error("its address resolves to no IP address");

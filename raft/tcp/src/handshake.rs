@@ -4,10 +4,7 @@
 //! The caller sends its hello first, and the other side answers with its own. Each side closes the connection
 //! if it does not accept the other. The side that answers also checks clients here.
 
-use std::{
-    io,
-    sync::{Arc, atomic::Ordering},
-};
+use std::{io, sync::Arc};
 
 use super::{
     connect_error::ConnectError,
@@ -84,7 +81,7 @@ fn check_node(shared: &Shared, connection: &Connection, call: &Hello) -> Result<
     connection.reading.codec.check_identity(&call.own)?;
     if own.assigned_node().is_none() {
         if cluster != 0 {
-            shared.claimed_by.store(cluster, Ordering::Relaxed);
+            shared.claims.record(cluster);
         }
         return Err(not_ready());
     }
@@ -93,6 +90,9 @@ fn check_node(shared: &Shared, connection: &Connection, call: &Hello) -> Result<
             "{node} belongs to the old cluster, whose state this one has taken over: stop it, put its directory aside, \
              and start it with `join` and an empty one"
         )));
+    }
+    if cluster != own.cluster {
+        shared.claims.record(cluster);
     }
     check_cluster(cluster, own.cluster)?;
     if call.other != Some(own.node) {

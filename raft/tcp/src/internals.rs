@@ -1,10 +1,7 @@
 //! What only the crate `quorate` needs, to serve clients on the port of the transport. It may change in every
 //! version.
 
-use std::{
-    net::ToSocketAddrs,
-    sync::{Arc, atomic::Ordering},
-};
+use std::{net::ToSocketAddrs, sync::Arc};
 
 use crate::{Identity, TcpError, TcpOptions, TcpTransport, health::Conditions};
 pub use crate::{
@@ -36,8 +33,15 @@ impl TcpTransport {
         *self.running.0.client_acceptor.write() = Some(client_acceptor);
     }
 
-    /// Returns the cluster of a node that has called this server while the server belongs to no cluster.
+    /// Returns another cluster that has dialed this server as one of its members.
     pub fn claimed_by(&self) -> Option<u64> {
-        Some(self.running.0.claimed_by.load(Ordering::Relaxed)).filter(|cluster| *cluster != 0)
+        self.running.0.claims.latest()
+    }
+
+    /// Returns another cluster that keeps dialing this server as one of its members, unless it is a predecessor.
+    pub fn persistently_claimed_by(&self) -> Option<u64> {
+        let shared = &self.running.0;
+        // A predecessor may have dialed before it was known as one.
+        shared.claims.persistent().filter(|cluster| !shared.predecessors.read().contains(cluster))
     }
 }

@@ -157,7 +157,7 @@ mod threads;
 use std::{
     fmt,
     net::{SocketAddr, ToSocketAddrs},
-    sync::{Arc, atomic::AtomicU64},
+    sync::Arc,
     time::Duration,
 };
 
@@ -275,7 +275,7 @@ impl TcpTransport {
             removed: RwLock::default(),
             known_peers: RwLock::default(),
             predecessors: RwLock::default(),
-            claimed_by: AtomicU64::new(0),
+            claims: state::claims::Claims::default(),
             unauthenticated: Sockets::new(),
             incoming: Sockets::new(),
             spools,

@@ -70,6 +70,7 @@ kinds! {
     GroupNotStarted: "group_not_started", Critical, 60 s, "the program has started the group, or no longer needs to";
     ReplicaNotReconciled: "replica_not_reconciled", Warning, 0 s, "the replicas on this server can be started and deleted again";
     // Other members.
+    RivalCluster: "rival_cluster", Critical, 0 s, "no rival cluster is detected any more";
     MemberSilent: "member_silent", Warning, 0 s, "{} is no longer a silent member";
     FollowerBehind: "follower_behind", Warning, 0 s, "{} is no longer behind this server";
     SnapshotUndelivered: "snapshot_undelivered", Warning, 0 s, "{} no longer waits for a snapshot of this node";

@@ -219,7 +219,7 @@ impl Conditions {
     pub fn new(logger: Logger) -> Self {
         let registry = Arc::new(Registry {
             created: Instant::now(),
-            counts: Default::default(),
+            counts: [const { AtomicU32::new(0) }; Kind::ALL.len()],
             alerts: Mutex::default(),
             events: Mutex::default(),
         });

@@ -60,6 +60,11 @@ impl Os {
         Machine(kernel::with(|kernel| kernel.add_machine(name, host)))
     }
 
+    /// Makes `name` resolve to `hosts`, in this order.
+    pub fn set_dns_record(&self, name: &str, hosts: &[IpAddr]) {
+        kernel::with(|kernel| kernel.tcp.names.insert(name.to_owned(), hosts.to_vec()));
+    }
+
     /// Sets the properties of all links that have none of their own.
     pub fn set_default_link(&self, link: Link) {
         kernel::with(|kernel| kernel.tcp.default_link = link);

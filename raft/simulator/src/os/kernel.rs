@@ -198,7 +198,7 @@ impl Kernel {
     }
 
     pub(super) fn add_machine(&mut self, name: &str, host: IpAddr) -> usize {
-        self.tcp.names.insert(name.to_owned(), host);
+        self.tcp.names.insert(name.to_owned(), vec![host]);
         self.machines.push(MachineState {
             name: name.to_owned(),
             host,

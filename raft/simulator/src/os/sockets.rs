@@ -48,12 +48,12 @@ impl Network for Calls {
         }
         let (name, port) = address.rsplit_once(':').ok_or(ErrorKind::InvalidInput)?;
         let port: u16 = port.parse().map_err(|_| ErrorKind::InvalidInput)?;
-        let host = match name {
-            "localhost" => Some(Ipv4Addr::LOCALHOST.into()),
-            _ => kernel::with(|kernel| kernel.tcp.names.get(name).copied()),
+        let hosts = match name {
+            "localhost" => Some(vec![Ipv4Addr::LOCALHOST.into()]),
+            _ => kernel::with(|kernel| kernel.tcp.names.get(name).cloned()),
         };
-        let host = host.ok_or_else(|| io::Error::other("failed to lookup address information"))?;
-        Ok(vec![SocketAddr::new(host, port)])
+        let hosts = hosts.ok_or_else(|| io::Error::other("failed to lookup address information"))?;
+        Ok(hosts.into_iter().map(|host| SocketAddr::new(host, port)).collect())
     }
 
     fn listen(&self, address: SocketAddr) -> io::Result<Descriptor> {

@@ -82,7 +82,7 @@ enum Queue {
 
 #[derive(Default)]
 pub(super) struct Tcp {
-    pub(super) names: BTreeMap<String, IpAddr>,
+    pub(super) names: BTreeMap<String, Vec<IpAddr>>,
     pub(super) default_link: Link,
     pub(super) links: BTreeMap<Route, Link>,
     /// When each queue has sent its earlier segments. With another bandwidth, it is another queue.

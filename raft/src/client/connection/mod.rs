@@ -9,6 +9,7 @@ mod group_ref;
 mod last_errors;
 mod pool;
 mod router;
+mod seeds;
 mod stream;
 
 pub(crate) use self::{
@@ -19,5 +20,6 @@ pub(crate) use self::{
     group_ref::GroupRef,
     pool::{Attempt, Connection, ConnectionPool, RpcError, value_in},
     router::Router,
+    seeds::{expand_seed, expand_seeds},
     stream::RpcResult,
 };

@@ -19,6 +19,7 @@ use std::{
 use super::{
     cluster_pin::ClusterPin,
     download::Download,
+    seeds::expand_seed,
     stream::{OnResponse, Outgoing, QUEUED_MAX, RpcResult, Stream},
 };
 use crate::{
@@ -72,9 +73,6 @@ type Endpoint = (String, Option<ServerId>);
 /// One connection to each server, and the addresses of the servers.
 pub(crate) struct ConnectionPool {
     dialer: Arc<Dialer>,
-    /// Returns the addresses that the program has given. They are never forgotten, because the cluster may
-    /// list its servers with addresses that this program cannot reach.
-    seeds: Arc<dyn Fn() -> Vec<String> + Send + Sync>,
     connections: Mutex<BTreeMap<Endpoint, Arc<Connection>>>,
     /// See [`for_groups`](Self::for_groups).
     for_groups: OnceLock<Arc<Self>>,
@@ -89,6 +87,11 @@ struct Dialer {
     transport: Weak<TcpTransport>,
     pin: Arc<ClusterPin>,
     is_closed: AtomicBool,
+    /// Returns the configured addresses. They are never forgotten, because the cluster may list its servers with
+    /// addresses that this process cannot reach.
+    seeds: Box<dyn Fn() -> Vec<String> + Send + Sync>,
+    /// The servers behind each seed, as of the last connection attempt to that seed.
+    expanded_seeds: Mutex<BTreeMap<String, Vec<String>>>,
     /// The addresses that the servers have reported.
     members: Mutex<Vec<String>>,
     downloads: Mutex<Vec<Weak<Socket>>>,
@@ -192,23 +195,21 @@ impl ConnectionPool {
         pin: Arc<ClusterPin>,
         seeds: impl Fn() -> Vec<String> + Send + Sync + 'static,
     ) -> Arc<Self> {
-        Self::with(
-            Arc::new(Dialer {
-                tcp,
-                transport,
-                pin,
-                is_closed: AtomicBool::default(),
-                members: Mutex::default(),
-                downloads: Mutex::default(),
-            }),
-            Arc::new(seeds),
-        )
+        Self::with(Arc::new(Dialer {
+            tcp,
+            transport,
+            pin,
+            is_closed: AtomicBool::default(),
+            seeds: Box::new(seeds),
+            expanded_seeds: Mutex::default(),
+            members: Mutex::default(),
+            downloads: Mutex::default(),
+        }))
     }
 
-    fn with(dialer: Arc<Dialer>, seeds: Arc<dyn Fn() -> Vec<String> + Send + Sync>) -> Arc<Self> {
+    fn with(dialer: Arc<Dialer>) -> Arc<Self> {
         Arc::new(Self {
             dialer,
-            seeds,
             connections: Mutex::default(),
             for_groups: OnceLock::new(),
             for_forwarding: OnceLock::new(),
@@ -219,7 +220,7 @@ impl ConnectionPool {
     /// sends to others. An overloaded server stops reading these, which must not delay the requests with
     /// which the servers run the cluster.
     pub(crate) fn for_groups(&self) -> Arc<Self> {
-        let new = || Self::with(Arc::clone(&self.dialer), Arc::clone(&self.seeds));
+        let new = || Self::with(Arc::clone(&self.dialer));
         Arc::clone(self.for_groups.get_or_init(new))
     }
 
@@ -227,7 +228,7 @@ impl ConnectionPool {
     /// stays charged to its connection while it is forwarded. If such requests filled the connections that
     /// forward them, servers would deadlock.
     pub(crate) fn for_forwarding(&self) -> Arc<Self> {
-        let new = || Self::with(Arc::clone(&self.dialer), Arc::clone(&self.seeds));
+        let new = || Self::with(Arc::clone(&self.dialer));
         Arc::clone(self.for_forwarding.get_or_init(new))
     }
 
@@ -255,8 +256,17 @@ impl ConnectionPool {
         Arc::clone(self.connections.lock().entry((address.to_owned(), node)).or_insert_with(new))
     }
 
+    /// Returns the configured addresses. A name for several servers follows their addresses, so that it is dialed
+    /// and resolved again when all of them fail.
     pub(crate) fn seeds(&self) -> Vec<String> {
-        (self.seeds)()
+        let mut addresses = Vec::new();
+        for seed in (self.dialer.seeds)() {
+            if let Some(servers) = self.dialer.expanded_seeds.lock().get(&seed) {
+                addresses.extend(servers.iter().filter(|server| **server != seed).cloned());
+            }
+            addresses.push(seed);
+        }
+        addresses
     }
 
     pub(crate) fn members(&self) -> Vec<String> {
@@ -292,6 +302,14 @@ impl ConnectionPool {
 }
 
 impl Dialer {
+    /// Looks up the servers behind `address`, if it is a seed. Blocks.
+    fn refresh_seed(&self, address: &String) {
+        if (self.seeds)().contains(address) {
+            let servers = expand_seed(address);
+            self.expanded_seeds.lock().insert(address.clone(), servers);
+        }
+    }
+
     fn add_members(&self, mut addresses: Vec<String>) {
         let mut members = self.members.lock();
         addresses.retain(|address| !members.contains(address));
@@ -429,6 +447,7 @@ impl Connection {
     /// Connects, and reads the responses of the server until the stream ends.
     fn run(self: Arc<Self>) {
         let dialer = Arc::clone(&self.dialer);
+        dialer.refresh_seed(&self.address);
         let (stream, reading) = match self.dial(WRITE_TIMEOUT) {
             Ok((connection, generation)) => Stream::new(connection, Arc::clone(&dialer.pin), generation),
             Err(error) => return self.fail(Some(error)),

@@ -11,7 +11,7 @@ use std::{
 use super::state_copy;
 use crate::{
     admin::rpc::{self, Rpc as _},
-    client::{Connection, ConnectionPool},
+    client::{Connection, ConnectionPool, expand_seeds},
     cluster::PROBE_TIMEOUT,
     consensus::{Entry, Membership, NodeId, wire},
     group::GroupId,
@@ -78,7 +78,8 @@ impl Peers for RemotePeers<'_> {
             (self.pool.to(&address).call(request, PROBE_TIMEOUT).await, address)
         };
         let mut all = BTreeMap::<_, Summaries>::new();
-        for (response, address) in block_on(join_all(self.addresses.iter().cloned().map(ask))) {
+        let addresses = block_on(expand_seeds(&self.addresses));
+        for (response, address) in block_on(join_all(addresses.into_iter().map(ask))) {
             if let Ok((server, replicas, lost)) = response.and_then(rpc::GetSummaries::decode)
                 && server != self.metadata.server
             {

@@ -7,7 +7,7 @@ use slog::{Logger, warn};
 use super::bootstrap::{Bootstrap, Step};
 use crate::{
     admin::rpc::{self, Rpc as _},
-    client::{ConnectionPool, RpcError},
+    client::{ConnectionPool, RpcError, expand_seed},
     cluster::{PAUSE, RESPONSE_TIMEOUT},
     data_dir::{DataDir, Stage},
     env::{self, Instant, sync::Mutex, thread},
@@ -73,6 +73,8 @@ pub(crate) struct Join<'a> {
     pub(crate) service: Arc<Mutex<JoinService>>,
     /// Where this server listens meanwhile.
     pub(crate) port: Option<&'a TcpTransport>,
+    /// Set if other machines cannot reach `port`, which explains a wait better than the usual advice.
+    pub(crate) loopback_warning: Option<String>,
     /// Why one of the others could not be asked since the last pause.
     pub(crate) last_error: Option<String>,
 }
@@ -141,8 +143,11 @@ impl Join<'_> {
                     }
                     if bootstrap.step() == Step::Ask {
                         let absent = list(bootstrap.pending());
-                        let what =
-                            format!("{absent} to create the cluster: start these servers with the same list");
+                        let advice = self
+                            .loopback_warning
+                            .as_deref()
+                            .unwrap_or("start these servers with the same list");
+                        let what = format!("{absent} to create the cluster: {advice}");
                         self.pause(&mut wait, &what)?;
                     }
                 }
@@ -205,8 +210,9 @@ impl Join<'_> {
             members.join(", ")
         );
         loop {
-            for address in members {
-                if let Some(info) = self.ask_to_join(address)? {
+            // Resolve in each round, because more servers may have appeared behind a name.
+            for address in members.iter().flat_map(|seed| expand_seed(seed)) {
+                if let Some(info) = self.ask_to_join(&address)? {
                     return Ok(info);
                 }
             }

@@ -23,8 +23,9 @@ fn restored_cluster_has_a_single_replica_and_new_ids() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("new");
     let cluster = example(3, "orders").1;
-    let predecessor = Predecessor { cluster: 7, free_node: cluster.members.free_node() };
-    let begin = || RestoredCluster::begin(&path, predecessor);
+    let predecessor =
+        Predecessor { cluster: 7, ancestors: BTreeSet::new(), free_node: cluster.members.free_node() };
+    let begin = || RestoredCluster::begin(&path, predecessor.clone());
     let (mut successor, last) = (begin().unwrap(), EntryId::new(3, 40));
     assert!(matches!(begin(), Err(RecoveryError::NotEmpty(_))));
     successor
@@ -53,7 +54,8 @@ fn restored_cluster_has_a_single_replica_and_new_ids() {
 
 #[test]
 fn a_skipped_command_is_replaced_and_keeps_its_session_and_its_time() {
-    let (directory, predecessor) = (tempfile::tempdir().unwrap(), Predecessor { cluster: 7, free_node: 4 });
+    let (directory, predecessor) =
+        (tempfile::tempdir().unwrap(), Predecessor { cluster: 7, ancestors: BTreeSet::new(), free_node: 4 });
     let mut successor = RestoredCluster::begin(directory.path(), predecessor).unwrap();
     successor.add_group(GROUP, EntryId::new(1, 1), |_| Ok(())).unwrap();
     let entry = |index, command| {
@@ -73,8 +75,9 @@ fn a_skipped_command_is_replaced_and_keeps_its_session_and_its_time() {
 #[test]
 fn only_the_data_of_an_unfinished_restore_are_cleared() {
     let directory = tempfile::tempdir().unwrap();
-    let (path, predecessor) = (directory.path(), Predecessor { cluster: 7, free_node: 4 });
-    let begin = || RestoredCluster::begin(path, predecessor).map(drop);
+    let (path, predecessor) =
+        (directory.path(), Predecessor { cluster: 7, ancestors: BTreeSet::new(), free_node: 4 });
+    let begin = || RestoredCluster::begin(path, predecessor.clone()).map(drop);
     begin().unwrap();
     for name in ["log/old", "backup"] {
         std::fs::write(path.join(name), "").unwrap();

@@ -1,5 +1,6 @@
 //! The state that all threads of a transport share.
 
+pub(crate) mod claims;
 pub(crate) mod duplicate_nodes;
 pub(crate) mod inboxes;
 pub(crate) mod incarnations;
@@ -7,10 +8,7 @@ pub(crate) mod incarnations;
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, SocketAddr},
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
@@ -37,6 +35,7 @@ use crate::{
     health::{Conditions, event},
     util::backoff::Backoff,
 };
+use claims::Claims;
 use duplicate_nodes::DuplicateDetector;
 use inboxes::Inboxes;
 use incarnations::Incarnations;
@@ -64,8 +63,7 @@ pub(crate) struct Shared {
     pub(super) known_peers: RwLock<BTreeMap<NodeId, Arc<PeerCounters>>>,
     /// Clusters that have ended, and whose state this cluster has taken over. Their nodes are refused.
     pub(super) predecessors: RwLock<BTreeSet<u64>>,
-    /// The cluster whose node has called this server although the server belongs to no cluster, or 0.
-    pub(super) claimed_by: AtomicU64,
+    pub(super) claims: Claims,
     /// Connections whose caller has not introduced itself yet.
     pub(super) unauthenticated: Sockets<IpAddr>,
     /// Connections from peers.

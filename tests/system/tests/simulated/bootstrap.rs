@@ -142,25 +142,6 @@ fn an_initial_member_with_an_emptied_directory_creates_no_second_cluster() {
 }
 
 #[test]
-fn a_server_that_was_a_cluster_of_one_warns_that_a_list_adds_no_member() {
-    simulate(|| {
-        let (addresses, log) = (addresses::<4>(), Log::default());
-        let [used, new @ ..] = &addresses;
-        let start_new =
-            || start::<Words, 3>(new.each_ref().map(|it| server(it).cluster(new).logger(log.logger())));
-        drop(start_new());
-        drop(start_new());
-        drop(start_one(server(used).logger(log.logger())));
-        drop(start_one(server(used).cluster([used]).logger(log.logger())));
-        assert_eq!(log.count("alone in its cluster"), 0);
-        drop(start_one(server(used).cluster([used, "127.0.0.1:7999"]).logger(log.logger())));
-        assert_eq!(log.count("alone in its cluster"), 1);
-        drop(start_one(server(used).join("127.0.0.1:7999").logger(log.logger())));
-        assert_eq!(log.count("alone in its cluster"), 2);
-    });
-}
-
-#[test]
 fn a_server_with_another_secret_is_told_at_once() {
     simulate(|| {
         let [one, two] = addresses();

@@ -1,0 +1,47 @@
+//! Expands seed names that stand for several servers, such as a Kubernetes headless service.
+//!
+//! A connection to a name ends at the first IP address that accepts it. That server may be the caller itself,
+//! or may not be a member yet, so each IP address must also be tried as a seed of its own.
+
+use std::{net::SocketAddr, time::Duration};
+
+use crate::{
+    env::{net::resolve, thread},
+    node::{Completion, Outcome},
+    task::{join_all, timeout},
+};
+
+/// A name that takes longer to resolve is used as it is.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Returns one address for each server behind `seed`. Blocks during the DNS lookup.
+///
+/// A name with at most one IPv4 and one IPv6 address is a single server, and is returned unchanged. So is a
+/// name that does not resolve, because connecting to it reports the error.
+pub(crate) fn expand_seed(seed: &str) -> Vec<String> {
+    let resolved = resolve(seed).unwrap_or_default();
+    let ipv4_count = resolved.iter().filter(|address| address.is_ipv4()).count();
+    let ipv6_count = resolved.len() - ipv4_count;
+    if ipv4_count <= 1 && ipv6_count <= 1 {
+        return vec![seed.to_owned()];
+    }
+    resolved.iter().map(SocketAddr::to_string).collect()
+}
+
+/// [Expands](expand_seed) all seeds without blocking.
+pub(crate) async fn expand_seeds(seeds: impl IntoIterator<Item = &String>) -> Vec<String> {
+    join_all(seeds.into_iter().map(|seed| expand_in_background(seed))).await.concat()
+}
+
+async fn expand_in_background(seed: &str) -> Vec<String> {
+    let unchanged = vec![seed.to_owned()];
+    if seed.parse::<SocketAddr>().is_ok() {
+        return unchanged;
+    }
+    let (completion, ticket) = Completion::ticket();
+    let name = seed.to_owned();
+    // If the thread cannot be started, the dropped completion fails the ticket.
+    let _detached =
+        thread::spawn("quorate-dns", move || completion.complete(Outcome::Applied(expand_seed(&name))));
+    timeout(RESOLVE_TIMEOUT, ticket).await.and_then(Outcome::applied).unwrap_or(unchanged)
+}
