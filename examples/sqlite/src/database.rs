@@ -19,14 +19,19 @@ use std::{
         atomic::{AtomicBool, Ordering},
         mpsc::{Receiver, Sender, channel},
     },
+    thread,
 };
 
 use quorate::state::{
     Commit, DatabaseError, DatabaseSnapshot, Digest, OnDiskStateMachine, SnapshotFile, SyncFn,
 };
-use rusqlite::{Connection, ErrorCode, OptionalExtension as _, config::DbConfig};
+use rusqlite::{Connection, ErrorCode, OpenFlags, OptionalExtension as _};
 
-use crate::{Command, Reply, Sql, Value, sandbox::Sandbox};
+use crate::{
+    Command, Reply, Sql, Value,
+    connection::{BUSY_BACKOFF, connect},
+    sandbox::Sandbox,
+};
 
 const FILE: &str = "db";
 const WAL: &str = "db-wal";
@@ -81,8 +86,7 @@ impl Database {
              CREATE TABLE IF NOT EXISTS quorate_metadata (key INTEGER PRIMARY KEY, value BLOB)",
         )?;
         let file = Arc::new(File::open(directory.join(FILE))?);
-        let connection = Connection::open(directory.join(FILE))?;
-        connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
+        let connection = connect(&directory.join(FILE), OpenFlags::default())?;
         let checkpointer = Checkpointer { connection: Mutex::new(connection), is_nearly_done: false.into() };
         Ok(Self {
             has_deferred_keys: has_deferred_keys(&writer.connection)?,
@@ -196,9 +200,19 @@ struct Wal {
 
 /// Copies the WAL into the database's file, as far as readers allow. In the mode `NOOP`, only measures it.
 fn checkpoint(connection: &Connection, mode: &str) -> rusqlite::Result<Wal> {
-    let (frames, copied): (u32, u32) =
-        connection
-            .query_row(&format!("PRAGMA wal_checkpoint({mode})"), [], |row| Ok((row.get(1)?, row.get(2)?)))?;
+    let pragma = format!("PRAGMA wal_checkpoint({mode})");
+    let (frames, copied): (u32, u32) = loop {
+        let counts = connection.query_row(&pragma, [], |row| {
+            let is_busy: bool = row.get(0)?;
+            if is_busy { Ok(None) } else { Ok(Some((row.get(1)?, row.get(2)?))) }
+        })?;
+        // These modes bypass the busy handler. A concurrent commit can make even `NOOP` busy, and both counts
+        // are then -1, which must not be mistaken for a fully copied WAL.
+        match counts {
+            Some(counts) => break counts,
+            None => thread::sleep(BUSY_BACKOFF),
+        }
+    };
     let page: u32 = connection.query_row("PRAGMA page_size", [], |row| row.get(0))?;
     Ok(Wal { bytes: 32 + u64::from(frames) * u64::from(24 + page), is_copied: copied == frames })
 }

@@ -2,6 +2,7 @@
 //!
 //! The difficult part is that every server must get the same result from the same SQL: see [`sandbox`].
 
+mod connection;
 mod database;
 pub mod sandbox;
 

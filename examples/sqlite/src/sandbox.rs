@@ -32,7 +32,7 @@ use rusqlite::{
     params_from_iter,
 };
 
-use crate::{Reply, Sql, Value};
+use crate::{Reply, Sql, Value, connection::connect};
 
 /// The number of SQLite's instructions, in thousands, after which a command fails. Other commands wait
 /// meanwhile.
@@ -86,11 +86,9 @@ impl Shared {
 impl Sandbox {
     pub(crate) fn open(path: &Path, is_writer: bool) -> Result<Self> {
         let flags = if is_writer { OpenFlags::default() } else { OpenFlags::SQLITE_OPEN_READ_ONLY };
-        let mut connection = Connection::open_with_flags(path, flags)?;
+        let mut connection = connect(path, flags)?;
         let running = Shared::default();
         connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, true)?;
-        // A snapshot may still be reading the files.
-        connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
         connection.set_limit(Limit::SQLITE_LIMIT_LENGTH, BYTES as i32)?;
         replace_functions(&connection, &running)?;
         let [authorizer, progress, updates] = [(); 3].map(|()| running.clone());

@@ -4,6 +4,7 @@
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod batches;
+mod locks;
 mod processes;
 mod prompt;
 mod simulation;
