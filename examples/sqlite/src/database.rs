@@ -39,6 +39,10 @@ const WAL: &str = "db-wal";
 /// A WAL of this size begins again at its start, even if that makes commands wait for a moment.
 const WAL_BYTES: u64 = 32 << 20;
 
+/// Maximum size of the metadata in one row. The library's metadata contain all replies of a batch, so they can
+/// exceed both the sandbox's length limit and SQLite's hard limit of 1 GB.
+const METADATA_CHUNK_BYTES: usize = 1 << 20;
+
 const CREATE_MIGRATIONS: &str = "CREATE TABLE quorate_migrations (name TEXT PRIMARY KEY)";
 
 /// The database of one server.
@@ -181,6 +185,28 @@ impl Database {
         Ok(result.is_err_and(|error| is_full(&error)))
     }
 
+    /// Replaces the metadata under `key` in the open transaction.
+    fn write_metadata(&self, key: u32, metadata: &[u8]) -> rusqlite::Result<()> {
+        let connection = &self.writer.connection;
+        let mut replace = connection.prepare_cached("REPLACE INTO quorate_metadata VALUES (?, ?)")?;
+        // Empty metadata need a row too.
+        let chunks = metadata.len().div_ceil(METADATA_CHUNK_BYTES).max(1);
+        for chunk in 0..chunks {
+            let start = chunk * METADATA_CHUNK_BYTES;
+            let end = metadata.len().min(start + METADATA_CHUNK_BYTES);
+            replace.execute((metadata_rowid(key, chunk), &metadata[start..end]))?;
+        }
+        // The previous value may have been longer.
+        let mut delete = connection.prepare_cached("DELETE FROM quorate_metadata WHERE key = ?")?;
+        for chunk in chunks.. {
+            let deleted = delete.execute([metadata_rowid(key, chunk)])?;
+            if deleted == 0 {
+                break;
+            }
+        }
+        Ok(())
+    }
+
     fn has_snapshot(&self) -> bool {
         Arc::strong_count(&self.file) > 1
     }
@@ -232,6 +258,11 @@ impl Checkpointer {
         self.is_nearly_done.store(true, Ordering::Relaxed);
         Ok(())
     }
+}
+
+/// Returns the row of `quorate_metadata` that stores a chunk. Row 0 is reserved for [`Database::run`].
+fn metadata_rowid(key: u32, chunk: usize) -> i64 {
+    ((chunk as i64) << 32) + i64::from(key) + 1
 }
 
 /// Returns whether the command's SQL contains a keyword. SQL has no other way to spell one.
@@ -296,10 +327,7 @@ impl OnDiskStateMachine for Database {
     fn commit(&mut self, key: u32, metadata: &[u8]) -> Result<Commit<Reply>, DatabaseError> {
         self.begin()?;
         self.batch.clear();
-        let connection = &self.writer.connection;
-        connection
-            .prepare_cached("REPLACE INTO quorate_metadata VALUES (? + 1, ?)")?
-            .execute((key, metadata))?;
+        self.write_metadata(key, metadata)?;
         let commit = match self.execute("COMMIT") {
             Ok(()) => Commit::Done,
             // A deferred foreign key is checked only now.
@@ -311,14 +339,23 @@ impl OnDiskStateMachine for Database {
         };
         if self.has_deferred_keys {
             // If this fails, the commands only stay slower.
-            self.has_deferred_keys = has_deferred_keys(connection).unwrap_or(true);
+            self.has_deferred_keys = has_deferred_keys(&self.writer.connection).unwrap_or(true);
         }
         Ok(commit)
     }
 
     fn metadata(&self, key: u32) -> Result<Option<Vec<u8>>, DatabaseError> {
-        let select = "SELECT value FROM quorate_metadata WHERE key = ? + 1";
-        Ok(self.writer.connection.query_row(select, [key], |row| row.get(0)).optional()?)
+        let connection = &self.writer.connection;
+        let mut select = connection.prepare_cached("SELECT value FROM quorate_metadata WHERE key = ?")?;
+        let mut chunks: Vec<Vec<u8>> = Vec::new();
+        loop {
+            let rowid = metadata_rowid(key, chunks.len());
+            match select.query_row([rowid], |row| row.get(0)).optional()? {
+                Some(chunk) => chunks.push(chunk),
+                None if chunks.is_empty() => return Ok(None),
+                None => return Ok(Some(chunks.concat())),
+            }
+        }
     }
 
     fn sync(&mut self) -> Result<(), DatabaseError> {

@@ -41,6 +41,8 @@ const COMMAND_STEPS: u32 = 10_000;
 const QUERY_STEPS: u32 = 1_000_000;
 /// The size of the largest value, row and reply.
 const BYTES: usize = 4 << 20;
+/// Size at which an error message is truncated. A syntax error quotes the entire rest of the script.
+const ERROR_BYTES: usize = 1_000;
 
 /// A command may not contain these words. SQL has no other way to spell a name.
 const RESERVED: [&str; 4] = ["sqlite_", "quorate_", "dbstat", "quick_check"];
@@ -143,7 +145,7 @@ impl Sandbox {
         match result.as_ref().err().and_then(Error::sqlite_error_code) {
             None
             | Some(Unknown | ConstraintViolation | TypeMismatch | TooBig | AuthorizationForStatementDenied) => {
-                Ok(result.map_err(|error| error.to_string()).transpose())
+                Ok(result.map_err(|error| truncated_message(&error)).transpose())
             }
             Some(_) => result.map(|_| None),
         }
@@ -256,6 +258,15 @@ fn time_arguments(function: &str, call: &Context<'_>, now: Value) -> Result<Vec<
     }
     arguments.extend((call.len() == first).then_some(now));
     Ok(arguments)
+}
+
+fn truncated_message(error: &Error) -> String {
+    let message = error.to_string();
+    if message.len() <= ERROR_BYTES {
+        return message;
+    }
+    let end = (0..=ERROR_BYTES).rfind(|end| message.is_char_boundary(*end)).unwrap_or(0);
+    format!("{}…", &message[..end])
 }
 
 fn error(message: &str) -> Error {

@@ -292,3 +292,45 @@ fn the_file_does_not_change_while_a_snapshot_exists() {
     replica.database.sync().unwrap();
     assert!(fs::read(&path).unwrap() != before);
 }
+
+#[test]
+fn metadata_may_exceed_the_length_limit() {
+    let mut replica = Replica::new();
+    assert_eq!(replica.database.commit(1, b"neighbor").unwrap(), Commit::Done);
+    let pattern: Vec<u8> = (0..251).collect();
+    let bytes = pattern.repeat(300_000);
+    for length in [bytes.len(), 4 << 20, 0, (1 << 20) + 1, 5] {
+        let metadata = &bytes[..length];
+        assert_eq!(replica.database.commit(0, metadata).unwrap(), Commit::Done);
+        replica = replica.reopen();
+        assert!(replica.database.metadata(0).unwrap().unwrap() == metadata, "{length} bytes");
+        assert_eq!(replica.database.metadata(1).unwrap().unwrap(), b"neighbor");
+        assert_eq!(replica.database.metadata(2).unwrap(), None);
+    }
+}
+
+#[test]
+fn a_server_survives_a_typo_in_a_large_import() {
+    let data = TempDir::new().unwrap();
+    let rows = format!("INSERT INTO t VALUES ('{}');", "x".repeat(1_000)).repeat(5_000);
+    let import = execute(&format!("CREATE TABLE t (x); INSRT INTO t VALUES (1); {rows}"));
+    for _ in 0..2 {
+        let server = Server::builder(data.path()).start(OnDisk::new(Database::open)).unwrap();
+        let server = server.with_timeout(crate::processes::PATIENCE);
+        assert!(server.call(&import).unwrap().unwrap_err().contains("syntax error"));
+        server.stop().unwrap();
+    }
+}
+
+#[test]
+fn error_messages_are_truncated() {
+    let mut replica = check(&[(
+        "CREATE TABLE t (x); CREATE TRIGGER g BEFORE INSERT ON t BEGIN SELECT RAISE(ABORT, new.x); END",
+        "",
+    )]);
+    let long = "€".repeat(10_000);
+    for command in [format!("nonsense; SELECT '{long}'"), format!("INSERT INTO t VALUES ('{long}')")] {
+        let reply = replica.run(&command);
+        assert!(reply.starts_with("error: ") && reply.len() < 1_100, "{command:.50}: {reply:.50}");
+    }
+}
