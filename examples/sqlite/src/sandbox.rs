@@ -87,8 +87,12 @@ impl Shared {
 
 impl Sandbox {
     pub(crate) fn open(path: &Path, is_writer: bool) -> Result<Self> {
-        let flags = if is_writer { OpenFlags::default() } else { OpenFlags::SQLITE_OPEN_READ_ONLY };
+        // With `SQLITE_OPEN_READ_ONLY`, SQLite loads no triggers. A reader must see the same schema as the
+        // writer, because it decides whether a statement is valid and whether it writes.
+        let mut flags = OpenFlags::default();
+        flags.set(OpenFlags::SQLITE_OPEN_CREATE, is_writer);
         let mut connection = connect(path, flags)?;
+        connection.pragma_update(None, "query_only", !is_writer)?;
         let running = Shared::default();
         connection.set_db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE, true)?;
         connection.set_limit(Limit::SQLITE_LIMIT_LENGTH, BYTES as i32)?;

@@ -73,3 +73,20 @@ fn piped_input_stops_at_the_first_error() {
         ("nonsense; DELETE FROM d;", Some("syntax"), "1,2"),
     ]);
 }
+
+#[test]
+fn statements_that_depend_on_triggers_take_effect() {
+    let drop_trigger = "CREATE TRIGGER g AFTER INSERT ON d BEGIN DELETE FROM d; END;
+        DROP TRIGGER IF EXISTS g;
+        INSERT INTO d VALUES (3);";
+    let write_to_view = "CREATE VIEW v AS SELECT x FROM d;
+        CREATE TRIGGER h INSTEAD OF INSERT ON v BEGIN INSERT INTO d VALUES (new.x); END;
+        INSERT INTO v VALUES (3);";
+    check(&[
+        (drop_trigger, None, "1,2,3"),
+        (&drop_trigger.replace("IF EXISTS", ""), None, "1,2,3"),
+        (write_to_view, None, "1,2,3"),
+        ("DROP TRIGGER IF EXISTS missing;", None, "1,2"),
+        ("PRAGMA query_only = OFF;", Some("PRAGMA"), "1,2"),
+    ]);
+}
