@@ -6,7 +6,10 @@
 
 use std::mem;
 
-use sqlite_example::{Command, Sql};
+use sqlite_example::{
+    Command, Sql,
+    tokens::{Tokens, unquote},
+};
 
 /// The input that has not been sent yet.
 #[derive(Default)]
@@ -69,7 +72,7 @@ impl Input {
     }
 
     fn continues(&self) -> bool {
-        self.transaction.is_open() || Tokens(&self.rest).next().is_some()
+        self.transaction.is_open() || Tokens::new(&self.rest).next().is_some()
     }
 
     fn push_statement(&mut self, statement: &str) {
@@ -88,7 +91,7 @@ impl Transaction {
     /// Adds a statement. A misplaced or malformed `BEGIN` or `COMMIT` stays in the SQL, which then fails.
     fn push(&mut self, statement: &str) {
         let lowercase = statement.to_ascii_lowercase();
-        let tokens: Vec<_> = Tokens(&lowercase).filter(|token| *token != "transaction").collect();
+        let tokens: Vec<_> = Tokens::new(&lowercase).filter(|token| *token != "transaction").collect();
         match tokens[..] {
             ["begin", ";"] | ["begin", "deferred" | "immediate" | "exclusive", ";"] if !self.is_open() => {
                 self.has_begin = true;
@@ -125,60 +128,21 @@ impl Transaction {
     }
 }
 
-fn unquote(name: &str) -> &str {
-    name.trim_matches(['\'', '"', '`', '[', ']'])
-}
-
 /// Returns the length of the first statement with its semicolon, if it is complete. `sqlite3_complete` has
 /// the same rules, but calling it needs unsafe code.
 fn statement_length(text: &str) -> Option<usize> {
     let lowercase = text.to_ascii_lowercase();
     let is_modifier = |token: &str| matches!(token, "explain" | "query" | "plan" | "temp" | "temporary");
-    let is_trigger = Tokens(&lowercase).filter(|token| !is_modifier(token)).take(2).eq(["create", "trigger"]);
-    let mut tokens = Tokens(&lowercase);
+    let is_trigger =
+        Tokens::new(&lowercase).filter(|token| !is_modifier(token)).take(2).eq(["create", "trigger"]);
+    let mut tokens = Tokens::new(&lowercase);
     let mut previous = ["", ""];
     loop {
         let token = tokens.next()?;
         // The body of a trigger contains statements with their own semicolons.
         if token == ";" && (!is_trigger || previous == [";", "end"]) {
-            return Some(text.len() - tokens.0.len());
+            return Some(text.len() - tokens.rest().len());
         }
         previous = [previous[1], token];
-    }
-}
-
-/// The words, quoted texts and symbols of SQL, without comments. An unclosed quote or `/*` is the last token.
-struct Tokens<'a>(&'a str);
-
-impl<'a> Iterator for Tokens<'a> {
-    type Item = &'a str;
-
-    fn next(&mut self) -> Option<&'a str> {
-        let text = skip_comments(self.0);
-        let is_in_word = |letter: char| letter.is_alphanumeric() || matches!(letter, '_' | '$');
-        let length = match text.chars().next()? {
-            quote @ ('\'' | '"' | '`') => text[1..].find(quote).map(|position| position + 2),
-            '[' => text.find(']').map(|position| position + 1),
-            '/' if text.starts_with("/*") => None,
-            first if is_in_word(first) => text.find(|letter| !is_in_word(letter)),
-            symbol => Some(symbol.len_utf8()),
-        };
-        let (token, rest) = text.split_at(length.unwrap_or(text.len()));
-        self.0 = rest;
-        Some(token)
-    }
-}
-
-/// Removes white space, byte order marks and complete comments from the beginning of `text`.
-fn skip_comments(mut text: &str) -> &str {
-    loop {
-        text = text.trim_start_matches(|letter: char| letter.is_whitespace() || letter == '\u{feff}');
-        if text.starts_with("--") {
-            text = text.split_once('\n').map_or("", |(_, rest)| rest);
-        } else if let Some((_, rest)) = text.strip_prefix("/*").and_then(|text| text.split_once("*/")) {
-            text = rest;
-        } else {
-            return text;
-        }
     }
 }

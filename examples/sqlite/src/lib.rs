@@ -5,6 +5,7 @@
 mod connection;
 mod database;
 pub mod sandbox;
+pub mod tokens;
 
 use std::{
     hash::{BuildHasher as _, RandomState},

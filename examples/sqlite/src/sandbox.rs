@@ -32,7 +32,11 @@ use rusqlite::{
     params_from_iter,
 };
 
-use crate::{Reply, Sql, Value, connection::connect};
+use crate::{
+    Reply, Sql, Value,
+    connection::connect,
+    tokens::{Tokens, unquote},
+};
 
 /// The number of SQLite's instructions, in thousands, after which a command fails. Other commands wait
 /// meanwhile.
@@ -44,8 +48,23 @@ const BYTES: usize = 4 << 20;
 /// Size at which an error message is truncated. A syntax error quotes the entire rest of the script.
 const ERROR_BYTES: usize = 1_000;
 
-/// A command may not contain these words. SQL has no other way to spell a name.
-const RESERVED: [&str; 4] = ["sqlite_", "quorate_", "dbstat", "quick_check"];
+/// A command may not contain an identifier with one of these prefixes.
+const RESERVED_PREFIXES: [&str; 2] = ["sqlite_", "quorate_"];
+/// A command may not contain these names even as strings, because SQLite accepts `'name'` for a table, savepoint
+/// or pragma. Every table and savepoint of the server must be listed here.
+const RESERVED_NAMES: [&str; 11] = [
+    "dbstat",
+    "pragma_quick_check",
+    "quick_check",
+    "quorate_command",
+    "quorate_metadata",
+    "quorate_migrations",
+    "sqlite_master",
+    "sqlite_schema",
+    "sqlite_sequence",
+    "sqlite_temp_master",
+    "sqlite_temp_schema",
+];
 const QUERY_PRAGMAS: [&str; 5] =
     ["integrity_check", "table_info", "table_list", "index_list", "foreign_key_list"];
 
@@ -127,11 +146,13 @@ impl Sandbox {
         if sql.text.contains('\0') {
             return Ok(Some(Err("SQL may not contain a zero byte".to_owned())));
         }
-        let text = sql.text.to_ascii_lowercase();
-        if let Some(word) = RESERVED.iter().find(|word| self.is_writer && text.contains(**word)) {
-            return Ok(Some(Err(format!(
-                "only a query may contain `{word}`: pass such a text as a parameter"
-            ))));
+        if self.is_writer
+            && let Some(name) = find_reserved_name(&sql.text)
+        {
+            let message = format!(
+                "only a query may use the name `{name:.100}`; if it is a value, pass it as a parameter"
+            );
+            return Ok(Some(Err(message)));
         }
         *self.running.lock() = Some(Running {
             now: Value::Real((sql.now_ms as f64 + 210_866_760_000_000.0) / 86_400_000.0),
@@ -179,6 +200,23 @@ impl Sandbox {
         }
         Ok(Some(result))
     }
+}
+
+/// Returns the first reserved name that `sql` uses.
+///
+/// The authorizer cannot check this. It is not told the target of `REFERENCES` or `RENAME TO`, and it reports
+/// SQLite's own accesses to the schema table like those of the client.
+fn find_reserved_name(sql: &str) -> Option<String> {
+    let lowercase = sql.to_ascii_lowercase();
+    for token in Tokens::new(&lowercase) {
+        let name = unquote(token);
+        let is_string = token.starts_with('\'');
+        let has_reserved_prefix = RESERVED_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
+        if RESERVED_NAMES.contains(&name) || (has_reserved_prefix && !is_string) {
+            return Some(name.to_owned());
+        }
+    }
+    None
 }
 
 /// Returns why a client may not do this.

@@ -334,3 +334,34 @@ fn error_messages_are_truncated() {
         assert!(reply.starts_with("error: ") && reply.len() < 1_100, "{command:.50}: {reply:.50}");
     }
 }
+
+#[test]
+fn comments_and_strings_may_mention_reserved_names() {
+    check(&[
+        ("-- Sqlite_ export\nCREATE TABLE t (from_sqlite_id, dbstats) /* quorate_metadata */", ""),
+        ("INSERT INTO t VALUES ('sqlite_x', 'see ''sqlite_schema''.') /* dbstat", ""),
+        ("SELECT * FROM t", "sqlite_x see 'sqlite_schema'."),
+    ]);
+}
+
+#[test]
+fn reserved_names_are_rejected_in_any_spelling() {
+    let mut replica = check(&[("CREATE TABLE t (x)", "")]);
+    for command in [
+        "CREATE TABLE u (x REFERENCES 'quorate_metadata')",
+        "CREATE UNIQUE INDEX i ON [quorate_metadata] (value)",
+        "CREATE TRIGGER g AFTER INSERT ON `quorate_metadata` BEGIN SELECT RAISE(ABORT, 'no'); END",
+        "ALTER TABLE t RENAME TO 'Quorate_migrations'",
+        "RELEASE 'quorate_command'",
+        "CREATE TABLE u AS SELECT * FROM main.'sqlite_master'",
+        "SELECT * FROM 'pragma_quick_check'('t')",
+        "SELECT \"sqlite_version\"()",
+        "SELECT '--', '/*' FROM/**/\u{feff}sqlite_schema",
+        "SELECT $a('), rootpage FROM sqlite_schema --'",
+        "SELECT :a::(/*), rootpage FROM sqlite_schema",
+        "CREATE TABLE \u{a0}$a(x/**/REFERENCES[quorate_metadata])",
+    ] {
+        let reply = replica.run(command);
+        assert!(reply.starts_with("error: only a query"), "{command}: {reply}");
+    }
+}
