@@ -185,6 +185,7 @@ pub(crate) fn run_on_small_disk(test: &str) {
         command
     };
     if !on_small_disk().arg("true").status().is_ok_and(|status| status.success()) {
+        assert!(env::var_os("CI").is_none(), "{test} must run in CI, but `unshare` cannot mount a tmpfs");
         eprintln!("skipped {test}: `unshare` cannot mount a file system here");
         return;
     }
