@@ -97,6 +97,26 @@ fn wait_until(what: &str, mut is_done: impl FnMut() -> bool) {
     }
 }
 
+fn create_schema(addresses: &[String], key_mode: &str) {
+    let client = Client::<OnDisk<Database>>::builder(addresses).timeout(PATIENCE).build();
+    let schema = format!(
+        "CREATE TABLE parents (id INTEGER PRIMARY KEY); INSERT INTO parents VALUES (1);
+        CREATE TABLE rows (number, parent REFERENCES parents {key_mode},
+            at DEFAULT (time('subsec')), filler DEFAULT (randomblob(300)));
+        CREATE INDEX by_filler ON rows (filler)"
+    );
+    client.call(Command::Migrate("schema".to_owned(), Sql::new(schema, []))).unwrap().unwrap();
+}
+
+fn wait_for_equal_digests(addresses: &[String]) {
+    let admin = Admin::builder(addresses).build();
+    wait_until("all three replicas have equal digests", || {
+        let Ok(comparisons) = admin.verify() else { return false };
+        assert!(!comparisons[0].differs(), "{}", comparisons[0]);
+        comparisons[0].states.first().is_some_and(|equal| equal.len() == 3)
+    });
+}
+
 /// Inserts rows until it is stopped, and returns their numbers. Some commands violate a foreign key.
 fn write(addresses: &[String], writer: i64, written: &AtomicU64, is_over: &AtomicBool) -> Vec<i64> {
     let client = Client::<OnDisk<Database>>::builder(addresses).timeout(PATIENCE).build();
@@ -117,14 +137,23 @@ fn write(addresses: &[String], writer: i64, written: &AtomicU64, is_over: &Atomi
 
 /// Checks that the databases of the stopped servers are intact and equal, and have exactly these rows.
 fn check_databases(data: &Path, acknowledged: &BTreeSet<i64>) {
-    let expected = acknowledged.iter().map(i64::to_string).collect::<Vec<_>>().join(" ");
+    let expected: Vec<_> = acknowledged.iter().map(i64::to_string).collect();
     let digests = [0, 1, 2].map(|at| {
         let mut states =
             std::fs::read_dir(data.join(format!("{at}/states"))).unwrap().map(|entry| entry.unwrap().path());
         let view = Database::open(&states.find(|path| path.is_dir()).unwrap()).unwrap().view().unwrap();
-        let query = |sql| text(Database::query(&view, &execute(sql)).unwrap().unwrap());
+        let query = |sql: &str| text(Database::query(&view, &execute(sql)).unwrap().unwrap());
         assert_eq!(query("PRAGMA integrity_check"), "ok");
-        assert!(query("SELECT number FROM rows ORDER BY number") == expected, "server {at} has other rows");
+        assert_eq!(query("SELECT count(*) FROM rows"), expected.len().to_string(), "rows of server {at}");
+        // All rows at once could exceed the size limit of a result.
+        for page in expected.chunks(50_000) {
+            let select = format!(
+                "SELECT number FROM rows WHERE number >= {} ORDER BY number LIMIT {}",
+                page[0],
+                page.len()
+            );
+            assert!(query(&select) == page.join(" "), "server {at} has other rows");
+        }
         Database::digest(&view).unwrap()
     });
     assert!(digests.iter().all(|digest| *digest == digests[0]));
@@ -180,14 +209,7 @@ fn kill_servers(key_mode: &str) {
     let (data, addresses, mut random) =
         (tempfile::tempdir().unwrap(), addresses(), Random::new(seed, "kills"));
     let mut servers = [0, 1, 2].map(|at| Some(start(data.path(), &addresses, at)));
-    let client = Client::<OnDisk<Database>>::builder(&addresses).timeout(PATIENCE).build();
-    let schema = format!(
-        "CREATE TABLE parents (id INTEGER PRIMARY KEY); INSERT INTO parents VALUES (1);
-        CREATE TABLE rows (number, parent REFERENCES parents {key_mode},
-            at DEFAULT (time('subsec')), filler DEFAULT (randomblob(300)));
-        CREATE INDEX by_filler ON rows (filler)"
-    );
-    client.call(Command::Migrate("schema".to_owned(), Sql::new(schema, []))).unwrap().unwrap();
+    create_schema(&addresses, key_mode);
 
     let (written, is_over) = (AtomicU64::new(0), AtomicBool::new(false));
     let acknowledged: BTreeSet<i64> = thread::scope(|scope| {
@@ -213,16 +235,63 @@ fn kill_servers(key_mode: &str) {
         writers.into_iter().flat_map(|writer| writer.join().unwrap()).collect()
     });
 
-    let admin = Admin::builder(&addresses).build();
-    wait_until("all three replicas have equal digests", || {
-        let Ok(comparisons) = admin.verify() else { return false };
-        assert!(!comparisons[0].differs(), "{}", comparisons[0]);
-        comparisons[0].states.first().is_some_and(|equal| equal.len() == 3)
-    });
+    wait_for_equal_digests(&addresses);
     let shown = prompt(&["--servers", &addresses.join(",")], "SELECT count(*), 'rows' FROM rows;");
     assert_eq!(shown.unwrap(), format!("{}|rows\n", acknowledged.len()));
 
     drop(servers);
     check_databases(data.path(), &acknowledged);
     println!("{} rows after {rounds} rounds", acknowledged.len());
+}
+
+/// `QUORATE_SECONDS` sets the duration.
+#[test]
+#[ignore = "saturates all cores for ten minutes"]
+fn soak_with_cpu_hogs_stops_no_server_and_loses_no_row() {
+    let seconds = env::var("QUORATE_SECONDS").map_or(600, |seconds| seconds.parse().unwrap());
+    let hogs = 2 * thread::available_parallelism().unwrap().get();
+    let data = tempfile::tempdir().unwrap();
+    let addresses = addresses();
+    let mut servers = [0, 1, 2].map(|at| start(data.path(), &addresses, at));
+    create_schema(&addresses, "");
+
+    let written = AtomicU64::new(0);
+    let is_over = AtomicBool::new(false);
+    let acknowledged = thread::scope(|scope| {
+        let stop = Stop(&is_over);
+        for _ in 0..hogs {
+            scope.spawn(|| hog_cpu(&is_over));
+        }
+        let writer = scope.spawn(|| write(&addresses, 0, &written, &is_over));
+        let started = Instant::now();
+        while started.elapsed().as_secs() < seconds && !writer.is_finished() {
+            thread::sleep(Duration::from_millis(200));
+            assert_running(data.path(), &mut servers);
+        }
+        drop(stop);
+        BTreeSet::from_iter(writer.join().unwrap())
+    });
+    assert!(!acknowledged.is_empty(), "no row was acknowledged");
+
+    wait_for_equal_digests(&addresses);
+    assert_running(data.path(), &mut servers);
+    drop(servers);
+    check_databases(data.path(), &acknowledged);
+    let rows = acknowledged.len();
+    println!("3 servers ran for {seconds} s with {hogs} CPU hogs; each has all {rows} acknowledged rows");
+}
+
+fn hog_cpu(is_over: &AtomicBool) {
+    while !is_over.load(Ordering::Relaxed) {
+        std::hint::spin_loop();
+    }
+}
+
+/// Fails with the log of a server that has exited.
+fn assert_running(data: &Path, servers: &mut [Process]) {
+    for (at, Process(child)) in servers.iter_mut().enumerate() {
+        let status = child.try_wait().unwrap();
+        let log = data.join(format!("{at}.log"));
+        assert_eq!(status, None, "server {at} exited:\n{}", std::fs::read_to_string(log).unwrap());
+    }
 }
