@@ -146,6 +146,9 @@ impl Sandbox {
         if sql.text.contains('\0') {
             return Ok(Some(Err("SQL may not contain a zero byte".to_owned())));
         }
+        if has_oversized_alter(&sql.text) {
+            return Ok(Some(Err("the ALTER TABLE statement is too large".to_owned())));
+        }
         if self.is_writer
             && let Some(name) = find_reserved_name(&sql.text)
         {
@@ -200,6 +203,23 @@ impl Sandbox {
         }
         Ok(Some(result))
     }
+}
+
+/// Returns whether an `ALTER TABLE` statement exceeds the length limit.
+///
+/// SQLite reports an oversized default of a new column as "out of memory", which would stop every server.
+fn has_oversized_alter(sql: &str) -> bool {
+    let mut tokens = Tokens::new(sql);
+    while tokens.rest().len() > BYTES {
+        if !tokens.any(|token| token.eq_ignore_ascii_case("alter")) {
+            return false;
+        }
+        let bytes: usize = tokens.by_ref().take_while(|token| *token != ";").map(str::len).sum();
+        if bytes > BYTES {
+            return true;
+        }
+    }
+    false
 }
 
 /// Returns the first reserved name that `sql` uses.

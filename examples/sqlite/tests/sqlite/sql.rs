@@ -366,3 +366,13 @@ fn reserved_names_are_rejected_in_any_spelling() {
         assert!(reply.starts_with("error: only a query"), "{command}: {reply}");
     }
 }
+
+#[test]
+fn an_oversized_default_is_an_error_of_the_command() {
+    let mut replica = check(&[("CREATE TABLE t (x)", "")]);
+    let half = "1".repeat(2 << 20);
+    for default in [format!("'{half};{half}'"), format!("{half}.{half}")] {
+        let reply = replica.run(&format!("ALTER TABLE t ADD y; ALTER TABLE t ADD z DEFAULT {default}"));
+        assert!(reply.contains("too large"), "{reply}");
+    }
+}
