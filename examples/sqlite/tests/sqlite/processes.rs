@@ -89,7 +89,7 @@ pub(crate) fn prompt(flags: &[&str], input: &str) -> Result<String, String> {
     }
 }
 
-fn wait_until(what: &str, mut is_done: impl FnMut() -> bool) {
+pub(crate) fn wait_until(what: &str, mut is_done: impl FnMut() -> bool) {
     let began = Instant::now();
     while !is_done() {
         assert!(began.elapsed() < PATIENCE, "waited in vain until {what}");
@@ -288,7 +288,7 @@ fn hog_cpu(is_over: &AtomicBool) {
 }
 
 /// Fails with the log of a server that has exited.
-fn assert_running(data: &Path, servers: &mut [Process]) {
+pub(crate) fn assert_running(data: &Path, servers: &mut [Process]) {
     for (at, Process(child)) in servers.iter_mut().enumerate() {
         let status = child.try_wait().unwrap();
         let log = data.join(format!("{at}.log"));

@@ -1,13 +1,17 @@
 //! What the prompt does with piped input.
 
-use crate::processes::{addresses, prompt, start};
+use crate::processes::{addresses, assert_running, prompt, start, wait_until};
 
 /// Runs each input on a table `d` with the rows 1 and 2. Checks its error, and the rows after it.
 fn check(cases: &[(&str, Option<&str>, &str)]) {
     let data = tempfile::tempdir().unwrap();
     let addresses = addresses();
-    let _server = start(data.path(), &addresses[..1], 0);
+    let mut servers = [start(data.path(), &addresses[..1], 0)];
     let run = |input| prompt(&["--servers", &addresses[0]], input);
+    wait_until("the server answers", || {
+        assert_running(data.path(), &mut servers);
+        run("SELECT 1;").is_ok()
+    });
     for (input, error, rows) in cases {
         run("DROP TABLE IF EXISTS d; CREATE TABLE d (x); INSERT INTO d VALUES (1), (2);").unwrap();
         let result = run(input);
