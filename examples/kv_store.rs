@@ -109,7 +109,7 @@ impl Replicated for Store {
         }
     }
 
-    fn next_deadline(&self) -> Option<Duration> {
+    fn time_until_deadline(&self) -> Option<Duration> {
         self.deadlines.first().map(|(time, _)| time.saturating_sub(self.now))
     }
 

@@ -30,6 +30,8 @@ enum Command {
 impl Replicated for Queue {
     type Command = Command;
     type Reply = Option<String>;
+    type Query = ();
+    type Answer = ();
 
     fn apply(&mut self, command: Command) -> Option<String> {
         match command {
@@ -40,6 +42,8 @@ impl Replicated for Queue {
             Command::Take => self.0.pop_front(),
         }
     }
+
+    fn query(&self, (): ()) {}
 }
 
 const ADDRESSES: [&str; 3] = ["127.0.0.1:7411", "127.0.0.1:7412", "127.0.0.1:7413"];

@@ -56,8 +56,12 @@ struct Empty;
 impl Replicated for Empty {
     type Command = ();
     type Reply = ();
+    type Query = ();
+    type Answer = ();
 
     fn apply(&mut self, (): ()) {}
+
+    fn query(&self, (): ()) {}
 }
 
 #[test]

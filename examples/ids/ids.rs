@@ -78,6 +78,8 @@ impl Ids {
 impl Replicated for Ids {
     type Command = Command;
     type Reply = Reply;
+    type Query = ();
+    type Answer = ();
 
     fn apply(&mut self, command: Command) -> Reply {
         match command {
@@ -111,6 +113,8 @@ impl Replicated for Ids {
     fn advance_time(&mut self, passed: Duration) {
         self.now += passed;
     }
+
+    fn query(&self, (): ()) {}
 }
 
 /// Generates the ids of one lease.

@@ -222,6 +222,8 @@ struct Hasty(Ids, Duration);
 impl Replicated for Hasty {
     type Command = Command;
     type Reply = Reply;
+    type Query = ();
+    type Answer = ();
 
     fn apply(&mut self, command: Command) -> Reply {
         if command == Command::Lease {
@@ -235,6 +237,8 @@ impl Replicated for Hasty {
     fn advance_time(&mut self, passed: Duration) {
         self.1 += passed;
     }
+
+    fn query(&self, (): ()) {}
 }
 
 /// A state with a bug: its time goes back when a backup is restored.
@@ -244,6 +248,8 @@ struct IgnoresEpochs(Ids);
 impl Replicated for IgnoresEpochs {
     type Command = Command;
     type Reply = Reply;
+    type Query = ();
+    type Answer = ();
 
     fn apply(&mut self, command: Command) -> Reply {
         self.0.apply(command)
@@ -252,6 +258,8 @@ impl Replicated for IgnoresEpochs {
     fn advance_time(&mut self, passed: Duration) {
         self.0.advance_time(passed);
     }
+
+    fn query(&self, (): ()) {}
 }
 
 #[test]

@@ -90,7 +90,7 @@ impl Replicated for Locks {
     }
 
     /// With this, a lease ends on time even if nobody sends a command.
-    fn next_deadline(&self) -> Option<Duration> {
+    fn time_until_deadline(&self) -> Option<Duration> {
         let next = self.places.values().map(|place| place.ends).min()?;
         Some(next.saturating_sub(self.now))
     }

@@ -238,8 +238,8 @@ impl Replicated for Flawed {
         self.0.advance_time(passed);
     }
 
-    fn next_deadline(&self) -> Option<Duration> {
-        self.0.next_deadline()
+    fn time_until_deadline(&self) -> Option<Duration> {
+        self.0.time_until_deadline()
     }
 }
 

@@ -47,6 +47,8 @@ pub(crate) struct Slots(pub(crate) BTreeMap<usize, Slot>);
 impl Replicated for Slots {
     type Command = Request;
     type Reply = (Option<Reply>, Slot);
+    type Query = ();
+    type Answer = ();
 
     fn apply(&mut self, request: Request) -> (Option<Reply>, Slot) {
         match request {
@@ -64,6 +66,8 @@ impl Replicated for Slots {
             }
         }
     }
+
+    fn query(&self, (): ()) {}
 }
 
 /// Finds the group that has a key.

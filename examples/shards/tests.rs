@@ -218,6 +218,8 @@ struct Planted {
 impl Replicated for Planted {
     type Command = Request;
     type Reply = Answer;
+    type Query = ();
+    type Answer = ();
 
     fn apply(&mut self, request: Request) -> Answer {
         if let Request::Update(slot, Slot { step: (_, true), .. }) = &request
@@ -238,6 +240,8 @@ impl Replicated for Planted {
         }
         answer
     }
+
+    fn query(&self, (): ()) {}
 }
 
 fn short(simulation: Simulation) -> Simulation {

@@ -28,11 +28,15 @@ impl Replicated for GuestBook {
     type Command = String;
     /// All names so far.
     type Reply = Vec<String>;
+    type Query = ();
+    type Answer = ();
 
     fn apply(&mut self, name: String) -> Vec<String> {
         self.0.push(name);
         self.0.clone()
     }
+
+    fn query(&self, (): ()) {}
 }
 
 fn main() -> Result<(), Box<dyn Error>> {

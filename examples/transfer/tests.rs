@@ -56,6 +56,8 @@ struct Tested {
 impl Replicated for Tested {
     type Command = Command;
     type Reply = Option<u64>;
+    type Query = ();
+    type Answer = ();
 
     fn apply(&mut self, command: Command) -> Option<u64> {
         let decided = if let Command::Decide { number, .. } = command { Some(number) } else { None };
@@ -67,6 +69,8 @@ impl Replicated for Tested {
         }
         reply
     }
+
+    fn query(&self, (): ()) {}
 }
 
 /// The group of Ada, who pays, and that of Bob, who is paid.

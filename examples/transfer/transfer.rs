@@ -49,6 +49,8 @@ pub(crate) enum Command {
 impl Replicated for Bank {
     type Command = Command;
     type Reply = Option<u64>;
+    type Query = ();
+    type Answer = ();
 
     fn apply(&mut self, command: Command) -> Option<u64> {
         match command {
@@ -85,6 +87,8 @@ impl Replicated for Bank {
             Command::Forget { number } => self.committed.take(&number),
         }
     }
+
+    fn query(&self, (): ()) {}
 }
 
 /// Sends a command to the payer's group (0) or the payee's (1). It must take effect only once, as with

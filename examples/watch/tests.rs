@@ -67,6 +67,8 @@ impl Variant for Remembers {
 impl Replicated for Remembers {
     type Command = Command;
     type Reply = Reply;
+    type Query = ();
+    type Answer = ();
 
     fn apply(&mut self, command: Command) -> Reply {
         let Command::Watch(prefix, _) = command else { return self.store.apply(command) };
@@ -76,6 +78,8 @@ impl Replicated for Remembers {
         }
         news
     }
+
+    fn query(&self, (): ()) {}
 }
 
 /// A store with a bug: it returns the changes that it still has, even if the watcher lacks earlier ones.

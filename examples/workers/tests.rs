@@ -241,6 +241,8 @@ struct IgnoresNumbers(Tasks, BTreeMap<String, Number>);
 impl Replicated for IgnoresNumbers {
     type Command = Command;
     type Reply = Option<Turn>;
+    type Query = ();
+    type Answer = ();
 
     fn apply(&mut self, mut command: Command) -> Option<Turn> {
         let Self(tasks, latest) = self;
@@ -253,6 +255,8 @@ impl Replicated for IgnoresNumbers {
         }
         Some(turn)
     }
+
+    fn query(&self, (): ()) {}
 }
 
 /// A state with a bug: it lets a worker start on an earlier leader.
@@ -262,6 +266,8 @@ struct IgnoresTokens(Tasks, Option<FencingToken>);
 impl Replicated for IgnoresTokens {
     type Command = Command;
     type Reply = Option<Turn>;
+    type Query = ();
+    type Answer = ();
 
     fn apply(&mut self, mut command: Command) -> Option<Turn> {
         if let Command::Start { token, .. } = &mut command {
@@ -270,6 +276,8 @@ impl Replicated for IgnoresTokens {
         }
         self.0.apply(command)
     }
+
+    fn query(&self, (): ()) {}
 }
 
 fn find(workload: impl Fn() -> Typed + Sync, message: &str) {

@@ -45,6 +45,8 @@ impl Replicated for Tasks {
     type Command = Command;
     /// `None` if another worker has taken over.
     type Reply = Option<Turn>;
+    type Query = ();
+    type Answer = ();
 
     fn apply(&mut self, command: Command) -> Option<Turn> {
         match command {
@@ -62,4 +64,6 @@ impl Replicated for Tasks {
             }
         }
     }
+
+    fn query(&self, (): ()) {}
 }

@@ -28,6 +28,8 @@
 //! impl Replicated for Counter {
 //!     type Command = Request;
 //!     type Reply = Result<Value>;
+//!     type Query = ();
+//!     type Answer = ();
 //!
 //!     fn apply(&mut self, request: Request) -> Self::Reply {
 //!         match request {
@@ -36,6 +38,8 @@
 //!         }
 //!         Ok(json!({}))
 //!     }
+//!
+//!     fn query(&self, (): ()) {}
 //! }
 //!
 //! fn main() -> Result {

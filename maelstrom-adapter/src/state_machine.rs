@@ -163,6 +163,8 @@ mod tests {
     impl Replicated for Map {
         type Command = Request;
         type Reply = Result<Value>;
+        type Query = ();
+        type Answer = ();
 
         fn apply(&mut self, request: Request) -> Result<Value> {
             match request {
@@ -171,6 +173,8 @@ mod tests {
             }
             Ok(json!({}))
         }
+
+        fn query(&self, (): ()) {}
     }
 
     fn apply(machine: &mut PanicSafe<Map>, request: Value) -> Result<Value> {

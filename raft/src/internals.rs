@@ -5,6 +5,7 @@ mod raw_client;
 
 pub use self::raw_client::{Load, RawClient, Verdict};
 pub use crate::{
+    group_api::Sealed,
     log::internals::{GroupContents, LogContents, StoredEntry, inspect_in},
     overrides::Overrides,
     util::panics::panic_message,

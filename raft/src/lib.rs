@@ -13,9 +13,15 @@
 //! impl Replicated for Counter {
 //!     type Command = u64;
 //!     type Reply = u64;
+//!     type Query = ();
+//!     type Answer = u64;
 //!
 //!     fn apply(&mut self, amount: u64) -> u64 {
 //!         self.0 = self.0.saturating_add(amount);
+//!         self.0
+//!     }
+//!
+//!     fn query(&self, (): ()) -> u64 {
 //!         self.0
 //!     }
 //! }
@@ -70,6 +76,7 @@
 //! | feature | what it adds |
 //! |---|---|
 //! | `dashboard` | A server can serve a dashboard (`docs/guide/operations.md`), a web page that shows the cluster |
+//! | `test-cluster` | `TestCluster` runs real servers in one process, for integration tests (`docs/guide/testing.md`) |
 //! | `tls` | Servers and clients can use certificates instead of a secret |
 //! | `tracing` | Log messages can go to the crate `tracing`, and through it to `log` |
 
@@ -89,6 +96,7 @@ mod cluster;
 mod dashboard;
 mod data_dir;
 mod error;
+mod group_api;
 #[doc(hidden)]
 pub mod internals;
 mod metadata;
@@ -106,10 +114,13 @@ use quorate_env::{self as env, group, health, overrides, util};
 #[doc(inline)]
 pub use {quorate_consensus as consensus, quorate_log as log, quorate_node as node, quorate_tcp as tcp};
 
+#[cfg(feature = "test-cluster")]
+pub use self::server::TestCluster;
 pub use self::{
     admin::Admin,
-    client::{Client, Group, GroupApi, Pending},
-    consensus::NodeId,
+    client::{CallError, Client, Group, LocalGroup, Pending},
+    consensus::{LogIndex, NodeId},
+    group_api::GroupApi,
     node::{
         Consistency, GroupId, Replicated,
         leadership::{FencingToken, LeadershipChange, LeadershipGuard},

@@ -47,6 +47,8 @@ enum Command {
 impl Replicated for Queue {
     type Command = (Option<Key>, Command);
     type Reply = Option<String>;
+    type Query = ();
+    type Answer = ();
 
     fn apply(&mut self, (key, command): Self::Command) -> Option<String> {
         if let Some(first) = key.as_ref().and_then(|key| self.replies.get(key)) {
@@ -75,6 +77,8 @@ impl Replicated for Queue {
             self.expiries.pop_front();
         }
     }
+
+    fn query(&self, (): ()) {}
 }
 
 type Shared = State<Arc<Server<Queue>>>;

@@ -12,9 +12,9 @@ use super::simulated;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Instant(pub(super) time::Instant);
 
-/// The instant at which simulated clocks show zero. Its value has no effect, because only differences can be
-/// observed.
-static SIMULATED_ZERO: LazyLock<time::Instant> = LazyLock::new(time::Instant::now);
+/// The instant at which simulated clocks and [`monotonic_time`] show zero. Its value has no effect, because only
+/// differences can be observed.
+static ORIGIN: LazyLock<time::Instant> = LazyLock::new(time::Instant::now);
 
 impl Instant {
     /// Reads the clock.
@@ -22,7 +22,7 @@ impl Instant {
     #[must_use]
     pub fn now() -> Self {
         Self(match simulated() {
-            Some(env) => *SIMULATED_ZERO + env.now(),
+            Some(env) => *ORIGIN + env.now(),
             None => time::Instant::now(),
         })
     }
@@ -57,6 +57,12 @@ impl Sub for Instant {
     fn sub(self, earlier: Self) -> Duration {
         self.0.saturating_duration_since(earlier.0)
     }
+}
+
+/// Reads the monotonic clock as the time since an arbitrary origin.
+#[must_use]
+pub fn monotonic_time() -> Duration {
+    Instant(*ORIGIN).elapsed()
 }
 
 /// Returns the wall clock in milliseconds since 1970, or 0 if it shows an earlier time.

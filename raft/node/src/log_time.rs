@@ -81,9 +81,9 @@ pub struct LogClock {
     term_begin: Duration,
     /// When this node has last stamped a command of a client, or the leader has changed.
     last_request: Duration,
-    /// See [`Replicated::next_deadline`](crate::Replicated::next_deadline). It counts from the last command
+    /// See [`Replicated::time_until_deadline`](crate::Replicated::time_until_deadline). It counts from the last command
     /// that was applied.
-    next_deadline: Option<Duration>,
+    time_until_deadline: Option<Duration>,
 }
 
 impl LogClock {
@@ -107,7 +107,7 @@ impl LogClock {
             term: Term::ZERO,
             term_begin: Duration::ZERO,
             last_request: Duration::ZERO,
-            next_deadline: None,
+            time_until_deadline: None,
         }
     }
 
@@ -135,8 +135,8 @@ impl LogClock {
         }
     }
 
-    pub(crate) fn on_applied(&mut self, next_deadline: Option<Duration>) {
-        self.next_deadline = next_deadline;
+    pub(crate) fn on_applied(&mut self, time_until_deadline: Option<Duration>) {
+        self.time_until_deadline = time_until_deadline;
     }
 
     /// Writes the current time into a command that this node adds to the log as the leader of `term`.
@@ -152,7 +152,8 @@ impl LogClock {
     /// Returns the time until the log needs a timestamp without a command.
     fn until_time_command(&self) -> Duration {
         let refresh = REFRESH_MIN.max(self.last_command.saturating_sub(self.last_request) / REFRESH_DIVISOR);
-        let wait = self.next_deadline.map_or(refresh, |next_deadline| next_deadline.min(refresh));
+        let wait =
+            self.time_until_deadline.map_or(refresh, |time_until_deadline| time_until_deadline.min(refresh));
         (self.last_command + wait).saturating_sub(self.now)
     }
 
@@ -178,8 +179,8 @@ impl LogClock {
 
     /// Adds a timestamp to the log if this node leads, and no command has come for long enough.
     pub(crate) fn on_tick(&mut self, raw: &mut RawNode, applied: LogIndex) {
-        // Until the whole log is applied, `next_deadline` may be out of date.
-        let is_first = self.term != raw.hard_state().term && self.next_deadline.is_some();
+        // Until the whole log is applied, `time_until_deadline` may be out of date.
+        let is_first = self.term != raw.hard_state().term && self.time_until_deadline.is_some();
         if applied >= self.last_index && (is_first || self.until_time_command().is_zero()) {
             self.propose_time(raw);
         }
@@ -187,7 +188,7 @@ impl LogClock {
 
     /// Adds the time that this node has counted to the log before it stops, if the state waits for a time.
     pub(crate) fn before_hand_over(&mut self, raw: &mut RawNode) {
-        if self.next_deadline.is_some() {
+        if self.time_until_deadline.is_some() {
             self.propose_time(raw);
         }
     }
@@ -201,6 +202,6 @@ impl LogClock {
 
     /// Returns the time after which a leader that quiesces now must wake up, if its state waits for a time.
     pub(crate) fn wake_after(&self) -> Option<Duration> {
-        self.next_deadline.map(|_| self.until_time_command())
+        self.time_until_deadline.map(|_| self.until_time_command())
     }
 }

@@ -344,10 +344,14 @@ mod tests {
     impl Replicated for Sum {
         type Command = u64;
         type Reply = ();
+        type Query = ();
+        type Answer = ();
 
         fn apply(&mut self, more: u64) {
             self.0 += more;
         }
+
+        fn query(&self, (): ()) {}
     }
 
     /// A workload that adds numbers, with the check for the sum of every replica.
@@ -470,11 +474,15 @@ mod tests {
     impl<const REPLY_DEPENDS_ON_ORDER: bool> Replicated for Tally<REPLY_DEPENDS_ON_ORDER> {
         type Command = u64;
         type Reply = Option<u64>;
+        type Query = ();
+        type Answer = ();
 
         fn apply(&mut self, key: u64) -> Option<u64> {
             *self.counts.entry(key).or_default() += 1;
             self.counts.keys().next().copied().filter(|_| REPLY_DEPENDS_ON_ORDER)
         }
+
+        fn query(&self, (): ()) {}
     }
 
     impl<const REPLY_DEPENDS_ON_ORDER: bool> TypedWorkload for Tally<REPLY_DEPENDS_ON_ORDER> {

@@ -43,10 +43,10 @@ pub struct Comparison {
     /// The name of the group.
     pub group: String,
     /// The last entry that the compared states contained, or 0 if none were compared.
-    pub index: u64,
+    pub index: LogIndex,
     /// The last index before this comparison at which the states are known to have been equal, or 0. If they
     /// differ, the cause is an entry after this one, up to [`index`](Self::index).
-    pub equal_at: u64,
+    pub equal_at: LogIndex,
     /// The servers that were compared, with one list for each different state. The longest list comes first.
     pub states: Vec<Vec<NodeId>>,
     /// The servers whose replicas were not compared, each with the reason.
@@ -220,8 +220,8 @@ impl Comparison {
             .min();
         Self {
             group: group.to_owned(),
-            index: equal_at.map_or(0, |_| index),
-            equal_at: equal_at.unwrap_or(0),
+            index: LogIndex(equal_at.map_or(0, |_| index)),
+            equal_at: LogIndex(equal_at.unwrap_or(0)),
             states,
             unchecked,
         }
@@ -242,7 +242,7 @@ impl Comparison {
 
     /// Returns the entries that may have caused a difference, such as `3 to 9`.
     pub(crate) fn suspects(&self) -> String {
-        format!("{} to {}", self.equal_at.saturating_add(1).min(self.index), self.index)
+        format!("{} to {}", self.equal_at.0.saturating_add(1).min(self.index.0), self.index)
     }
 
     /// Returns the servers by their states, such as `n1 n2 | n3`.

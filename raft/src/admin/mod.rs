@@ -65,6 +65,7 @@ pub use crate::protocol::RefusalCause;
 use crate::{
     backup::Output,
     client::{Client, ClientBuilder, ConnectionPool},
+    consensus::LogIndex,
     env::{self, Instant, sync::Mutex, thread},
     group::GroupId,
     metadata::ServerId,
@@ -392,8 +393,8 @@ impl GroupAdmin {
     /// Every replica must first confirm that it has not applied the command. The operation is refused if one
     /// has, or does not answer. [Remove](Admin::remove) a server first that is lost for good. Only commands
     /// can be skipped: a failure of `advance_time` or `begin_version` needs a corrected program.
-    pub fn skip(&self, index: u64) -> Operation {
-        self.begin([], move |group, []| AdminCommand::Skip { group, index })
+    pub fn skip(&self, index: LogIndex) -> Operation {
+        self.begin([], move |group, []| AdminCommand::Skip { group, index: index.0 })
     }
 
     /// Returns the handle for the group's replica on `server`.

@@ -90,10 +90,11 @@ pub enum CallError {
     /// have discarded the reply, to stay within their limit (`docs/guide/limits.md`).
     #[error("{}", SessionRefusal::ResponseDiscarded)]
     ReplyDiscarded,
-    /// [`Replicated::query`](crate::Replicated::query) does not answer this command, for example because it
-    /// changes the state. Nothing was done.
-    #[error("`Replicated::query` does not answer this command: use `call`, or answer the command there")]
-    NotReadOnly,
+    /// The closure needs a replica in this process, and there is none. This applies to
+    /// [`wait_until`](crate::LocalGroup::wait_until), and to [`read`](crate::Group::read) with an on-disk state
+    /// machine.
+    #[error("cannot run this closure without a replica of the group in this process; use `query` or `watch`")]
+    NoLocalReplica,
     /// The server could not answer the read. The text says why.
     #[error("{0}")]
     ReadFailed(Arc<str>),
@@ -132,7 +133,7 @@ pub enum CallError {
 
 quorate_consensus::debug_with_message! {
     CallError: Refused, Unreachable, InvalidAddress, Unauthenticated, Unknown, TimedOut, ReadTimedOut,
-    NoGroup, GroupRemoved, OtherCluster, Forbidden, Encoding, ReplyNotEncoded, ReplyDiscarded, NotReadOnly,
+    NoGroup, GroupRemoved, OtherCluster, Forbidden, Encoding, ReplyNotEncoded, ReplyDiscarded, NoLocalReplica,
     ReadFailed, Skipped, TypeMismatch, WaitTimedOut, WouldDeadlock, AlreadyReturned
 }
 
@@ -183,7 +184,7 @@ impl CallError {
             | Self::GroupRemoved
             | Self::Forbidden { .. }
             | Self::Encoding(_)
-            | Self::NotReadOnly
+            | Self::NoLocalReplica
             | Self::ReadFailed(_)
             | Self::ReadTimedOut(_)
             | Self::Skipped

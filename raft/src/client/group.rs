@@ -11,7 +11,6 @@ use std::{
 
 use super::{
     connection::{ConnectionPool, GroupRef, Preference},
-    leadership::GroupLeadership,
     pending::{Pending, Waitable},
     queue::{CloseBarrier, RequestQueue},
     read,
@@ -22,9 +21,9 @@ use crate::{
     client::CallError,
     env::{self, sync::Mutex},
     group::GroupId,
-    node::{Consistency, NodeStatus},
+    node::Consistency,
     protocol::{Read, Reply},
-    replica::{ReadOptions, ReplicaSlot},
+    replica::ReadOptions,
     sessions::{SessionOptions, SystemCommand},
     state::{self, State},
 };
@@ -38,20 +37,20 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
 ///
 /// A [`Server`](crate::Server) and a [`Client`](super::Client) dereference to the handle of the main state,
 /// and their method `group` gives you the others. The methods and their guarantees are the same everywhere.
-/// If this process has a replica, that serves the requests. Otherwise they go to other servers.
+/// If this process has a replica, that serves the requests. Otherwise they go to other servers. A server's
+/// handles are [`LocalGroup`](super::LocalGroup)s, which add the methods that need a replica.
 ///
 /// | you want to | blocking | returns a [`Pending`] |
 /// |---|---|---|
 /// | change the state | [`call`](Self::call) | [`call_async`](Self::call_async) |
-/// | read it with a command | [`query`](Self::query) | [`query_async`](Self::query_async) |
-/// | wait until the reply to that command changes | [`watch`](Self::watch) | [`watch_async`](Self::watch_async) |
+/// | read it with a query | [`query`](Self::query) | [`query_async`](Self::query_async) |
+/// | wait until the answer to a query changes | [`watch`](Self::watch) | [`watch_async`](Self::watch_async) |
 /// | read it with a closure | [`read`](Self::read) | [`read_async`](Self::read_async) |
-/// | wait until a closure finds something | [`wait_until`](Self::wait_until) | [`wait_until_async`](Self::wait_until_async) |
 ///
 /// All reads are linearizable, unless you choose [another consistency](Self::with_consistency).
 ///
 /// A closure runs in this process. So if there is no replica here, a server **sends the whole state** for
-/// each read. That is fine for small states and for tools. For a command, the server sends only the reply.
+/// each read. That is fine for small states and for tools. For a query, the server sends only the answer.
 ///
 /// An [`Admin`](crate::admin::Admin) moves and repairs groups.
 ///
@@ -71,12 +70,6 @@ pub struct Group<S> {
 }
 
 impl<S: State> Group<S> {
-    /// Returns a handle for a program that runs a server.
-    pub(crate) fn local(slot: Arc<ReplicaSlot>, pool: &ConnectionPool) -> Self {
-        let target = GroupRef::new(slot.name.clone(), Some(slot.group));
-        Self::new(GroupRoute::new(target, pool.for_groups(), Some(slot)), TIMEOUT, None)
-    }
-
     pub(super) fn new(route: GroupRoute, timeout: Duration, barrier: Option<Arc<CloseBarrier>>) -> Self {
         let route = Arc::new(route);
         let queue = RequestQueue::new(Arc::clone(&route) as _, SessionOptions::default(), barrier.as_deref());
@@ -132,7 +125,7 @@ impl<S: State> Group<S> {
     }
 
     /// Returns a handle for slow reads. The replica clones its state, and reads the clone on another thread,
-    /// so that commands do not wait for the read. This works for closures and for commands, and does not
+    /// so that commands do not wait for the read. This works for closures and for queries, and does not
     /// weaken the consistency.
     ///
     /// Commands do wait while the state is cloned, so keep a [large state](crate::node::typed#large-states)
@@ -195,62 +188,88 @@ impl<S: State> Group<S> {
         }
     }
 
-    /// Has a replica answer a [read-only command](crate::Replicated::query), and returns the reply. This is
-    /// cheaper than [`call`](Self::call), because nothing is written to the log (thesis §6.4).
+    /// Has a replica answer a [query](crate::Replicated::query). This is cheaper than [`call`](Self::call), because
+    /// nothing is written to the log (thesis §6.4).
+    ///
+    /// ```
+    /// # use quorate::{Group, Replicated};
+    /// # fn example<R: Replicated>(group: &Group<R>, command: R::Command, query: R::Query) {
+    /// let reply = group.call(command);
+    /// let answer = group.query(query);
+    /// # }
+    /// ```
+    ///
+    /// Mixing up commands and queries is a compile error:
+    ///
+    /// ```compile_fail,E0277
+    /// # use quorate::{Group, Replicated};
+    /// # fn example<R: Replicated>(group: &Group<R>, command: R::Command, query: R::Query) {
+    /// let reply = group.call(query);
+    /// # }
+    /// ```
+    ///
+    /// ```compile_fail,E0277
+    /// # use quorate::{Group, Replicated};
+    /// # fn example<R: Replicated>(group: &Group<R>, command: R::Command, query: R::Query) {
+    /// let answer = group.query(command);
+    /// # }
+    /// ```
     ///
     /// # Errors
-    /// [`CallError`], which is [`NotReadOnly`](CallError::NotReadOnly) if the command would change the state,
-    /// and [`ReadTimedOut`](CallError::ReadTimedOut) if the servers are too slow.
-    pub fn query(&self, command: impl Borrow<S::Command>) -> Result<S::Reply, CallError> {
-        self.query_async(command).wait(self.timeout)
+    /// [`CallError`], which is [`ReadTimedOut`](CallError::ReadTimedOut) if the servers are too slow. A query that
+    /// the server does not know is retried until the timeout, because a rolling upgrade may be in progress. It then
+    /// fails with [`UnknownCommand`](crate::node::RefusalReason::UnknownCommand).
+    pub fn query(&self, query: impl Borrow<S::Query>) -> Result<S::Answer, CallError> {
+        self.query_async(query).wait(self.timeout)
     }
 
-    /// Like [`query`](Self::query), but does not wait.
-    pub fn query_async(&self, command: impl Borrow<S::Command>) -> Pending<S::Reply> {
-        match state::encode(command.borrow()) {
-            Ok(command) => read::query(self, Read::Query(command)),
+    /// Like [`query`](Self::query), but does not wait. Reads have a window of 1,024 in flight, and further ones wait
+    /// in this process.
+    pub fn query_async(&self, query: impl Borrow<S::Query>) -> Pending<S::Answer> {
+        match state::encode(query.borrow()) {
+            Ok(query) => read::query(self, Read::Query(query)),
             Err(error) => Pending::new(CallError::Encoding(error)),
         }
     }
 
-    /// Like [`query`](Self::query), but returns only when the reply differs from `seen`. This way, the
+    /// Like [`query`](Self::query), but returns only when the answer differs from `seen`. This way, the
     /// program learns of a change at once, and does not have to poll:
     ///
     /// ```no_run
     /// # use quorate::{Client, Replicated, client::CallError};
-    /// # fn example<R: Replicated>(client: &Client<R>, temperature: &R::Command, show: fn(&R::Reply)) -> Result<(), CallError> {
+    /// # fn example<R: Replicated>(client: &Client<R>, temperature: &R::Query, show: fn(&R::Answer)) -> Result<(), CallError> {
     /// let mut seen = client.query(temperature)?;
     /// loop {
     ///     show(&seen);
     ///     seen = match client.watch(temperature, &seen) {
     ///         Err(CallError::WaitTimedOut) => continue,
-    ///         reply => reply?,
+    ///         answer => answer?,
     ///     };
     /// }
     /// # }
     /// ```
     ///
-    /// Unless the consistency is [`Local`](Consistency::Local), the reply is never older than one that this
+    /// Unless the consistency is [`Local`](Consistency::Local), the answer is never older than one that this
     /// handle has returned before, even if it comes from another server. If the state changes quickly, you
     /// see only the result of several changes. If you must see every change, keep a history in the state, as
     /// the example `watch` does.
     ///
-    /// The encoded replies are compared. If they contain a `HashMap`, the order of its entries may differ,
-    /// and then the reply seems to have changed. The same happens if the server's replies have other fields
+    /// The encoded answers are compared. If they contain a `HashMap`, the order of its entries may differ,
+    /// and then the answer seems to have changed. The same happens if the server's answers have other fields
     /// than this program's.
     ///
     /// # Errors
-    /// [`CallError::WaitTimedOut`] if the reply has not changed until the timeout: in that case, call this
+    /// [`CallError::WaitTimedOut`] if the answer has not changed until the timeout: in that case, call this
     /// again. Otherwise the same as [`query`](Self::query). An unavailable cluster is reported only if it has
     /// not answered during the whole timeout, so a failover does not end the loop above.
-    pub fn watch(&self, command: impl Borrow<S::Command>, seen: &S::Reply) -> Result<S::Reply, CallError> {
-        self.watch_async(command, seen).wait(self.timeout)
+    pub fn watch(&self, query: impl Borrow<S::Query>, seen: &S::Answer) -> Result<S::Answer, CallError> {
+        self.watch_async(query, seen).wait(self.timeout)
     }
 
     /// Like [`watch`](Self::watch), but does not wait.
-    pub fn watch_async(&self, command: impl Borrow<S::Command>, seen: &S::Reply) -> Pending<S::Reply> {
-        match (state::encode(command.borrow()), state::encode(seen)) {
-            (Ok(command), Ok(seen)) => read::query(self, Read::Watch { command, seen }),
+    pub fn watch_async(&self, query: impl Borrow<S::Query>, seen: &S::Answer) -> Pending<S::Answer> {
+        match (state::encode(query.borrow()), state::encode(seen)) {
+            (Ok(query), Ok(seen)) => read::query(self, Read::Watch { query, seen }),
             (Err(error), _) | (_, Err(error)) => Pending::new(CallError::Encoding(error)),
         }
     }
@@ -287,49 +306,6 @@ impl<S: State> Group<S> {
         read::run_closure(self, once, false)
     }
 
-    /// Waits until `check` returns `Some` for the state, and returns the value. For example, a worker can
-    /// wait for a job:
-    ///
-    /// ```no_run
-    /// # use std::collections::VecDeque;
-    /// # use quorate::{Replicated, Server, client::CallError};
-    /// # #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
-    /// # struct Queue(VecDeque<String>);
-    /// # impl Replicated for Queue { type Command = (); type Reply = (); fn apply(&mut self, (): ()) {} }
-    /// # fn example(server: &Server<Queue>) -> Result<(), CallError> {
-    /// let job = server.wait_until(|queue| queue.0.front().cloned())?;
-    /// # drop(job);
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
-    /// The first state that `check` sees is as current as for [`read`](Self::read). After that, `check` is
-    /// called again whenever the state has changed, and never sees an older state after a newer one. If the
-    /// state changes quickly, it sees only the result of several changes. It must be short, and must not have
-    /// side effects.
-    ///
-    /// If this process has no replica, a server **sends the whole state** five times a second.
-    /// [`watch`](Self::watch) sends only the reply, and only when it has changed.
-    ///
-    /// # Errors
-    /// [`CallError::WaitTimedOut`] if `check` has returned `None` until the timeout: in that case, call this
-    /// again. Otherwise the same as [`read`](Self::read).
-    pub fn wait_until<T: Send + 'static>(
-        &self,
-        check: impl Fn(&S::View) -> Option<T> + Send + Sync + 'static,
-    ) -> Result<T, CallError> {
-        self.wait_until_async(check).wait(self.timeout)
-    }
-
-    /// Like [`wait_until`](Self::wait_until), but does not wait. If this process has no replica, `check` runs
-    /// on the thread that waits for the result, and so only while one does.
-    pub fn wait_until_async<T: Send + 'static>(
-        &self,
-        check: impl Fn(&S::View) -> Option<T> + Send + Sync + 'static,
-    ) -> Pending<T> {
-        read::run_closure(self, check, true)
-    }
-
     /// Begins a new [epoch](crate::FencingToken::epoch), and returns its number. All later fencing tokens of
     /// the group are greater than all earlier ones. The leader gets a new guard.
     ///
@@ -357,62 +333,17 @@ impl<S: State> Group<S> {
         self.write(command.into(), decode).wait(self.timeout)
     }
 
-    /// Returns the name of the group. That of the main group is `main`.
+    /// Returns the name of the group. The main group is called `main`.
     #[must_use]
-    pub fn name(&self) -> &str {
+    pub fn group_name(&self) -> &str {
         &self.route.target.name
     }
 
     /// Returns the id of the group. If a group is removed and then created again with the same name, it gets
     /// a new id. `None` until the first request of a [`Client`](super::Client) has looked it up.
     #[must_use]
-    pub fn id(&self) -> Option<GroupId> {
+    pub fn group_id(&self) -> Option<GroupId> {
         self.route.target.id()
-    }
-
-    /// Returns the latest status of the replica in this process: see [`NodeStatus`]. `None` if there is no
-    /// replica here, as in a [`Client`](super::Client). A server always has one of the main group, even after
-    /// it has stopped.
-    #[must_use]
-    pub fn status(&self) -> Option<NodeStatus> {
-        let slot = self.route.slot.as_ref()?;
-        Some(slot.replica().or_else(|| slot.latest())?.node.status())
-    }
-
-    /// Returns what the sessions store on the replica in this process. `None` if none runs here.
-    #[must_use]
-    pub fn session_usage(&self) -> Option<super::SessionUsage> {
-        Some(self.route.slot.as_ref()?.replica()?.session_usage())
-    }
-
-    /// Returns the [version](crate::Replicated::VERSION) of the state that is active on the replica in this
-    /// process. It is 1 if there is no replica here.
-    #[must_use]
-    pub fn state_version(&self) -> u32 {
-        self.route.replica().map_or(1, |replica| replica.state_version())
-    }
-
-    /// Returns an iterator that tells when the replica in this process becomes the group's leader, and when
-    /// it steps down. Use it for work that only one server may do at a time, as in the example `workers`.
-    ///
-    /// ```no_run
-    /// # use quorate::{LeadershipChange, Replicated, Server};
-    /// # fn example<R: Replicated>(server: &Server<R>, send_next_mail: impl Fn(quorate::FencingToken)) {
-    /// for change in server.leadership() {
-    ///     if let LeadershipChange::Started(guard) = change {
-    ///         while guard.is_held() {
-    ///             send_next_mail(guard.token()); // one short step
-    ///         }
-    ///     }
-    /// }
-    /// # }
-    /// ```
-    ///
-    /// Each group has its own leader and its own fencing tokens. While this server has no replica of the
-    /// group, the iterator waits until it has one again. For a [`Client`](super::Client), it is empty.
-    #[must_use]
-    pub fn leadership(&self) -> GroupLeadership {
-        GroupLeadership::new(self.route.slot.clone())
     }
 }
 

@@ -8,18 +8,18 @@ use crate::{
 };
 
 /// An iterator that tells when this server leads a group, returned by
-/// [`Group::leadership`](super::Group::leadership). It is like [`LeadershipChanges`], but continues if the
+/// [`LocalGroup::leadership`](super::LocalGroup::leadership). It is like [`LeadershipChanges`], but continues if the
 /// group's replica is restarted, or leaves this server and comes back.
 ///
 /// [`next`](Iterator::next) returns `None` when the server has stopped, or the group was removed.
 pub struct GroupLeadership {
-    slot: Option<Arc<ReplicaSlot>>,
+    slot: Arc<ReplicaSlot>,
     /// The changes of the current replica on this server.
     changes: Option<LeadershipChanges>,
 }
 
 impl GroupLeadership {
-    pub(super) fn new(slot: Option<Arc<ReplicaSlot>>) -> Self {
+    pub(super) fn new(slot: Arc<ReplicaSlot>) -> Self {
         let mut leadership = Self { slot, changes: None };
         leadership.follow_replica();
         leadership
@@ -36,8 +36,10 @@ impl GroupLeadership {
 
     /// Continues with the replica that runs now. Returns `None` if there will be no other one.
     fn follow_replica(&mut self) -> Option<()> {
-        let slot = self.slot.as_ref().filter(|slot| slot.ended().is_none())?;
-        let running = slot.replica().filter(|replica| replica.node.stop_reason().is_none());
+        if self.slot.ended().is_some() {
+            return None;
+        }
+        let running = self.slot.replica().filter(|replica| replica.node.stop_reason().is_none());
         self.changes = running.map(|replica| replica.node.leadership());
         Some(())
     }
@@ -53,7 +55,7 @@ impl Iterator for GroupLeadership {
             }
             self.follow_replica()?;
             if self.changes.is_none() {
-                self.slot.as_ref()?.wait_for_replica(Duration::MAX, |it| it.node.stop_reason().is_none());
+                self.slot.wait_for_replica(Duration::MAX, |it| it.node.stop_reason().is_none());
             }
         }
     }

@@ -3,12 +3,12 @@
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "all unexpected responses are treated alike")]
 
-mod api;
 mod builder;
 mod connection;
 mod error;
 mod group;
 mod leadership;
+mod local_group;
 mod pending;
 mod queue;
 mod read;
@@ -20,8 +20,8 @@ mod watermark;
 use std::{fmt, ops::Deref, sync::Arc, time::Duration};
 
 pub use self::{
-    api::GroupApi, builder::ClientBuilder, error::CallError, group::Group, leadership::GroupLeadership,
-    pending::Pending,
+    builder::ClientBuilder, error::CallError, group::Group, leadership::GroupLeadership,
+    local_group::LocalGroup, pending::Pending,
 };
 pub(crate) use self::{
     connection::{
@@ -32,7 +32,7 @@ pub(crate) use self::{
 };
 use self::{queue::CloseBarrier, route::GroupRoute};
 pub use crate::sessions::SessionUsage;
-use crate::state::State;
+use crate::{node::Consistency, state::State};
 
 /// Calls a cluster of [`Server`](crate::Server)s from a program that does not run a server itself. It
 /// dereferences to the [`Group`] of the cluster's main state, which has the methods for commands and reads.
@@ -96,6 +96,24 @@ impl<S: State> Client<S> {
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Self {
         Self { main: self.main.with_timeout(timeout) }
+    }
+
+    /// Like [`Group::with_consistency`], but returns a client.
+    #[must_use]
+    pub fn with_consistency(&self, consistency: Consistency) -> Self {
+        Self { main: self.main.with_consistency(consistency) }
+    }
+
+    /// Like [`Group::with_background_reads`], but returns a client.
+    #[must_use]
+    pub fn with_background_reads(&self) -> Self {
+        Self { main: self.main.with_background_reads() }
+    }
+
+    /// Like [`Group::with_follower_reads`], but returns a client.
+    #[must_use]
+    pub fn with_follower_reads(&self) -> Self {
+        Self { main: self.main.with_follower_reads() }
     }
 
     /// Returns a handle to the [group](crate::Server::group) with this name.

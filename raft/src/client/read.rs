@@ -32,7 +32,7 @@ use crate::{
     protocol::{Read, ReadResult},
     replica::{ReadFailure, ReadOptions, Replica},
     state::{self, State},
-    task::{BoxFuture, Task, block_on_timeout, sleep},
+    task::{BoxFuture, Task, block_on_timeout},
 };
 
 /// The interval at which a read that waits for a change in this process asks the leader again. This server
@@ -42,9 +42,6 @@ const CONFIRM_INTERVAL: Duration = Duration::from_secs(5);
 /// After this time, the end of an attempt no longer explains a timeout, because the next one must be stuck.
 const LAST_ERROR_LIFETIME: Duration = Duration::from_secs(6);
 
-/// The interval at which a closure that waits for a change fetches the state, if this process has no replica.
-const FETCH_INTERVAL: Duration = Duration::from_millis(200);
-
 /// One read of a caller, with all its attempts.
 pub(super) struct Reader {
     route: Arc<GroupRoute>,
@@ -53,7 +50,7 @@ pub(super) struct Reader {
     pub(super) read: Read,
     /// The caller owns the closure, so that no thread of the client runs the `Drop` of what it has captured.
     closure: Option<Weak<Closure>>,
-    /// Whether no other server can answer, because it is a closure on a state on disk.
+    /// Whether no other server can answer, because a closure waits for a change or reads a database.
     pub(super) needs_replica: bool,
     /// Whether it continues until the state has changed as expected.
     waits: bool,
@@ -79,11 +76,11 @@ pub(super) enum Answer {
     Closure(thread::Result<Box<dyn Any + Send>>),
 }
 
-/// Sends a query, or a watch that waits until the reply to its command has changed.
-pub(super) fn query<S: State>(group: &Group<S>, read: Read) -> Pending<S::Reply> {
+/// Sends a query, or a watch that waits until the answer has changed.
+pub(super) fn query<S: State>(group: &Group<S>, read: Read) -> Pending<S::Answer> {
     let waits = matches!(read, Read::Watch { .. });
     let reader = Reader::new(group, read, None, waits);
-    let answer = reader.send(reader.options.consistency);
+    let answer = reader.send();
     reader.into_pending(async { Ok(state::decode(&value_in(answer.await?)?)?) })
 }
 
@@ -98,24 +95,15 @@ pub(super) fn run_closure<S: State, T: Send + 'static>(
         Some(Answer::Closure(Ok(Box::new(found))))
     });
     let reader = Reader::new(group, Read::State, Some(Arc::downgrade(&closure)), waits);
-    let mut next_fetch = sleep(FETCH_INTERVAL);
-    let first = reader.send(reader.options.consistency);
-    Arc::clone(&reader).into_pending(async move {
-        let mut answer = first.await?;
-        loop {
-            let found = match answer {
-                Answer::Closure(_) => Some(answer),
-                Answer::Encoded(_) => closure(&S::decode_view(&value_in(answer)?)?),
-            };
-            if let Some(Answer::Closure(result)) = found {
-                let found = result.unwrap_or_else(|panic| resume_unwind(panic));
-                return found.downcast().map(|found| *found).or(Err(CallError::TypeMismatch));
-            }
-            reader.record_unchanged();
-            next_fetch.await;
-            next_fetch = sleep(FETCH_INTERVAL);
-            answer = reader.send(reader.later_consistency()).await?;
-        }
+    let answer = reader.send();
+    reader.into_pending(async move {
+        let found = match answer.await? {
+            found @ Answer::Closure(_) => Some(found),
+            state @ Answer::Encoded(_) => closure(&S::decode_view(&value_in(state)?)?),
+        };
+        let Some(Answer::Closure(result)) = found else { return Err(CallError::TypeMismatch) };
+        let found = result.unwrap_or_else(|panic| resume_unwind(panic));
+        found.downcast().map(|found| *found).or(Err(CallError::TypeMismatch))
     })
 }
 
@@ -123,7 +111,6 @@ pub(super) fn run_closure<S: State, T: Send + 'static>(
 fn value_in(answer: Answer) -> Result<Bytes, CallError> {
     match answer {
         Answer::Encoded(ReadResult::Value(value)) => Ok(value),
-        Answer::Encoded(ReadResult::NotReadOnly) => Err(CallError::NotReadOnly),
         Answer::Encoded(ReadResult::Failed(reason)) => Err(CallError::ReadFailed(reason.into())),
         _ => Err(CallError::TypeMismatch),
     }
@@ -145,7 +132,7 @@ impl Reader {
             route: Arc::clone(&group.route),
             queue: Arc::clone(&group.session.queue),
             read,
-            needs_replica: S::IS_ON_DISK && closure.is_some(),
+            needs_replica: closure.is_some() && (waits || S::IS_ON_DISK),
             closure,
             waits,
             options,
@@ -158,15 +145,12 @@ impl Reader {
     }
 
     /// Adds the read to the queue at once. It stays there until it is answered, or the future is dropped.
-    fn send(
-        self: &Arc<Self>,
-        consistency: Consistency,
-    ) -> impl Future<Output = Result<Answer, CallError>> + use<> {
+    fn send(self: &Arc<Self>) -> impl Future<Output = Result<Answer, CallError>> + use<> {
         let mut state = self.queue.state.lock();
         if state.reads.is_empty() {
             state.reset_backoff();
         }
-        let (number, ticket) = state.reads.push(Arc::clone(self), consistency);
+        let (number, ticket) = state.reads.push(Arc::clone(self));
         self.queue.send_due(state);
         let mut guard = CancelGuard { reader: Arc::clone(self), number: Some(number) };
         async move {

@@ -123,7 +123,7 @@ impl ReadBatch {
     /// Returns what another server is asked for.
     pub(super) fn reads(&self) -> Vec<Read> {
         let read_of = |(_, reader): &(u64, Arc<Reader>)| match &reader.read {
-            Read::Watch { command, .. } if self.mode != Mode::Watch => Read::Query(command.clone()),
+            Read::Watch { query, .. } if self.mode != Mode::Watch => Read::Query(query.clone()),
             read => read.clone(),
         };
         self.readers.iter().map(read_of).collect()
@@ -144,15 +144,12 @@ impl ReadTable {
     }
 
     /// Adds a read. Returns its number, and the ticket for its result.
-    pub(super) fn push(
-        &mut self,
-        reader: Arc<Reader>,
-        consistency: Consistency,
-    ) -> (u64, Ticket<Result<Answer, CallError>>) {
+    pub(super) fn push(&mut self, reader: Arc<Reader>) -> (u64, Ticket<Result<Answer, CallError>>) {
         let (caller, ticket) = Completion::ticket();
         let number = self.next_number;
         self.next_number += 1;
         let mode = reader.mode;
+        let consistency = reader.options.consistency;
         let slot = QueuedRead { reader, caller, consistency, mode, attempt: Attempt::First };
         self.slots.insert(number, slot);
         self.make_ready(number, mode);

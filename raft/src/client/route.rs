@@ -154,7 +154,7 @@ impl GroupRoute {
                 self.watermark.end(open, index);
                 let outcome_of = |result| match result {
                     // The client may be newer than the servers, and then waits for their update.
-                    ReadResult::UnknownCommand => {
+                    ReadResult::UnknownQuery => {
                         ReadOutcome::Retry(CallError::refused(RefusalReason::UnknownCommand))
                     }
                     result => ReadOutcome::Answered(Answer::Encoded(result)),
@@ -228,12 +228,15 @@ impl Route for GroupRoute {
                 });
                 *batch.first().task.lock() = Some(task);
             }
-            // A skip, a repair or a rebuild restarts the replica.
-            Ok(Destination::Remote(_))
-                if reader.needs_replica && self.slot.as_ref().is_some_and(|slot| slot.is_listed()) =>
-            {
-                let error = CallError::ReadTimedOut("this server's replica is not running".into());
-                on_outcomes(vec![ReadOutcome::Retry(error)]);
+            Ok(Destination::Remote(_)) if reader.needs_replica => {
+                // A skip, a repair or a rebuild restarts the replica.
+                let is_restarting = self.slot.as_ref().is_some_and(|slot| slot.is_listed());
+                let outcome = if is_restarting {
+                    ReadOutcome::Retry(CallError::ReadTimedOut("this server's replica is not running".into()))
+                } else {
+                    ReadOutcome::Failed(CallError::NoLocalReplica)
+                };
+                on_outcomes(vec![outcome]);
             }
             Ok(Destination::Remote(router)) => {
                 let ReadOptions { consistency, in_background } = options;

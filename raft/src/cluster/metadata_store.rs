@@ -49,7 +49,7 @@ impl MetadataStore {
         let _ticket = self.replica.submit(command.encode());
     }
 
-    pub(super) fn has_leader(&self) -> bool {
+    pub(crate) fn has_leader(&self) -> bool {
         self.status().core.leader.is_some()
     }
 

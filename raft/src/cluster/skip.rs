@@ -15,7 +15,7 @@ use crate::{
         AdminError, BlockedOn, RefusalCause, refused,
         rpc::{self, Rpc as _},
     },
-    consensus::NodeId,
+    consensus::{LogIndex, NodeId},
     env,
     group::GroupId,
     metadata::{GroupChange, MetadataCommand, Placement, ServerId, Skip},
@@ -66,7 +66,7 @@ impl Skipper {
         if let Some(slot) = self.replicas.slot(group)
             && self.replicas.failures.of(group).is_some()
         {
-            slot.wait_for_replica(GRACE_PERIOD, |replica| replica.failed_at() != Some(index));
+            slot.wait_for_replica(GRACE_PERIOD, |replica| replica.failed_at() != Some(LogIndex(index)));
         }
         Ok(())
     }
@@ -160,7 +160,7 @@ impl Skipper {
                 ),
             };
         };
-        match failure.index.cmp(&index) {
+        match failure.index.0.cmp(&index) {
             Ordering::Greater => has_applied(&format!("it has failed later, at index {}", failure.index)),
             Ordering::Less => waits(&format!("has failed earlier, at index {}", failure.index)),
             Ordering::Equal if failure.cause == FailureCause::Promise => {
@@ -184,7 +184,7 @@ impl Skipper {
         loop {
             for (group, failure) in self.replicas.failures.halted() {
                 self.replicas.learn_skips(group);
-                let may_restart = match self.replicas.failures.skips.is_skipped(group, failure.index) {
+                let may_restart = match self.replicas.failures.skips.is_skipped(group, failure.index.0) {
                     Some(true) => failure.method == Method::Apply,
                     Some(false) => failure.cause == FailureCause::Promise,
                     None => false,
@@ -213,7 +213,7 @@ impl Skipper {
     /// by the next call.
     async fn try_to_unblock(&self) {
         for (group, failure) in self.replicas.failures.halted() {
-            let promised = self.replicas.failures.skips.of(group).promises.remove(&failure.index);
+            let promised = self.replicas.failures.skips.of(group).promises.remove(&failure.index.0);
             if let Some(round) = promised
                 && failure.cause == FailureCause::Promise
             {
@@ -231,7 +231,7 @@ impl Skipper {
                 .await;
             let further =
                 others().filter_map(|node| Some((statuses.get(&ServerId::of(node))?.applied, node))).max();
-            if let Some((_, node)) = further.filter(|(applied, _)| applied.0 >= failure.index) {
+            if let Some((_, node)) = further.filter(|(applied, _)| *applied >= failure.index) {
                 timeout(RESPONSE_TIMEOUT, replica.node.transfer_leader(node)).await;
             }
         }

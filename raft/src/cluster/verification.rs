@@ -70,7 +70,7 @@ impl CheckResults {
         } else if comparison.is_alone() || (comparison.states.len() == 1 && is_complete) {
             self.differences.remove(&group);
             if is_compared {
-                self.equal_at.insert(group, comparison.index);
+                self.equal_at.insert(group, comparison.index.0);
             }
         }
     }

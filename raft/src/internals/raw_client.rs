@@ -90,7 +90,7 @@ impl RawClient {
                 GroupRequest::Propose(Batch(vec![SessionCommand::Plain(command.clone()).encode()]))
             }
             Load::Query => read(Read::Query(command.clone())),
-            Load::Watch => read(Read::Watch { command: command.clone(), seen: Bytes::new() }),
+            Load::Watch => read(Read::Watch { query: command.clone(), seen: Bytes::new() }),
             Load::State => read(Read::State),
         };
         let frame = frame::encode(Kind::Request, &protocol::encode(0, &request.to(group)));

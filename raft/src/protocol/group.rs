@@ -27,11 +27,11 @@ pub(crate) enum GroupRequest {
 /// The kinds of reads.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum Read {
-    /// Returns the reply to a read-only command.
+    /// Returns the answer to a query.
     Query(Bytes),
     /// Like `Query`, but waits until the reply differs from `seen`, at most for [`Read::WATCH_TIMEOUT`]. In a
     /// batch with other reads, it does not wait.
-    Watch { command: Bytes, seen: Bytes },
+    Watch { query: Bytes, seen: Bytes },
     /// Returns the whole state.
     State,
 }
@@ -43,10 +43,8 @@ pub(crate) enum ReadResult {
     Value(Bytes),
     /// The reply is still the one that the client has seen.
     Unchanged,
-    /// The state does not answer this command without changing.
-    NotReadOnly,
-    /// The server's program does not know the command.
-    UnknownCommand,
+    /// The server's application does not know the query.
+    UnknownQuery,
     /// Repeating the read does not help. The text says what to do.
     Failed(String),
 }
@@ -98,8 +96,8 @@ impl Read {
     /// Returns the bytes of the user's data.
     pub(crate) fn size(&self) -> usize {
         match self {
-            Self::Query(command) => command.len(),
-            Self::Watch { command, seen } => command.len() + seen.len(),
+            Self::Query(query) => query.len(),
+            Self::Watch { query, seen } => query.len() + seen.len(),
             Self::State => 0,
         }
     }
@@ -111,7 +109,7 @@ impl ReadResult {
         match self {
             Self::Value(value) => value.len(),
             Self::Failed(reason) => reason.len(),
-            Self::Unchanged | Self::NotReadOnly | Self::UnknownCommand => 0,
+            Self::Unchanged | Self::UnknownQuery => 0,
         }
     }
 }

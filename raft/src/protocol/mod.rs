@@ -237,7 +237,7 @@ mod tests {
             consistency: Consistency::Linearizable,
             in_background: false,
         };
-        let watch = Read::Watch { command: "do".into(), seen: "ok".into() };
+        let watch = Read::Watch { query: "do".into(), seen: "ok".into() };
         let requests: [(Request, &[u8]); 7] = [
             (
                 GroupRequest::Propose(Batch(vec!["do".into()])).to(GroupId::MAIN),

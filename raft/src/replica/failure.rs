@@ -247,7 +247,7 @@ impl ApplyGuard {
         };
         let mut failure = Failure {
             group: self.name.clone(),
-            index: self.index,
+            index: LogIndex(self.index),
             method,
             cause,
             message: shorten(message),
@@ -256,7 +256,12 @@ impl ApplyGuard {
         if refusal == Some(FailureCause::BatchCommit)
             && let Some(first) = self.batch_start
         {
-            failure = Failure { index: first, cause: FailureCause::BatchCommit, command: None, ..failure };
+            failure = Failure {
+                index: LogIndex(first),
+                cause: FailureCause::BatchCommit,
+                command: None,
+                ..failure
+            };
             self.applied = first - 1;
             self.failures.failed_batches.lock().insert(self.group, self.index);
         }

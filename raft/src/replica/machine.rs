@@ -37,7 +37,7 @@ use crate::{
     util::{codec, list},
 };
 
-/// The deadline that is used if the `next_deadline` of a state panics.
+/// The deadline that is used if the `time_until_deadline` of a state panics.
 const UNKNOWN_DEADLINE: Duration = Duration::from_secs(1);
 
 /// Reads the user's state, and can register for its next change.
@@ -505,13 +505,13 @@ impl Extension for ReplicaMachine {
     fn report(&self) -> Report {
         *self.session_usage.lock() = self.sessions.usage();
         // This method cannot damage the state, and its result only says when to look again.
-        let next_deadline = || {
-            catch_unwind(AssertUnwindSafe(|| self.state.user.next_deadline()))
+        let time_until_deadline = || {
+            catch_unwind(AssertUnwindSafe(|| self.state.user.time_until_deadline()))
                 .unwrap_or(Some(UNKNOWN_DEADLINE))
         };
         Report {
             epoch: self.state.system.epoch,
-            next_deadline: self.failure().is_none().then(next_deadline).flatten(),
+            time_until_deadline: self.failure().is_none().then(time_until_deadline).flatten(),
         }
     }
 }

@@ -88,7 +88,7 @@ impl Replica {
     }
 
     /// Returns the index of the log at which the state has failed, if the replica is [halted](failure).
-    pub(crate) fn failed_at(&self) -> Option<u64> {
+    pub(crate) fn failed_at(&self) -> Option<LogIndex> {
         self.failures.of(self.group).map(|failure| failure.index)
     }
 
@@ -208,9 +208,9 @@ impl Replica {
     pub(crate) fn evaluator(&self, read: Read, max_bytes: usize) -> impl Fn(&dyn Any) -> ReadResult + use<> {
         let StateType { query, encode, .. } = self.state_type;
         move |state| match &read {
-            Read::Query(command) => query(state, command, max_bytes),
-            Read::Watch { command, seen } => {
-                let result = query(state, command, max_bytes);
+            Read::Query(bytes) => query(state, bytes, max_bytes),
+            Read::Watch { query: bytes, seen } => {
+                let result = query(state, bytes, max_bytes);
                 if matches!(&result, ReadResult::Value(value) if value == seen) {
                     ReadResult::Unchanged
                 } else {

@@ -28,7 +28,7 @@ pub(super) struct StateType {
     pub(super) version: u32,
     /// Returns the version that has introduced an encoded command, as far as this program knows it.
     pub(super) introduced_in: fn(&[u8]) -> u32,
-    /// Returns the state's reply to an encoded read-only command. The number is the limit of
+    /// Returns the answer to an encoded query. The number is the limit of
     /// [`state::encode_within`].
     pub(super) query: fn(&dyn Any, &[u8], usize) -> ReadResult,
     /// Encodes the whole state, with such a limit too.
@@ -77,16 +77,13 @@ pub(super) fn user_command(command: &Bytes) -> Option<Bytes> {
     command.payload().filter(|command| matches!(SystemCommand::decode(command), Ok(None))).cloned()
 }
 
-fn query<S: State>(state: &dyn Any, command: &[u8], max_bytes: usize) -> ReadResult {
-    let (Some(state), Ok(command)) = (state.downcast_ref(), state::decode_new_command(command)) else {
-        return ReadResult::UnknownCommand;
+fn query<S: State>(state: &dyn Any, query: &[u8], max_bytes: usize) -> ReadResult {
+    let (Some(state), Ok(query)) = (state.downcast_ref(), state::decode_new_command(query)) else {
+        return ReadResult::UnknownQuery;
     };
-    match S::query(state, &command)
-        .map(|reply| reply.map(|reply| state::encode_within::<S::Reply>(reply, max_bytes)))
-    {
-        Ok(Some(Ok(reply))) => ReadResult::Value(reply),
-        Ok(Some(Err(error))) => ReadResult::Failed(format!("the reply cannot be sent: {error}")),
-        Ok(None) => ReadResult::NotReadOnly,
+    match S::query(state, query).map(|answer| state::encode_within::<S::Answer>(answer, max_bytes)) {
+        Ok(Ok(answer)) => ReadResult::Value(answer),
+        Ok(Err(error)) => ReadResult::Failed(format!("cannot send the answer: {error}")),
         Err(error) => ReadResult::Failed(format!("the database cannot be read: {error}")),
     }
 }
@@ -95,7 +92,7 @@ fn encode<S: State>(state: &dyn Any, max_bytes: usize) -> ReadResult {
     match state.downcast_ref().map(|view| S::encode_view(view, max_bytes)) {
         Some(Ok(state)) => ReadResult::Value(state),
         Some(Err(error)) => ReadResult::Failed(error.to_string()),
-        None => ReadResult::UnknownCommand,
+        None => ReadResult::UnknownQuery,
     }
 }
 

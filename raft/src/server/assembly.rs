@@ -10,7 +10,7 @@ use super::{
     repair::Discard,
 };
 use crate::{
-    client::{ConnectionPool, Group},
+    client::{ConnectionPool, LocalGroup},
     cluster::{
         Backups, Discovery, EventLog, Lifecycle, MembershipController, MetadataStore, Operations, Peers,
         PlacementController, PriorityController, Rebuilder, Registrar, Repairs, Reporter, RivalDetector,
@@ -160,7 +160,7 @@ impl StartingServer {
         if let Some(transport) = &threads.peers.transport {
             metrics.add(transport.metrics());
         }
-        let main = Group::local(slot, &pool);
+        let main = LocalGroup::new(slot, &pool);
         let threads = Arc::new(Mutex::new(threads));
         Ok(Server { main, metadata, replicas, pool, reporter, dispatcher, metrics, threads })
     }

@@ -299,7 +299,8 @@ impl<R: State> ServerBuilder<R> {
     /// # use quorate::{Server, logging};
     /// # #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
     /// # struct Queue;
-    /// # impl quorate::Replicated for Queue { type Command = (); type Reply = (); fn apply(&mut self, (): ()) {} }
+    /// # impl quorate::Replicated for Queue { type Command = (); type Reply = (); type Query = (); type Answer = ();
+    /// #     fn query(&self, (): ()) {} fn apply(&mut self, (): ()) {} }
     /// # fn main() -> Result<(), quorate::server::ServerError> {
     /// let server = Server::builder("data/1").logger(logging::to_stderr(logging::Level::Info)).start(Queue)?;
     /// # Ok(())

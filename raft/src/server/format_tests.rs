@@ -98,7 +98,7 @@ fn requests() -> Vec<Request> {
     requests.extend(peer_requests().into_iter().map(Request::Peer));
     let reads = [
         (Read::Query("command".into()), Consistency::Linearizable),
-        (Read::Watch { command: "command".into(), seen: "reply".into() }, Consistency::Lease),
+        (Read::Watch { query: "command".into(), seen: "reply".into() }, Consistency::Lease),
         (Read::State, Consistency::Sequential),
         (Read::State, Consistency::Local),
         (Read::State, Consistency::AtLeast(LogIndex(300))),
@@ -199,8 +199,7 @@ fn group_responses() -> Vec<Response> {
     let results = [
         ReadResult::Value("reply".into()),
         ReadResult::Unchanged,
-        ReadResult::NotReadOnly,
-        ReadResult::UnknownCommand,
+        ReadResult::UnknownQuery,
         ReadResult::Failed("why".to_owned()),
     ];
     let reasons = [

@@ -5,7 +5,7 @@ use std::{any::type_name, fmt, sync::Arc, time::Duration};
 use super::Server;
 use crate::{
     admin::AdminError,
-    client::{ConnectionPool, Group},
+    client::{ConnectionPool, LocalGroup},
     cluster::MetadataStore,
     env::{self, thread_role::ThreadRole},
     error::ServerError,
@@ -106,13 +106,13 @@ impl GroupBuilder {
     /// In any case, it first waits until a majority of the servers has confirmed that the group still exists.
     ///
     /// If the state panics while it applies a command, its replica [stops applying](crate::node::Failure).
-    /// Other groups continue. [`Group::status`] tells the reason. If it panics while a replica that has moved
+    /// Other groups continue. [`LocalGroup::status`] tells the reason. If it panics while a replica that has moved
     /// here starts, that is not tried again before the next start of the server, and the condition `stopped`
     /// says so.
     ///
     /// # Errors
     /// [`ServerError`], whose message says what to do.
-    pub fn start<R: State>(self, state: R) -> Result<Group<R>, ServerError> {
+    pub fn start<R: State>(self, state: R) -> Result<LocalGroup<R>, ServerError> {
         Ok(self.start_all(move |_| state.clone())?.swap_remove(0))
     }
 
@@ -122,7 +122,10 @@ impl GroupBuilder {
     /// # Errors
     /// The same as [`start`](Self::start). Some of the groups may have been started in this case. It is safe
     /// to start them again.
-    pub fn start_all<R: State>(self, mut state: impl FnMut(&str) -> R) -> Result<Vec<Group<R>>, ServerError> {
+    pub fn start_all<R: State>(
+        self,
+        mut state: impl FnMut(&str) -> R,
+    ) -> Result<Vec<LocalGroup<R>>, ServerError> {
         if ThreadRole::is_any() {
             // This waits for the metadata, which may need this thread.
             return Err(ServerError::WouldDeadlock);
@@ -135,7 +138,7 @@ impl GroupBuilder {
             let slot =
                 self.replicas.register(ReplicaSlot::new(group, name, Arc::clone(&config), state(name)))?;
             match slot.ended() {
-                None => Ok(Group::local(slot, &self.pool)),
+                None => Ok(LocalGroup::new(slot, &self.pool)),
                 Some(CloseReason::GroupRemoved) => Err(ServerError::GroupRemoved { group: name.clone() }),
                 Some(CloseReason::Stopped) => Err(ServerError::Stopped(StopReason::Requested)),
             }

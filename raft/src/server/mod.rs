@@ -44,9 +44,13 @@ mod repair;
 #[allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a simulation has no signals")]
 mod signals;
 mod startup;
+#[cfg(feature = "test-cluster")]
+mod test_cluster;
 
 use std::{fmt, ops::Deref, path::Path, sync::Arc, time::Duration};
 
+#[cfg(feature = "test-cluster")]
+pub use self::test_cluster::TestCluster;
 use self::{assembly::Threads, signals::Signals};
 pub use self::{
     builder::{ServerBuilder, ServerConfig},
@@ -54,14 +58,14 @@ pub use self::{
 };
 use crate::{
     admin::{Admin, GroupStatus, LocalServer, ServerStatus},
-    client::{ConnectionPool, Group},
+    client::{ConnectionPool, Group, LocalGroup},
     cluster::{MetadataStore, Reporter},
     consensus::NodeId,
     env::{sync::Mutex, thread, thread_role::ThreadRole},
     group::GroupId,
     logging,
     metrics::Metrics,
-    node::StopReason,
+    node::{Consistency, StopReason},
     replica::Replicas,
     state::State,
 };
@@ -75,9 +79,11 @@ const CANNOT_WAIT: &str = "a closure or a method of a state cannot wait for the 
 /// A running server with a replicated state: see [the module](self). Clones refer to the same server, and
 /// dropping the last of them [stops](Self::stop) it.
 ///
-/// It dereferences to the [`Group`] of its main state, which has the methods for commands and reads.
+/// It dereferences to the [`LocalGroup`] of its main group, which has the methods for commands, reads and
+/// leadership.
+#[must_use = "dropping a server stops it"]
 pub struct Server<R> {
-    main: Group<R>,
+    main: LocalGroup<R>,
     pub(crate) metadata: Arc<MetadataStore>,
     pub(crate) pool: Arc<ConnectionPool>,
     replicas: Arc<Replicas>,
@@ -95,6 +101,19 @@ impl<R: State> Server<R> {
         ServerBuilder::new(directory.as_ref())
     }
 
+    /// Returns the id of this server in its cluster. It stays the same across restarts and address changes.
+    #[must_use]
+    pub fn id(&self) -> NodeId {
+        self.metadata.server.node_id()
+    }
+
+    /// Returns the address that this server advertises, or `None` if it does not listen. After `listen` with port 0,
+    /// this has the port that the operating system has chosen.
+    #[must_use]
+    pub fn address(&self) -> Option<String> {
+        self.metadata.address_of(self.metadata.server)
+    }
+
     /// Returns the id of the cluster, which you can [give to its
     /// clients](crate::client::ClientBuilder::cluster_id).
     #[must_use]
@@ -103,9 +122,23 @@ impl<R: State> Server<R> {
     }
 
     /// Like [`Group::with_timeout`], but returns a clone of the server.
-    #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Self {
         Self { main: self.main.with_timeout(timeout), ..self.clone() }
+    }
+
+    /// Like [`Group::with_consistency`], but returns a clone of the server.
+    pub fn with_consistency(&self, consistency: Consistency) -> Self {
+        Self { main: self.main.with_consistency(consistency), ..self.clone() }
+    }
+
+    /// Like [`Group::with_background_reads`], but returns a clone of the server.
+    pub fn with_background_reads(&self) -> Self {
+        Self { main: self.main.with_background_reads(), ..self.clone() }
+    }
+
+    /// Like [`Group::with_follower_reads`], but returns a clone of the server.
+    pub fn with_follower_reads(&self) -> Self {
+        Self { main: self.main.with_follower_reads(), ..self.clone() }
     }
 
     /// Returns an [`Admin`] with the timeout of this handle. This server executes its operations.
@@ -125,7 +158,8 @@ impl<R: State> Server<R> {
     /// # use quorate::{Replicated, Server};
     /// # #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
     /// # struct Orders;
-    /// # impl Replicated for Orders { type Command = u32; type Reply = (); fn apply(&mut self, _: u32) {} }
+    /// # impl Replicated for Orders { type Command = u32; type Reply = (); type Query = (); type Answer = ();
+    /// #     fn query(&self, (): ()) {} fn apply(&mut self, _: u32) {} }
     /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let addresses = ["10.0.0.1:7000", "10.0.0.2:7000", "10.0.0.3:7000"];
     /// // This server has groups, but no state of its own.
@@ -255,9 +289,9 @@ impl<R: State> Server<R> {
 }
 
 impl<R> Deref for Server<R> {
-    type Target = Group<R>;
+    type Target = LocalGroup<R>;
 
-    fn deref(&self) -> &Group<R> {
+    fn deref(&self) -> &LocalGroup<R> {
         &self.main
     }
 }

@@ -38,6 +38,10 @@ pub trait State: Clone + Send + 'static {
     type Command: Serialize + DeserializeOwned;
     /// The result of a command, which its sender receives.
     type Reply: Clone + Serialize + DeserializeOwned + Send + Sync + 'static;
+    /// A read-only request, which is not written to the log. Usually an enum, or `()` if there is at most one.
+    type Query: Serialize + DeserializeOwned;
+    /// The result of a query.
+    type Answer: Serialize + DeserializeOwned + Send + 'static;
     /// The type that closures read: the [`Replicated`] type itself, or the
     /// [view](super::OnDiskStateMachine::View) of a state on disk.
     type View: Send + 'static;
@@ -49,11 +53,11 @@ pub trait State: Clone + Send + 'static {
     /// Returns the version of the state that introduced this command: see [`Replicated::introduced_in`].
     fn introduced_in(command: &Self::Command) -> u32;
 
-    /// Answers a command that only reads the state: see [`Replicated::query`].
+    /// Answers a query: see [`Replicated::query`].
     ///
     /// # Errors
     /// If the database of a state on disk has failed.
-    fn query(view: &Self::View, command: &Self::Command) -> Result<Option<Self::Reply>, DatabaseError>;
+    fn query(view: &Self::View, query: Self::Query) -> Result<Self::Answer, DatabaseError>;
 
     /// Returns the digest by which replicas are compared: see [`Replicated::digest`].
     ///
@@ -88,7 +92,7 @@ pub trait UserState: Send {
         Ok(())
     }
 
-    fn next_deadline(&self) -> Option<Duration> {
+    fn time_until_deadline(&self) -> Option<Duration> {
         None
     }
 
@@ -151,6 +155,8 @@ pub(super) fn encode_reply<T: Serialize + DeserializeOwned>(reply: T) -> Reply {
 impl<R: Replicated> State for R {
     type Command = R::Command;
     type Reply = R::Reply;
+    type Query = R::Query;
+    type Answer = R::Answer;
     type View = R;
     const IS_ON_DISK: bool = false;
     const VERSION: u32 = R::VERSION;
@@ -159,8 +165,8 @@ impl<R: Replicated> State for R {
         R::introduced_in(command)
     }
 
-    fn query(view: &R, command: &R::Command) -> Result<Option<R::Reply>, DatabaseError> {
-        Ok(Replicated::query(view, command))
+    fn query(view: &R, query: R::Query) -> Result<R::Answer, DatabaseError> {
+        Ok(Replicated::query(view, query))
     }
 
     fn digest(view: &R) -> Result<Option<Digest>, DatabaseError> {
@@ -192,8 +198,8 @@ impl<R: Replicated> UserState for InMemory<R> {
         Ok(())
     }
 
-    fn next_deadline(&self) -> Option<Duration> {
-        self.0.next_deadline()
+    fn time_until_deadline(&self) -> Option<Duration> {
+        self.0.time_until_deadline()
     }
 
     fn begin_epoch(&mut self, epoch: u64) {

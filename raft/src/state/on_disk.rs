@@ -98,6 +98,10 @@ pub trait OnDiskStateMachine: Send + Sized + 'static {
     type Command: Serialize + DeserializeOwned;
     /// The result of a command, which its sender receives.
     type Reply: Clone + Serialize + DeserializeOwned + Send + Sync + 'static;
+    /// A read-only request, which is not written to the log. Usually an enum, or `()` if there is at most one.
+    type Query: Serialize + DeserializeOwned;
+    /// The result of a query.
+    type Answer: Serialize + DeserializeOwned + Send + 'static;
     /// A consistent view of the state, usually a read transaction. The closures of
     /// [`Group::read`](crate::Group::read) get a reference to it.
     type View: Send + 'static;
@@ -157,9 +161,9 @@ pub trait OnDiskStateMachine: Send + Sized + 'static {
     }
 
     /// Returns the time until something happens in the state without a command: see
-    /// [`Replicated::next_deadline`](super::Replicated::next_deadline). It is called after each batch of
+    /// [`Replicated::time_until_deadline`](super::Replicated::time_until_deadline). It is called after each batch of
     /// commands, so keep the answer in memory.
-    fn next_deadline(&self) -> Option<Duration> {
+    fn time_until_deadline(&self) -> Option<Duration> {
         None
     }
 
@@ -228,13 +232,11 @@ pub trait OnDiskStateMachine: Send + Sized + 'static {
     /// If the database has failed. Only this read fails then.
     fn view(&self) -> Result<Self::View, DatabaseError>;
 
-    /// Answers a command that only reads the state: see [`Replicated::query`](super::Replicated::query).
+    /// Answers a query: see [`Replicated::query`](super::Replicated::query).
     ///
     /// # Errors
     /// If the database has failed. Only this read fails then.
-    fn query(_view: &Self::View, _command: &Self::Command) -> Result<Option<Self::Reply>, DatabaseError> {
-        Ok(None)
-    }
+    fn query(view: &Self::View, query: Self::Query) -> Result<Self::Answer, DatabaseError>;
 
     /// Returns the digest by which servers compare their replicas (`docs/guide/state_machines.md`). It is
     /// called on another thread, and may take long. By default there is none, and the replicas are reported
@@ -284,6 +286,8 @@ pub trait OnDiskStateMachine: Send + Sized + 'static {
 /// # impl OnDiskStateMachine for Ledger {
 /// #     type Command = ();
 /// #     type Reply = ();
+/// #     type Query = ();
+/// #     type Answer = ();
 /// #     type View = ();
 /// #     fn apply(&mut self, (): ()) -> Result<(), DatabaseError> { Ok(()) }
 /// #     fn commit(&mut self, _: u32, _: &[u8]) -> Result<Commit<()>, DatabaseError> { Ok(Commit::Done) }
@@ -291,6 +295,7 @@ pub trait OnDiskStateMachine: Send + Sized + 'static {
 /// #     fn sync(&mut self) -> Result<(), DatabaseError> { Ok(()) }
 /// #     fn view(&self) -> Result<(), DatabaseError> { Ok(()) }
 /// #     fn snapshot(&self) -> Result<DatabaseSnapshot, DatabaseError> { Ok(DatabaseSnapshot::Files(Vec::new())) }
+/// #     fn query(_: &Self::View, (): ()) -> Result<(), DatabaseError> { Ok(()) }
 /// # }
 /// use quorate::{Server, state::OnDisk};
 ///
@@ -348,6 +353,8 @@ impl<D> Clone for OnDisk<D> {
 impl<D: OnDiskStateMachine> State for OnDisk<D> {
     type Command = D::Command;
     type Reply = D::Reply;
+    type Query = D::Query;
+    type Answer = D::Answer;
     type View = D::View;
     const IS_ON_DISK: bool = true;
     const VERSION: u32 = D::VERSION;
@@ -356,8 +363,8 @@ impl<D: OnDiskStateMachine> State for OnDisk<D> {
         D::introduced_in(command)
     }
 
-    fn query(view: &D::View, command: &D::Command) -> Result<Option<D::Reply>, DatabaseError> {
-        D::query(view, command)
+    fn query(view: &D::View, query: D::Query) -> Result<D::Answer, DatabaseError> {
+        D::query(view, query)
     }
 
     fn digest(view: &D::View) -> Result<Option<Digest>, DatabaseError> {
@@ -492,8 +499,8 @@ impl<D: OnDiskStateMachine> UserState for OnDiskAdapter<D> {
         self.state()?.advance_time(passed)
     }
 
-    fn next_deadline(&self) -> Option<Duration> {
-        self.state.as_ref()?.next_deadline()
+    fn time_until_deadline(&self) -> Option<Duration> {
+        self.state.as_ref()?.time_until_deadline()
     }
 
     fn begin_epoch(&mut self, epoch: u64) {

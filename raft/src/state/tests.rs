@@ -44,6 +44,8 @@ impl Replicated for Names {
     type Command = Command;
     /// The previous value.
     type Reply = Result<Option<Name>, String>;
+    type Query = ();
+    type Answer = ();
 
     fn apply(&mut self, command: Command) -> Self::Reply {
         match command {
@@ -56,6 +58,8 @@ impl Replicated for Names {
         }
         Ok(None)
     }
+
+    fn query(&self, (): ()) {}
 }
 
 fn put(key: u64, name: &str) -> Command {

@@ -15,11 +15,15 @@ pub(crate) struct Counter(pub(crate) u64);
 impl Replicated for Counter {
     type Command = u64;
     type Reply = u64;
+    type Query = ();
+    type Answer = ();
 
     fn apply(&mut self, more: u64) -> u64 {
         self.0 += more;
         self.0
     }
+
+    fn query(&self, (): ()) {}
 }
 
 fn server(directory: &Path) -> ServerBuilder<Counter> {

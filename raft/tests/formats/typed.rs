@@ -30,8 +30,12 @@ struct Names(BTreeMap<u64, String>);
 impl Replicated for Names {
     type Command = Command;
     type Reply = ();
+    type Query = ();
+    type Answer = ();
 
     fn apply(&mut self, _command: Command) {}
+
+    fn query(&self, (): ()) {}
 }
 
 fn commands() -> Vec<(&'static str, Command)> {

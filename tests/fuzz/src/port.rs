@@ -32,6 +32,8 @@ struct Recorder {
 impl Replicated for Recorder {
     type Command = Option<String>;
     type Reply = ();
+    type Query = ();
+    type Answer = ();
 
     fn apply(&mut self, _command: Option<String>) {}
 
@@ -42,6 +44,8 @@ impl Replicated for Recorder {
     fn begin_epoch(&mut self, epoch: u64) {
         self.epoch = epoch;
     }
+
+    fn query(&self, (): ()) {}
 }
 
 /// A server with a named group, and an honest client. All inputs share them, because a server takes long to start.

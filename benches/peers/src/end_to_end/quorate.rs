@@ -64,10 +64,14 @@ impl Batches {
 impl Replicated for Batches {
     type Command = Vec<kv_store::Command>;
     type Reply = Vec<kv_store::Reply>;
+    type Query = ();
+    type Answer = ();
 
     fn apply(&mut self, commands: Self::Command) -> Self::Reply {
         commands.into_iter().map(|command| self.0.apply(command)).collect()
     }
+
+    fn query(&self, (): ()) {}
 }
 
 /// The same store, without the verification of its snapshots.

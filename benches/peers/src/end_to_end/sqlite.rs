@@ -138,10 +138,14 @@ struct RemoteDatabase;
 impl Replicated for RemoteDatabase {
     type Command = Command;
     type Reply = Result<Vec<Vec<Value>>, String>;
+    type Query = ();
+    type Answer = ();
 
     fn apply(&mut self, _command: Command) -> Self::Reply {
         Err("only the servers of the example run SQL".to_owned())
     }
+
+    fn query(&self, (): ()) {}
 }
 
 #[derive(Clone, Serialize, Deserialize)]

@@ -20,7 +20,7 @@ use crate::{
 ///
 /// Fails if a node ends, writes anything unexpected, or does not answer in time.
 pub(crate) fn initialize(cluster: &mut Cluster, network: &mut Network) -> Result<(), Error> {
-    while let Some((deadline, silent)) = cluster.next_deadline() {
+    while let Some((deadline, silent)) = cluster.time_until_deadline() {
         cluster.flush();
         let wake = network.next_due().map_or(deadline, |due| due.min(deadline));
         let news = cluster.news(wake);

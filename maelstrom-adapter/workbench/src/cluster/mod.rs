@@ -226,7 +226,7 @@ impl Cluster {
 
     /// Returns the next deadline for a starting node, with the node. A paused node has no deadline, because
     /// it cannot answer.
-    pub(crate) fn next_deadline(&self) -> Option<(Instant, usize)> {
+    pub(crate) fn time_until_deadline(&self) -> Option<(Instant, usize)> {
         let deadline = |(number, node): (usize, &Node)| match node.state {
             State::Starting { deadline, .. } if !node.process.is_paused() => Some((deadline, number)),
             State::Starting { .. } | State::Up | State::Killed => None,

@@ -182,7 +182,7 @@ impl Run<'_> {
             self.network.next_due(),
             self.nemesis.next_due(),
             self.clients.next_timeout(),
-            self.cluster.next_deadline().map(|(deadline, _)| deadline),
+            self.cluster.time_until_deadline().map(|(deadline, _)| deadline),
         ];
         dues.into_iter().flatten().fold(self.progress.next_due(), Instant::min)
     }

@@ -69,7 +69,7 @@ impl Run<'_> {
 
     /// Reports restarted nodes that do not answer `init` in time.
     pub(super) fn miss_silent_nodes(&mut self, now: Instant) {
-        if let Some((deadline, node)) = self.cluster.next_deadline()
+        if let Some((deadline, node)) = self.cluster.time_until_deadline()
             && deadline <= now
         {
             let error = no_init(self.cluster, node);

@@ -16,11 +16,15 @@ struct Divide {
 impl Replicated for Shares {
     type Command = Divide;
     type Reply = u64;
+    type Query = ();
+    type Answer = ();
 
     fn apply(&mut self, command: Divide) -> u64 {
         self.0 /= command.among;
         self.0
     }
+
+    fn query(&self, (): ()) {}
 }
 
 #[test]

@@ -13,10 +13,14 @@ struct Dice(u64);
 impl Replicated for Dice {
     type Command = ();
     type Reply = ();
+    type Query = ();
+    type Answer = ();
 
     fn apply(&mut self, (): ()) {
         self.0 = RandomState::new().hash_one(0);
     }
+
+    fn query(&self, (): ()) {}
 }
 
 #[test]

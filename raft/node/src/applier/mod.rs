@@ -457,7 +457,7 @@ impl<S: StateMachine> Applier<S> {
         report.batches += 1;
         if let Some(index) = self.failure().map(|failure| failure.index) {
             // A failed commit also undoes commands whose `apply` has succeeded.
-            for (_, outcome) in self.outcomes.iter_mut().filter(|(entry, _)| entry.0 >= index) {
+            for (_, outcome) in self.outcomes.iter_mut().filter(|(entry, _)| *entry >= index) {
                 *outcome = Outcome::Unknown(UnknownReason::StateMachineFailed { index });
             }
         }

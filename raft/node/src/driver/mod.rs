@@ -326,7 +326,7 @@ impl Driver {
         if report.applied.is_some()
             && let Some(clock) = &mut self.log_clock
         {
-            clock.on_applied(report.status.next_deadline);
+            clock.on_applied(report.status.time_until_deadline);
         }
         self.snapshots.on_applied(&mut report, &self.dispatch, &self.context);
         self.dispatch.on_applied(report);

@@ -132,16 +132,15 @@ impl<S: StateMachine> Handle<S> {
     }
 }
 
-impl<R: Replicated<Command: Send>> Handle<Typed<R>> {
-    /// Answers a command with [`Replicated::query`], without a write to the log. The answer is `None` if that
-    /// method returns it, or panics.
-    pub fn query_command(&self, command: R::Command, consistency: Consistency) -> Ticket<Option<R::Reply>> {
+impl<R: Replicated<Query: Send>> Handle<Typed<R>> {
+    /// Answers a query with [`Replicated::query`]. The answer is `None` if that method panics.
+    pub fn query_typed(&self, query: R::Query, consistency: Consistency) -> Ticket<Option<R::Answer>> {
         let (completion, ticket) = self.ticket();
-        let reply = Arc::new(Mutex::new(None));
-        let shared = Arc::clone(&reply);
-        let query = Box::new(move |state: &R| *shared.lock() = state.query(&command));
-        self.query_at(query, consistency).on_done(move |outcome| {
-            completion.complete(outcome.map(|()| reply.lock().take()));
+        let answer = Arc::new(Mutex::new(None));
+        let shared = Arc::clone(&answer);
+        let read = Box::new(move |state: &R| *shared.lock() = Some(state.query(query)));
+        self.query_at(read, consistency).on_done(move |outcome| {
+            completion.complete(outcome.map(|()| answer.lock().take()));
         });
         ticket
     }

@@ -1,6 +1,6 @@
 //! Leadership events, guards and fencing tokens, for programs that do some work only on the leader.
 //!
-//! [`Handle::leadership`](crate::Handle::leadership) and `Group::leadership` report when this node becomes
+//! [`Handle::leadership`](crate::Handle::leadership) and `LocalGroup::leadership` report when this node becomes
 //! the leader, and when it stops being the leader. Each start comes with a [`LeadershipGuard`], which tells
 //! at any time whether this node may still act as the leader. `driver/guards.rs` decides when a guard begins
 //! and how long it lasts.

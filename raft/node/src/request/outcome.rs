@@ -3,7 +3,9 @@
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-use crate::consensus::{ConfChangeError, NodeId, ProposeError, Term, TransferError, TransferOutcome};
+use crate::consensus::{
+    ConfChangeError, LogIndex, NodeId, ProposeError, Term, TransferError, TransferOutcome,
+};
 
 /// The outcome of a command or a query. Each request gets exactly one, even if the node fails.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -72,10 +74,7 @@ pub enum RefusalReason {
     /// This version of the state machine does not know the command
     /// ([`StateMachine::check`](crate::StateMachine::check)). A `Client` returns this only after its
     /// timeout, because the servers may be updated meanwhile.
-    #[error(
-        "the server's program does not know such a command: update the program on all servers, or check that \
-         the client has the same command type"
-    )]
+    #[error("the server does not know this command or query; upgrade all servers to the client's version")]
     UnknownCommand,
     /// Too many requests are waiting already. Send fewer.
     #[error("too many requests are waiting already: send fewer")]
@@ -119,7 +118,7 @@ pub enum RefusalReason {
     #[error("the state machine has failed at index {index} of the log: see `quorate status`")]
     StateMachineFailed {
         /// The index of the log entry at which it has failed.
-        index: u64,
+        index: LogIndex,
     },
     // The others do not occur between servers and their clients.
     /// This node is not the leader of the term that was given with the command
@@ -187,7 +186,7 @@ pub enum UnknownReason {
     #[error("{}", RefusalReason::StateMachineFailed { index: *index })]
     StateMachineFailed {
         /// The index of the log entry at which the state has failed.
-        index: u64,
+        index: LogIndex,
     },
 }
 

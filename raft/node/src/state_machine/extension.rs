@@ -62,6 +62,6 @@ pub struct Setup {
 pub struct Report {
     /// The [epoch](crate::leadership::FencingToken::epoch) of fencing tokens.
     pub epoch: u64,
-    /// See [`Replicated::next_deadline`](crate::Replicated::next_deadline).
-    pub next_deadline: Option<Duration>,
+    /// See [`Replicated::time_until_deadline`](crate::Replicated::time_until_deadline).
+    pub time_until_deadline: Option<Duration>,
 }

@@ -4,7 +4,10 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::group::{MAIN_NAME, describe_group};
+use crate::{
+    consensus::LogIndex,
+    group::{MAIN_NAME, describe_group},
+};
 
 /// Why a replica on a `Server` no longer applies commands: its state has panicked or returned an error. The
 /// replica still stores the log and votes. The guide (`docs/guide/recovery.md`) says how to continue, and so
@@ -14,7 +17,7 @@ pub struct Failure {
     /// The name of the group.
     pub group: String,
     /// The index of the log entry at which the state has failed.
-    pub index: u64,
+    pub index: LogIndex,
     /// The method that has failed.
     pub method: Method,
     /// What has happened.

@@ -181,7 +181,7 @@ impl NodeStatus {
 
     /// Returns the index of the last entry that the state machine has applied.
     pub fn applied(&self) -> u64 {
-        self.failure.as_ref().map_or(self.core.applied.0, |failure| failure.index.saturating_sub(1))
+        self.failure.as_ref().map_or(self.core.applied.0, |failure| failure.index.0.saturating_sub(1))
     }
 
     /// Returns whether to wake the threads that wait for changes of the status, or for a leadership guard.

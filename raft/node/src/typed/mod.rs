@@ -25,6 +25,8 @@
 //! impl Replicated for Queue {
 //!     type Command = Command;
 //!     type Reply = Option<String>;
+//!     type Query = ();
+//!     type Answer = ();
 //!
 //!     fn apply(&mut self, command: Command) -> Option<String> {
 //!         match command {
@@ -33,6 +35,8 @@
 //!         }
 //!         None
 //!     }
+//!
+//!     fn query(&self, (): ()) {}
 //! }
 //!
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -106,7 +110,8 @@
 //!   is never applied without that field. So never remove a field from a command. Give a new one
 //!   `skip_serializing_if` too, so that older servers know the commands that do not use it.
 //! - Do not use `#[serde(other)]` in commands. An older server would apply a new variant as that one.
-//! - In replies and states, fields that the program does not have are ignored.
+//! - The same rules apply to queries. A server rejects a query that it does not know, and keeps running.
+//! - In replies, answers and states, fields that the program does not have are ignored.
 //!
 //! If you build a [`Node`](crate::Node) yourself, it does not agree on versions with the others. Then never
 //! change what `apply` does with an existing command, and update all nodes before any client uses a new
@@ -138,6 +143,10 @@ pub trait Replicated: Clone + Serialize + DeserializeOwned + Send + 'static {
     type Command: Serialize + DeserializeOwned;
     /// The result of a command, which its sender receives.
     type Reply: Clone + Serialize + DeserializeOwned + Send + Sync + 'static;
+    /// A read-only request, which is not written to the log. Usually an enum, or `()` if there is at most one.
+    type Query: Serialize + DeserializeOwned;
+    /// The result of a query.
+    type Answer: Serialize + DeserializeOwned + Send + 'static;
 
     /// The latest version of the state that this program knows. The first version is 1.
     ///
@@ -165,9 +174,16 @@ pub trait Replicated: Clone + Serialize + DeserializeOwned + Send + 'static {
     /// replica stops applying until the program is corrected, or an operator skips the command.
     fn apply(&mut self, command: Self::Command) -> Self::Reply;
 
+    /// Answers a query from `Group::query`, `Group::watch` or [`Handle::query_typed`](crate::Handle::query_typed).
+    /// A panic fails only this query.
+    ///
+    /// Equal states must give equal answers. Otherwise, the result depends on which server is asked, and a watch
+    /// reports changes that have not happened.
+    fn query(&self, query: Self::Query) -> Self::Answer;
+
     /// Tells the state that `passed` has gone by since the last call. Use this for leases, locks and values
     /// that expire: keep a clock in the state, and add `passed` to it. Also implement
-    /// [`next_deadline`](Self::next_deadline), so that time passes even if no command comes.
+    /// [`time_until_deadline`](Self::time_until_deadline), so that time passes even if no command comes.
     ///
     /// The time is part of the log, so it is the same on every replica. `passed` is a whole number of
     /// milliseconds. The leader measures it with its monotonic clock, and it stands still while there is no
@@ -176,8 +192,8 @@ pub trait Replicated: Clone + Serialize + DeserializeOwned + Send + 'static {
     /// (`docs/guide/state_machines.md`).
     fn advance_time(&mut self, _passed: Duration) {}
 
-    /// Returns the time until something happens in the state without a command, such as the end of a lease.
-    /// By default, this is `None`: nothing happens without a command.
+    /// Returns the time **from now** until the next timer of the state expires, such as a lease. This is a delay,
+    /// and not a point in time. The default is `None`, for a state without timers.
     ///
     /// The leader then lets [time pass](Self::advance_time) when it is due, usually within a tenth of a
     /// second, even if nobody sends a command. Without this method, a lease ends before the next command is
@@ -185,15 +201,15 @@ pub trait Replicated: Clone + Serialize + DeserializeOwned + Send + 'static {
     /// commands, so it should be fast.
     ///
     /// ```
-    /// # use std::{collections::BTreeMap, time::Duration};
+    /// # use std::{collections::VecDeque, time::Duration};
     /// # use quorate_node::Replicated;
     /// # use serde::{Deserialize, Serialize};
     /// /// Values that are forgotten after a minute.
     /// #[derive(Clone, Default, Serialize, Deserialize)]
     /// struct Cache {
     ///     now: Duration,
-    ///     /// With the time at which each was set. The oldest is the first.
-    ///     values: BTreeMap<Duration, String>,
+    ///     /// Each value with its expiry time, the oldest first.
+    ///     values: VecDeque<(Duration, String)>,
     /// }
     ///
     /// const LIFETIME: Duration = Duration::from_secs(60);
@@ -201,23 +217,35 @@ pub trait Replicated: Clone + Serialize + DeserializeOwned + Send + 'static {
     /// impl Replicated for Cache {
     ///     type Command = String;
     ///     type Reply = ();
+    ///     type Query = String;
+    ///     type Answer = bool;
     ///
     ///     fn apply(&mut self, value: String) {
-    ///         self.values.insert(self.now, value);
+    ///         self.values.push_back((self.now + LIFETIME, value));
+    ///     }
+    ///
+    ///     fn query(&self, wanted: String) -> bool {
+    ///         self.values.iter().any(|(_, value)| *value == wanted)
     ///     }
     ///
     ///     fn advance_time(&mut self, passed: Duration) {
     ///         self.now += passed;
-    ///         self.values.retain(|set, _| *set + LIFETIME > self.now);
+    ///         self.values.retain(|(expiry, _)| *expiry > self.now);
     ///     }
     ///
-    ///     fn next_deadline(&self) -> Option<Duration> {
-    ///         let (oldest, _) = self.values.first_key_value()?;
-    ///         Some(*oldest + LIFETIME - self.now)
+    ///     fn time_until_deadline(&self) -> Option<Duration> {
+    ///         let (expiry, _) = self.values.front()?;
+    ///         Some(*expiry - self.now)
     ///     }
     /// }
+    /// # let mut cache = Cache::default();
+    /// # cache.apply("a".into());
+    /// # cache.apply("b".into());
+    /// # assert!(cache.query("a".into()) && cache.query("b".into()));
+    /// # cache.advance_time(cache.time_until_deadline().unwrap());
+    /// # assert!(cache.values.is_empty());
     /// ```
-    fn next_deadline(&self) -> Option<Duration> {
+    fn time_until_deadline(&self) -> Option<Duration> {
         None
     }
 
@@ -247,16 +275,6 @@ pub trait Replicated: Clone + Serialize + DeserializeOwned + Send + 'static {
         1
     }
 
-    /// Answers a command that only reads the state. Return `None` for all commands that change it. By
-    /// default, this returns `None` for every command. Equal states must give equal replies, or a client's
-    /// result depends on the server that it asks, and a watch sees changes that have not happened.
-    ///
-    /// Programs read the state this way with `Group::query` or `Handle::query_command`.
-    /// The command is not written to the log, and only the reply is sent to a program in another process.
-    fn query(&self, _command: &Self::Command) -> Option<Self::Reply> {
-        None
-    }
-
     /// Returns the digest by which servers compare their replicas. It is called on another
     /// thread, with a clone of the state. With `None`, the replicas are reported as unchecked.
     ///
@@ -271,6 +289,10 @@ pub trait Replicated: Clone + Serialize + DeserializeOwned + Send + 'static {
 impl Replicated for () {
     type Command = ();
     type Reply = ();
+    type Query = ();
+    type Answer = ();
 
     fn apply(&mut self, (): ()) {}
+
+    fn query(&self, (): ()) {}
 }

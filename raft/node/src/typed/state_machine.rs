@@ -23,7 +23,7 @@ use crate::{
 ///
 /// A query is a closure that reads the state on the state machine's thread, and passes on its result itself.
 /// If it panics, the state machine continues.
-/// [`Handle::query_command`](crate::Handle::query_command) asks [`Replicated::query`] instead.
+/// [`Handle::query_typed`](crate::Handle::query_typed) asks [`Replicated::query`] instead.
 ///
 /// ```
 /// # use quorate_node::{Handle, Replicated, typed::Typed};
@@ -171,7 +171,10 @@ impl<R: Replicated> Extension for Typed<R> {
     }
 
     fn report(&self) -> Report {
-        Report { epoch: self.header.unwrap_or_default().epoch, next_deadline: self.state.next_deadline() }
+        Report {
+            epoch: self.header.unwrap_or_default().epoch,
+            time_until_deadline: self.state.time_until_deadline(),
+        }
     }
 }
 
@@ -199,12 +202,16 @@ mod tests {
     impl Replicated for Stopwatch {
         type Command = ();
         type Reply = ();
+        type Query = ();
+        type Answer = ();
 
         fn apply(&mut self, (): ()) {}
 
         fn advance_time(&mut self, passed: Duration) {
             self.0 += passed;
         }
+
+        fn query(&self, (): ()) {}
     }
 
     #[test]

@@ -231,8 +231,8 @@ impl<const VERSION: u32> OnDiskStateMachine for Database<VERSION> {
         Ok(())
     }
 
-    fn next_deadline(&self) -> Option<Duration> {
-        self.contents.next_deadline()
+    fn time_until_deadline(&self) -> Option<Duration> {
+        self.contents.time_until_deadline()
     }
 
     fn commit(&mut self, key: u32, metadata: &[u8]) -> Result<Commit<View>, DatabaseError> {

@@ -263,9 +263,9 @@ impl Contents {
         self.view.has_lease &= self.clock < self.lease_end;
     }
 
-    pub(super) fn next_deadline(&self) -> Option<Duration> {
+    pub(super) fn time_until_deadline(&self) -> Option<Duration> {
         let lease = self.view.has_lease.then(|| self.lease_end.saturating_sub(self.clock));
-        lease.into_iter().chain(self.user.as_ref().and_then(UserState::next_deadline)).min()
+        lease.into_iter().chain(self.user.as_ref().and_then(UserState::time_until_deadline)).min()
     }
 }
 
@@ -333,8 +333,8 @@ impl<const VERSION: u32> Replicated for Ledger<VERSION> {
         self.contents.advance_time(passed);
     }
 
-    fn next_deadline(&self) -> Option<Duration> {
-        self.contents.next_deadline()
+    fn time_until_deadline(&self) -> Option<Duration> {
+        self.contents.time_until_deadline()
     }
 
     fn digest(&self) -> Option<Digest> {

@@ -16,7 +16,7 @@ pub(crate) trait AnyDatabase: Send {
     fn apply(&mut self, command: &Bytes) -> Result<Bytes, DatabaseError>;
     fn begin_version(&mut self, version: u32) -> Result<(), DatabaseError>;
     fn advance_time(&mut self, passed: Duration) -> Result<(), DatabaseError>;
-    fn next_deadline(&self) -> Option<Duration>;
+    fn time_until_deadline(&self) -> Option<Duration>;
     fn set_epoch(&mut self, epoch: u64);
     /// Returns the new reply if the command is rejected.
     fn commit(&mut self, key: u32, metadata: &[u8]) -> Result<Option<Bytes>, DatabaseError>;
@@ -61,8 +61,8 @@ impl<D: OnDiskStateMachine> AnyDatabase for Database<D> {
         self.state.advance_time(passed)
     }
 
-    fn next_deadline(&self) -> Option<Duration> {
-        self.state.next_deadline()
+    fn time_until_deadline(&self) -> Option<Duration> {
+        self.state.time_until_deadline()
     }
 
     fn set_epoch(&mut self, epoch: u64) {

@@ -158,7 +158,7 @@ pub(crate) trait AnyState: Send {
     fn apply(&mut self, command: &Bytes) -> Bytes;
     fn query(&self, command: &Bytes) -> Option<Bytes>;
     fn advance_time(&mut self, passed: Duration);
-    fn next_deadline(&self) -> Option<Duration>;
+    fn time_until_deadline(&self) -> Option<Duration>;
     fn begin_version(&mut self, version: u32);
     fn begin_epoch(&mut self, epoch: u64);
     fn digest(&self) -> Option<state::Digest>;
@@ -211,8 +211,8 @@ impl<R: Replicated> AnyState for InMemory<R> {
         self.0.advance_time(passed);
     }
 
-    fn next_deadline(&self) -> Option<Duration> {
-        self.0.next_deadline()
+    fn time_until_deadline(&self) -> Option<Duration> {
+        self.0.time_until_deadline()
     }
 
     fn begin_version(&mut self, version: u32) {

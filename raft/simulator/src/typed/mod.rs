@@ -12,10 +12,14 @@
 //! impl Replicated for Counter {
 //!     type Command = u64;
 //!     type Reply = u64;
+//!     type Query = ();
+//!     type Answer = ();
 //!     fn apply(&mut self, more: u64) -> u64 {
 //!         self.0 += more;
 //!         self.0
 //!     }
+//!
+//!     fn query(&self, (): ()) {}
 //! }
 //!
 //! /// Counts in steps of two.
@@ -109,7 +113,7 @@ pub trait TypedWorkload: 'static {
     -> Result<(), CallError>;
 
     /// Is called with what a thread on this node sees that waits for leadership, like
-    /// [`Group::leadership`](quorate::Group::leadership). Use it to simulate work that only the leader may
+    /// [`LocalGroup::leadership`](quorate::LocalGroup::leadership). Use it to simulate work that only the leader may
     /// do: see [`Leadership`].
     fn on_leadership(&self, node: NodeId, now: Duration, leadership: Leadership, random: &mut Random) {
         let _ = (node, now, leadership, random);

@@ -55,6 +55,8 @@ type OnCommit = dyn Fn(&Committed, u32) + Send + Sync;
 impl<const BATCHES: bool> OnDiskStateMachine for Database<BATCHES> {
     type Command = Command;
     type Reply = Option<usize>;
+    type Query = ();
+    type Answer = ();
     type View = Tables;
 
     const BATCH_COMMITS: bool = BATCHES;
@@ -99,6 +101,10 @@ impl<const BATCHES: bool> OnDiskStateMachine for Database<BATCHES> {
     fn snapshot(&self) -> Result<DatabaseSnapshot, DatabaseError> {
         let tables = state::encode(&self.committed.tables)?;
         Ok(DatabaseSnapshot::Stream(Box::new(move |output| output.write_all(&tables))))
+    }
+
+    fn query(_: &Self::View, (): ()) -> Result<(), DatabaseError> {
+        Ok(())
     }
 }
 

@@ -45,6 +45,8 @@ impl Lines {
 impl OnDiskStateMachine for Lines {
     type Command = String;
     type Reply = usize;
+    type Query = ();
+    type Answer = ();
     type View = Vec<String>;
 
     fn apply(&mut self, line: String) -> Result<usize, DatabaseError> {
@@ -88,6 +90,10 @@ impl OnDiskStateMachine for Lines {
             text.push(char::from(byte[0]));
             self.write(&[text.clone()])?;
         }
+        Ok(())
+    }
+
+    fn query(_: &Self::View, (): ()) -> Result<(), DatabaseError> {
         Ok(())
     }
 }

@@ -21,6 +21,8 @@ struct Fragile(Vec<u64>);
 impl Replicated for Fragile {
     type Command = u64;
     type Reply = ();
+    type Query = ();
+    type Answer = ();
 
     fn apply(&mut self, number: u64) {
         if number == POISON {
@@ -29,6 +31,8 @@ impl Replicated for Fragile {
         }
         self.0.push(number);
     }
+
+    fn query(&self, (): ()) {}
 }
 
 /// Sends the poison at the first start. Later, skips it as soon as the server reports it.

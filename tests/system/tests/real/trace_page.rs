@@ -30,6 +30,8 @@ enum Command {
 impl Replicated for Hall {
     type Command = Command;
     type Reply = usize;
+    type Query = ();
+    type Answer = ();
 
     fn apply(&mut self, command: Command) -> usize {
         if let Command::Sell(seat) = command {
@@ -37,6 +39,8 @@ impl Replicated for Hall {
         }
         self.sold.len()
     }
+
+    fn query(&self, (): ()) {}
 }
 
 /// Two clients that buy seats. One is so slow that the other takes its seat meanwhile.

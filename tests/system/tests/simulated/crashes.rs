@@ -117,8 +117,12 @@ struct Counted {
 impl Replicated for Counted {
     type Command = ();
     type Reply = ();
+    type Query = ();
+    type Answer = ();
 
     fn apply(&mut self, (): ()) {}
+
+    fn query(&self, (): ()) {}
 }
 
 #[test]

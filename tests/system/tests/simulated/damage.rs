@@ -161,12 +161,16 @@ struct Documents {
 impl Replicated for Documents {
     type Command = Value;
     type Reply = usize;
+    type Query = ();
+    type Answer = ();
 
     fn apply(&mut self, document: Value) -> usize {
         assert!(!document.is_null(), "an empty document");
         self.shelves.push(vec![vec![document]]);
         self.shelves.len()
     }
+
+    fn query(&self, (): ()) {}
 }
 
 fn start_with_documents(address: &str) -> (Server<Words>, Group<Documents>) {

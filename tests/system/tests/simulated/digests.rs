@@ -33,6 +33,8 @@ enum Change {
 impl Replicated for Jobs {
     type Command = Change;
     type Reply = ();
+    type Query = ();
+    type Answer = ();
 
     fn apply(&mut self, change: Change) {
         match change {
@@ -44,6 +46,8 @@ impl Replicated for Jobs {
             Change::AddRandom => drop(self.waiting.insert(RandomState::new().hash_one(0), HashSet::new())),
         }
     }
+
+    fn query(&self, (): ()) {}
 }
 
 /// The program after an update that has added a field, but no version.
@@ -58,10 +62,14 @@ struct JobsWithLimit {
 impl Replicated for JobsWithLimit {
     type Command = Change;
     type Reply = ();
+    type Query = ();
+    type Answer = ();
 
     fn apply(&mut self, change: Change) {
         self.jobs.apply(change);
     }
+
+    fn query(&self, (): ()) {}
 }
 
 /// A state that supplies no digest.
@@ -71,12 +79,16 @@ struct Opaque;
 impl Replicated for Opaque {
     type Command = ();
     type Reply = ();
+    type Query = ();
+    type Answer = ();
 
     fn apply(&mut self, (): ()) {}
 
     fn digest(&self) -> Option<Digest> {
         None
     }
+
+    fn query(&self, (): ()) {}
 }
 
 /// Draws a number when its time has run out.
@@ -86,6 +98,8 @@ struct Timer(Option<Duration>, u64);
 impl Replicated for Timer {
     type Command = Duration;
     type Reply = ();
+    type Query = ();
+    type Answer = ();
 
     fn apply(&mut self, time: Duration) {
         self.0 = Some(time);
@@ -98,9 +112,11 @@ impl Replicated for Timer {
         }
     }
 
-    fn next_deadline(&self) -> Option<Duration> {
+    fn time_until_deadline(&self) -> Option<Duration> {
         self.0
     }
+
+    fn query(&self, (): ()) {}
 }
 
 const OFTEN: Option<Duration> = Some(Duration::from_millis(100));
@@ -247,10 +263,14 @@ fn encode_or_fail<S: Serializer>(value: &impl Serialize, serializer: S) -> Resul
 impl Replicated for FailingEncoding {
     type Command = ();
     type Reply = ();
+    type Query = ();
+    type Answer = ();
 
     fn apply(&mut self, (): ()) {
         self.count += 1;
     }
+
+    fn query(&self, (): ()) {}
 }
 
 #[test]
@@ -344,6 +364,8 @@ struct Hanging(bool);
 impl Replicated for Hanging {
     type Command = ();
     type Reply = ();
+    type Query = ();
+    type Answer = ();
 
     fn apply(&mut self, (): ()) {}
 
@@ -353,6 +375,8 @@ impl Replicated for Hanging {
         }
         Replicated::digest(&Jobs::default())
     }
+
+    fn query(&self, (): ()) {}
 }
 
 /// Makes the main group differ, after the digests of these groups have begun to hang on some servers.
@@ -403,10 +427,14 @@ impl Clone for SlowClone {
 impl Replicated for SlowClone {
     type Command = Duration;
     type Reply = ();
+    type Query = ();
+    type Answer = ();
 
     fn apply(&mut self, time: Duration) {
         self.0 = time;
     }
+
+    fn query(&self, (): ()) {}
 }
 
 #[test]
@@ -454,6 +482,8 @@ struct SlowApply(Duration);
 impl Replicated for SlowApply {
     type Command = ();
     type Reply = ();
+    type Query = ();
+    type Answer = ();
 
     fn apply(&mut self, (): ()) {
         sleep(self.0);
@@ -462,6 +492,8 @@ impl Replicated for SlowApply {
     fn digest(&self) -> Option<Digest> {
         Replicated::digest(&Jobs::default())
     }
+
+    fn query(&self, (): ()) {}
 }
 
 #[test]

@@ -94,8 +94,12 @@ impl Clone for Brittle {
 impl Replicated for Brittle {
     type Command = ();
     type Reply = ();
+    type Query = ();
+    type Answer = ();
 
     fn apply(&mut self, (): ()) {}
+
+    fn query(&self, (): ()) {}
 }
 
 #[test]

@@ -35,6 +35,8 @@ impl Replicated for Tokens {
     type Command = Duration;
     /// The time of the state.
     type Reply = Duration;
+    type Query = ();
+    type Answer = ();
 
     fn apply(&mut self, lifetime: Duration) -> Duration {
         self.ends.push(self.now + lifetime);
@@ -46,9 +48,11 @@ impl Replicated for Tokens {
         self.ends.retain(|end| *end > self.now);
     }
 
-    fn next_deadline(&self) -> Option<Duration> {
+    fn time_until_deadline(&self) -> Option<Duration> {
         self.ends.iter().map(|end| *end - self.now).min()
     }
+
+    fn query(&self, (): ()) {}
 }
 
 const LIFETIME: Duration = Duration::from_secs(4);
@@ -218,6 +222,8 @@ impl Stored {
 impl OnDiskStateMachine for Stored {
     type Command = Duration;
     type Reply = ();
+    type Query = ();
+    type Answer = ();
     type View = Tokens;
 
     fn apply(&mut self, lifetime: Duration) -> Result<(), DatabaseError> {
@@ -230,8 +236,8 @@ impl OnDiskStateMachine for Stored {
         Ok(())
     }
 
-    fn next_deadline(&self) -> Option<Duration> {
-        self.tokens.next_deadline()
+    fn time_until_deadline(&self) -> Option<Duration> {
+        self.tokens.time_until_deadline()
     }
 
     fn commit(&mut self, key: u32, metadata: &[u8]) -> Result<Commit<()>, DatabaseError> {
@@ -261,6 +267,10 @@ impl OnDiskStateMachine for Stored {
         let mut bytes = Vec::new();
         snapshot.read_to_end(&mut bytes)?;
         self.tokens = state::decode(&bytes)?;
+        Ok(())
+    }
+
+    fn query(_: &Self::View, (): ()) -> Result<(), DatabaseError> {
         Ok(())
     }
 }

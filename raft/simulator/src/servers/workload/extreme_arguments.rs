@@ -38,10 +38,10 @@ impl UserState {
             for command in &commands {
                 copy.query(command);
                 copy.apply(command);
-                copy.next_deadline();
+                copy.time_until_deadline();
             }
             copy.advance_time(LATER);
-            copy.next_deadline();
+            copy.time_until_deadline();
         }));
         if tried.is_err() {
             let text = |command| Some(get(self.group)?.command_text(command));

@@ -287,8 +287,8 @@ impl UserState {
         reply
     }
 
-    pub(super) fn next_deadline(&self) -> Option<Duration> {
-        self.state.next_deadline()
+    pub(super) fn time_until_deadline(&self) -> Option<Duration> {
+        self.state.time_until_deadline()
     }
 
     pub(super) fn digest(&self) -> Option<Digest> {

@@ -137,8 +137,8 @@ impl<const VERSION: u32> OnDiskStateMachine for UserDatabase<VERSION> {
         Ok(())
     }
 
-    fn next_deadline(&self) -> Option<Duration> {
-        self.record.contents.next_deadline().into_iter().chain(self.user.next_deadline()).min()
+    fn time_until_deadline(&self) -> Option<Duration> {
+        self.record.contents.time_until_deadline().into_iter().chain(self.user.time_until_deadline()).min()
     }
 
     fn set_epoch(&mut self, epoch: u64) {

@@ -131,14 +131,14 @@ impl TakenStep<'_> {
                 Some((path, one, other)) => (format!("after {}, `{path}`", step()), one, other),
                 None => (format!("after {}, the digest", step()), "one".to_owned(), "another".to_owned()),
             }
-        } else if self.after.next_deadline() != copy.next_deadline() {
-            let [one, other] = [self.after, copy].map(|state| format!("{:?}", state.next_deadline()));
-            (format!("after {}, `next_deadline`", step()), one, other)
+        } else if self.after.time_until_deadline() != copy.time_until_deadline() {
+            let [one, other] = [self.after, copy].map(|state| format!("{:?}", state.time_until_deadline()));
+            (format!("after {}, `time_until_deadline`", step()), one, other)
         } else {
             let error = workload.check(copy.as_any()).err()?;
             ("the workload's invariant".to_owned(), "kept".to_owned(), format!("violated ({error})"))
         };
-        let result = (digest(reply), copy.digest(), copy.next_deadline());
+        let result = (digest(reply), copy.digest(), copy.time_until_deadline());
         Some(Disagreement { subject, in_replica, in_copy, result })
     }
 }

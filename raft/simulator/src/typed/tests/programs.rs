@@ -27,6 +27,8 @@ enum OldCommand {
 impl Replicated for Old {
     type Command = OldCommand;
     type Reply = u64;
+    type Query = ();
+    type Answer = ();
     const VERSION: u32 = 2;
 
     fn apply(&mut self, OldCommand::Add(more): OldCommand) -> u64 {
@@ -37,6 +39,8 @@ impl Replicated for Old {
     fn begin_version(&mut self, version: u32) {
         self.versions.push(version);
     }
+
+    fn query(&self, (): ()) {}
 }
 
 const NO_BUG: u8 = 0;
@@ -63,6 +67,8 @@ enum NewCommand {
 impl<const BUG: u8> Replicated for New<BUG> {
     type Command = NewCommand;
     type Reply = u64;
+    type Query = ();
+    type Answer = ();
     const VERSION: u32 = 3;
 
     fn apply(&mut self, command: NewCommand) -> u64 {
@@ -83,6 +89,8 @@ impl<const BUG: u8> Replicated for New<BUG> {
     fn begin_version(&mut self, version: u32) {
         self.versions.push(version);
     }
+
+    fn query(&self, (): ()) {}
 }
 
 struct Updating<const BUG: u8>;
@@ -139,6 +147,8 @@ impl Stored {
 impl OnDiskStateMachine for Stored {
     type Command = u64;
     type Reply = u64;
+    type Query = ();
+    type Answer = ();
     type View = u64;
 
     fn apply(&mut self, more: u64) -> Result<u64, DatabaseError> {
@@ -177,6 +187,10 @@ impl OnDiskStateMachine for Stored {
         let mut bytes = [0; 8];
         snapshot.read_exact(&mut bytes)?;
         self.sum = u64::from_le_bytes(bytes);
+        Ok(())
+    }
+
+    fn query(_: &Self::View, (): ()) -> Result<(), DatabaseError> {
         Ok(())
     }
 }

@@ -29,6 +29,8 @@ impl Replicated for Versioned {
     /// The version that introduced the command.
     type Command = u32;
     type Reply = ();
+    type Query = ();
+    type Answer = ();
 
     const VERSION: u32 = 5;
 
@@ -43,6 +45,8 @@ impl Replicated for Versioned {
     fn begin_version(&mut self, version: u32) {
         self.versions.push(version);
     }
+
+    fn query(&self, (): ()) {}
 }
 
 struct Upgrading {
@@ -109,6 +113,8 @@ enum Change {
 impl Replicated for Jobs {
     type Command = Change;
     type Reply = ();
+    type Query = ();
+    type Answer = ();
 
     fn apply(&mut self, change: Change) {
         match change {
@@ -119,6 +125,8 @@ impl Replicated for Jobs {
             }
         }
     }
+
+    fn query(&self, (): ()) {}
 }
 
 /// Fills the state five times, and then sends this command.

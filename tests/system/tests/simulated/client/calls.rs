@@ -104,10 +104,14 @@ struct OtherReplies;
 impl Replicated for OtherReplies {
     type Command = Command;
     type Reply = String;
+    type Query = ();
+    type Answer = ();
 
     fn apply(&mut self, _command: Command) -> String {
         String::new()
     }
+
+    fn query(&self, (): ()) {}
 }
 
 #[test]

@@ -111,10 +111,14 @@ enum NewOrder {
 impl Replicated for NewBank {
     type Command = NewOrder;
     type Reply = Reply;
+    type Query = ();
+    type Answer = ();
 
     fn apply(&mut self, _order: NewOrder) -> Reply {
         Reply::Done
     }
+
+    fn query(&self, (): ()) {}
 }
 
 /// Starts a server that takes a snapshot after every few commands.

@@ -17,6 +17,8 @@ struct Alarm<const VERSION: u32> {
 impl<const VERSION: u32> Replicated for Alarm<VERSION> {
     type Command = bool;
     type Reply = ();
+    type Query = ();
+    type Answer = ();
     const VERSION: u32 = VERSION;
 
     fn apply(&mut self, is_set: bool) {
@@ -28,7 +30,7 @@ impl<const VERSION: u32> Replicated for Alarm<VERSION> {
         assert!(!self.is_set || self.is_fixed, "the alarm is broken");
     }
 
-    fn next_deadline(&self) -> Option<Duration> {
+    fn time_until_deadline(&self) -> Option<Duration> {
         assert!(self.migrations == 0, "even this may panic");
         Some(Duration::from_millis(10))
     }
@@ -37,6 +39,8 @@ impl<const VERSION: u32> Replicated for Alarm<VERSION> {
         self.migrations += 1;
         assert!(self.is_fixed, "the migration is broken");
     }
+
+    fn query(&self, (): ()) {}
 }
 
 fn start<const VERSION: u32>(is_fixed: bool) -> Server<Alarm<VERSION>> {

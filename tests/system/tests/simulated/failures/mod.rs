@@ -39,6 +39,8 @@ pub(super) enum Command {
 impl Replicated for List {
     type Command = Command;
     type Reply = usize;
+    type Query = ();
+    type Answer = ();
 
     fn apply(&mut self, Push(number): Command) -> usize {
         // The state is half changed at the panic.
@@ -46,6 +48,8 @@ impl Replicated for List {
         assert!(number != POISON || self.is_fixed, "an unlucky number");
         self.numbers.len()
     }
+
+    fn query(&self, (): ()) {}
 }
 
 pub(super) const BUGGY: List = List { numbers: Vec::new(), is_fixed: false };

@@ -35,6 +35,8 @@ impl<const BATCHES: bool> Table<BATCHES> {
 impl<const BATCHES: bool> OnDiskStateMachine for Table<BATCHES> {
     type Command = Command;
     type Reply = usize;
+    type Query = ();
+    type Answer = ();
     type View = Vec<u64>;
     const BATCH_COMMITS: bool = BATCHES;
 
@@ -73,6 +75,10 @@ impl<const BATCHES: bool> OnDiskStateMachine for Table<BATCHES> {
         let mut numbers = Vec::new();
         snapshot.read_to_end(&mut numbers)?;
         self.rows.numbers = state::decode(&numbers)?;
+        Ok(())
+    }
+
+    fn query(_: &Self::View, (): ()) -> Result<(), DatabaseError> {
         Ok(())
     }
 }

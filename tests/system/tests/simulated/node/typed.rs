@@ -24,6 +24,8 @@ enum NewCommand {
 impl Replicated for NewWords {
     type Command = NewCommand;
     type Reply = u64;
+    type Query = ();
+    type Answer = ();
 
     fn apply(&mut self, command: NewCommand) -> u64 {
         match command {
@@ -36,6 +38,8 @@ impl Replicated for NewWords {
             }
         }
     }
+
+    fn query(&self, (): ()) {}
 }
 
 fn launch<R: Replicated + Default>(nodes: &Nodes, id: NodeId) -> Node<Typed<R>> {
@@ -196,7 +200,7 @@ impl<const VERSION: u32> Replicated for Lease<VERSION> {
         self.now += passed;
     }
 
-    fn next_deadline(&self) -> Option<Duration> {
+    fn time_until_deadline(&self) -> Option<Duration> {
         (self.now < self.end).then(|| self.end - self.now)
     }
 
@@ -219,7 +223,7 @@ fn time_and_epoch_reach_the_state_of_every_node_also_through_a_snapshot() {
         let three = launch::<Lease>(&nodes, N3);
         for (time, is_held) in [(9500, true), (700, false)] {
             sleep(time * MILLISECOND);
-            let answer = outcome(three.handle().query_command((), Consistency::Linearizable));
+            let answer = outcome(three.handle().query_typed((), Consistency::Linearizable));
             assert_eq!(answer, Outcome::Applied(Some(is_held)));
         }
         let state = read(&three, Consistency::Linearizable);

@@ -13,6 +13,8 @@ struct Background(Book);
 impl OnDiskStateMachine for Background {
     type Command = Command;
     type Reply = u64;
+    type Query = ();
+    type Answer = ();
     type View = Words;
 
     fn apply(&mut self, command: Command) -> Result<u64, DatabaseError> {
@@ -55,6 +57,10 @@ impl OnDiskStateMachine for Background {
 
     fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), DatabaseError> {
         self.0.restore(snapshot)
+    }
+
+    fn query(_: &Self::View, (): ()) -> Result<(), DatabaseError> {
+        Ok(())
     }
 }
 

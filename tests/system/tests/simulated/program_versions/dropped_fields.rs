@@ -21,19 +21,27 @@ struct Renamed {
 impl Replicated for Old {
     type Command = String;
     type Reply = ();
+    type Query = ();
+    type Answer = ();
 
     fn apply(&mut self, job: String) {
         self.jobs.push(job);
     }
+
+    fn query(&self, (): ()) {}
 }
 
 impl Replicated for Renamed {
     type Command = String;
     type Reply = ();
+    type Query = ();
+    type Answer = ();
 
     fn apply(&mut self, job: String) {
         self.tasks.push(job);
     }
+
+    fn query(&self, (): ()) {}
 }
 
 /// Returns the groups in which the server reports that it has dropped the jobs.

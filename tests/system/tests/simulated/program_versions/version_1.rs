@@ -23,10 +23,14 @@ impl Default for Points {
 impl Replicated for Points {
     type Command = Command;
     type Reply = u64;
+    type Query = ();
+    type Answer = ();
 
     fn apply(&mut self, command: Command) -> u64 {
         let (Self::V1 { balance }, Command::Buy { cents }) = (self, command);
         *balance += cents / 100;
         *balance
     }
+
+    fn query(&self, (): ()) {}
 }

@@ -23,6 +23,8 @@ impl Default for Points {
 impl Replicated for Points {
     type Command = Command;
     type Reply = u64;
+    type Query = ();
+    type Answer = ();
     const VERSION: u32 = 2;
 
     fn begin_version(&mut self, _version: u32) {
@@ -39,4 +41,6 @@ impl Replicated for Points {
         *balance += points;
         *balance
     }
+
+    fn query(&self, (): ()) {}
 }

@@ -25,6 +25,8 @@ impl Default for Points {
 impl Replicated for Points {
     type Command = Command;
     type Reply = u64;
+    type Query = ();
+    type Answer = ();
     const VERSION: u32 = 3;
 
     fn introduced_in(command: &Command) -> u32 {
@@ -58,4 +60,6 @@ impl Replicated for Points {
         let (Self::V1 { balance } | Self::V2 { balance } | Self::V3 { balance, .. }) = self;
         *balance
     }
+
+    fn query(&self, (): ()) {}
 }

@@ -16,13 +16,15 @@ const SECOND: Duration = Duration::from_secs(1);
 /// The log's time is rounded down to this.
 const RESOLUTION: Duration = Duration::from_millis(1);
 
-/// A state that answers each command with the log's time. It has no `next_deadline`.
+/// A state that answers each command with the log's time. It has no `time_until_deadline`.
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Stopwatch(Duration);
 
 impl Replicated for Stopwatch {
     type Command = ();
     type Reply = Duration;
+    type Query = ();
+    type Answer = ();
 
     fn apply(&mut self, (): ()) -> Duration {
         self.0
@@ -31,6 +33,8 @@ impl Replicated for Stopwatch {
     fn advance_time(&mut self, passed: Duration) {
         self.0 += passed;
     }
+
+    fn query(&self, (): ()) {}
 }
 
 /// Clients that ask for the time, except during a quiet period. It is counted from the first reply.

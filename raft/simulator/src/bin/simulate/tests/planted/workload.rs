@@ -69,11 +69,15 @@ struct Sum {
 impl Replicated for Sum {
     type Command = u64;
     type Reply = ();
+    type Query = ();
+    type Answer = ();
 
     fn apply(&mut self, more: u64) {
         self.sum += more + u64::from(self.is_late);
         assert!(self.sum < self.most, "{} is too much", self.sum);
     }
+
+    fn query(&self, (): ()) {}
 }
 
 impl TypedWorkload for Planted {

@@ -1,0 +1,187 @@
+//! The handle to a group in the process of a server.
+
+use std::{fmt, ops::Deref, sync::Arc, time::Duration};
+
+use super::{
+    CallError, ConnectionPool, Group, GroupLeadership, GroupRef, Pending, SessionUsage, group::TIMEOUT, read,
+    route::GroupRoute,
+};
+use crate::{
+    consensus::NodeId,
+    node::{Consistency, NodeStatus},
+    replica::ReplicaSlot,
+    state::State,
+};
+
+/// A server's handle to a group. It dereferences to a [`Group`] for commands and reads, and adds the methods that
+/// need a replica in this process.
+///
+/// A [`Server`](crate::Server) dereferences to the handle of its main group, and
+/// [`Server::group`](crate::Server::group) starts named ones. Their replicas can move between servers, and the handle
+/// stays valid meanwhile. It does not keep its server running.
+///
+/// A [`Client`](crate::Client) never has a replica, so it does not have these methods:
+///
+/// ```compile_fail,E0599
+/// quorate::Client::<()>::new(["10.0.0.1:7000"]).leadership();
+/// ```
+pub struct LocalGroup<S> {
+    group: Group<S>,
+    slot: Arc<ReplicaSlot>,
+}
+
+impl<S: State> LocalGroup<S> {
+    pub(crate) fn new(slot: Arc<ReplicaSlot>, pool: &ConnectionPool) -> Self {
+        let target = GroupRef::new(slot.name.clone(), Some(slot.group));
+        let route = GroupRoute::new(target, pool.for_groups(), Some(Arc::clone(&slot)));
+        Self { group: Group::new(route, TIMEOUT, None), slot }
+    }
+
+    /// Like [`Group::with_timeout`], but returns a `LocalGroup`.
+    #[must_use]
+    pub fn with_timeout(&self, timeout: Duration) -> Self {
+        Self { group: self.group.with_timeout(timeout), slot: Arc::clone(&self.slot) }
+    }
+
+    /// Like [`Group::with_consistency`], but returns a `LocalGroup`.
+    #[must_use]
+    pub fn with_consistency(&self, consistency: Consistency) -> Self {
+        Self { group: self.group.with_consistency(consistency), slot: Arc::clone(&self.slot) }
+    }
+
+    /// Like [`Group::with_background_reads`], but returns a `LocalGroup`.
+    #[must_use]
+    pub fn with_background_reads(&self) -> Self {
+        Self { group: self.group.with_background_reads(), slot: Arc::clone(&self.slot) }
+    }
+
+    /// Like [`Group::with_follower_reads`], but returns a `LocalGroup`.
+    #[must_use]
+    pub fn with_follower_reads(&self) -> Self {
+        Self { group: self.group.with_follower_reads(), slot: Arc::clone(&self.slot) }
+    }
+
+    /// Waits until `check` returns `Some` for the state, and returns the value. For example, a worker can
+    /// wait for a job:
+    ///
+    /// ```no_run
+    /// # use std::collections::VecDeque;
+    /// # use quorate::{Replicated, Server, client::CallError};
+    /// # #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+    /// # struct Queue(VecDeque<String>);
+    /// # impl Replicated for Queue { type Command = (); type Reply = (); fn apply(&mut self, (): ()) {} }
+    /// # fn example(server: &Server<Queue>) -> Result<(), CallError> {
+    /// let job = server.wait_until(|queue| queue.0.front().cloned())?;
+    /// # drop(job);
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// The first state that `check` sees is as current as for [`read`](Group::read). After that, `check` is
+    /// called again whenever the state has changed, and never sees an older state after a newer one. If the
+    /// state changes quickly, it sees only the result of several changes. It must be short, and must not have
+    /// side effects.
+    ///
+    /// The wait continues across a restart of the replica. Without a replica, use [`watch`](Group::watch).
+    ///
+    /// # Errors
+    /// [`CallError::WaitTimedOut`] if `check` has returned `None` until the timeout: in that case, call this
+    /// again. [`CallError::NoLocalReplica`] if this server has no replica of the group. Otherwise the same as
+    /// [`read`](Group::read).
+    pub fn wait_until<T: Send + 'static>(
+        &self,
+        check: impl Fn(&S::View) -> Option<T> + Send + Sync + 'static,
+    ) -> Result<T, CallError> {
+        self.wait_until_async(check).wait(self.timeout)
+    }
+
+    /// Like [`wait_until`](Self::wait_until), but does not wait.
+    pub fn wait_until_async<T: Send + 'static>(
+        &self,
+        check: impl Fn(&S::View) -> Option<T> + Send + Sync + 'static,
+    ) -> Pending<T> {
+        read::run_closure(&self.group, check, true)
+    }
+
+    /// Returns an iterator that tells when the replica in this process becomes the group's leader, and when
+    /// it steps down. Use it for work that only one server may do at a time, as in the example `workers`.
+    ///
+    /// ```no_run
+    /// # use quorate::{LeadershipChange, Replicated, Server};
+    /// # fn example<R: Replicated>(server: &Server<R>, send_next_mail: impl Fn(quorate::FencingToken)) {
+    /// for change in server.leadership() {
+    ///     if let LeadershipChange::Started(guard) = change {
+    ///         while guard.is_held() {
+    ///             send_next_mail(guard.token()); // one short step
+    ///         }
+    ///     }
+    /// }
+    /// # }
+    /// ```
+    ///
+    /// Each group has its own leader and its own fencing tokens. While this server has no replica of the
+    /// group, the iterator waits until it has one again.
+    #[must_use]
+    pub fn leadership(&self) -> GroupLeadership {
+        GroupLeadership::new(Arc::clone(&self.slot))
+    }
+
+    /// Returns the [id](crate::Server::id) of the server that leads the group, as far as the local replica knows.
+    /// Returns `None` during an election, and if no replica runs here.
+    ///
+    /// The result may be stale. For work that only one server may do, use [`leadership`](Self::leadership).
+    #[must_use]
+    pub fn leader(&self) -> Option<NodeId> {
+        let status = self.slot.replica()?.node.status();
+        if status.stopped.is_some() {
+            return None;
+        }
+        Some(self.slot.group.server_of(status.core.leader?))
+    }
+
+    /// Returns the latest status of the local replica, or `None` if there is none. The main group always has a
+    /// status, even after its server has stopped.
+    #[must_use]
+    pub fn status(&self) -> Option<NodeStatus> {
+        Some(self.slot.replica().or_else(|| self.slot.latest())?.node.status())
+    }
+
+    /// Returns what the sessions store on the local replica, or `None` if no replica runs here.
+    #[must_use]
+    pub fn session_usage(&self) -> Option<SessionUsage> {
+        Some(self.slot.replica()?.session_usage())
+    }
+
+    /// Returns the [version](crate::Replicated::VERSION) that is active on the local replica, or `None` if no replica
+    /// runs here.
+    #[must_use]
+    pub fn state_version(&self) -> Option<u32> {
+        Some(self.slot.replica()?.state_version())
+    }
+}
+
+impl<S> Deref for LocalGroup<S> {
+    type Target = Group<S>;
+
+    fn deref(&self) -> &Group<S> {
+        &self.group
+    }
+}
+
+impl<S> AsRef<Group<S>> for LocalGroup<S> {
+    fn as_ref(&self) -> &Group<S> {
+        &self.group
+    }
+}
+
+impl<S> Clone for LocalGroup<S> {
+    fn clone(&self) -> Self {
+        Self { group: self.group.clone(), slot: Arc::clone(&self.slot) }
+    }
+}
+
+impl<S> fmt::Debug for LocalGroup<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("LocalGroup").field(&self.group).finish()
+    }
+}
