@@ -1,15 +1,15 @@
-//! Sends one command to the servers of `kv_server`.
+//! Sends one request to the servers of `kv_server`.
 //!
 //! `cargo run --example kv_client -- --servers 127.0.0.1:7001,127.0.0.1:7002 put color red`
 #![expect(clippy::print_stdout, reason = "the user reads it")]
 
 use std::{error::Error, path::PathBuf};
 
-use clap::Parser;
+use clap::{Parser, Subcommand};
 use quorate::{Client, Consistency};
-use quorate_examples::kv_store::{Command, Store};
+use quorate_examples::kv_store::{Command, Query, Store};
 
-/// Sends one command to the servers of `kv_server`.
+/// Sends one request to the servers of `kv_server`.
 #[derive(Parser)]
 struct Arguments {
     /// Some servers of the cluster. One of them must be running.
@@ -22,7 +22,15 @@ struct Arguments {
     #[arg(long)]
     local: bool,
     #[command(subcommand)]
-    command: Command,
+    request: Request,
+}
+
+#[derive(Subcommand)]
+enum Request {
+    #[command(flatten)]
+    Query(Query),
+    #[command(flatten)]
+    Command(Command),
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
@@ -34,14 +42,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     let client = builder.build();
 
     let consistency = if arguments.local { Consistency::Local } else { Consistency::Linearizable };
-    let reply = match &arguments.command {
-        read @ (Command::Get { .. } | Command::List { .. }) => {
-            client.with_consistency(consistency).query(read)?
-        }
-        write @ (Command::Put { .. } | Command::Swap { .. } | Command::Delete { .. }) => {
-            client.call(write)?
-        }
-    };
-    println!("{reply}");
+    match arguments.request {
+        Request::Query(query) => println!("{}", client.with_consistency(consistency).query(query)?),
+        Request::Command(command) => println!("{}", client.call(command)?),
+    }
     Ok(())
 }

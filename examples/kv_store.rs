@@ -37,9 +37,9 @@ struct Entry {
     expires: Option<Duration>,
 }
 
-/// The commands of clients. `kv_client` has the same ones on its command line.
+/// The queries of clients, which are not written to the log. `kv_client` has the same ones on its command line.
 #[derive(Clone, Debug, Serialize, Deserialize, Subcommand)]
-pub enum Command {
+pub enum Query {
     /// Show the value of a key.
     Get { key: String },
     /// Show all keys that begin with PREFIX, and their values.
@@ -47,6 +47,11 @@ pub enum Command {
         #[arg(default_value = "")]
         prefix: String,
     },
+}
+
+/// The commands of clients. `kv_client` has the same ones on its command line.
+#[derive(Clone, Debug, Serialize, Deserialize, Subcommand)]
+pub enum Command {
     /// Set a key.
     Put {
         key: String,
@@ -66,13 +71,18 @@ pub enum Command {
     Delete { key: String },
 }
 
-/// The answer to a client.
+/// The result of a query.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Reply {
-    Done,
+pub enum Answer {
     /// The value of the key; `None` if the key does not exist.
     Value(Option<String>),
     Entries(Vec<(String, String)>),
+}
+
+/// The result of a command.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Reply {
+    Done,
     /// The key was not set, because it has this value instead of the expected one.
     NotSwapped(Option<String>),
 }
@@ -80,6 +90,8 @@ pub enum Reply {
 impl Replicated for Store {
     type Command = Command;
     type Reply = Reply;
+    type Query = Query;
+    type Answer = Answer;
 
     fn apply(&mut self, command: Command) -> Reply {
         match command {
@@ -92,7 +104,6 @@ impl Replicated for Store {
                 self.put(key, value, None);
             }
             Command::Delete { key } => drop(self.entries.remove_mut(&key)),
-            Command::Get { .. } | Command::List { .. } => return self.query(&command).unwrap_or(Reply::Done),
         }
         Reply::Done
     }
@@ -113,18 +124,14 @@ impl Replicated for Store {
         self.deadlines.first().map(|(time, _)| time.saturating_sub(self.now))
     }
 
-    /// Reads are not written to the log.
-    fn query(&self, command: &Command) -> Option<Reply> {
-        match command {
-            Command::Get { key } => Some(Reply::Value(self.get(key))),
-            Command::List { prefix } => {
+    fn query(&self, query: Query) -> Answer {
+        match query {
+            Query::Get { key } => Answer::Value(self.get(&key)),
+            Query::List { prefix } => {
                 let entries = self.entries.range::<str, _>((Included(prefix.as_str()), Unbounded));
-                let matching = entries.take_while(|(key, _)| key.starts_with(prefix));
-                Some(Reply::Entries(
-                    matching.map(|(key, entry)| (key.clone(), entry.value.clone())).collect(),
-                ))
+                let matching = entries.take_while(|(key, _)| key.starts_with(&prefix));
+                Answer::Entries(matching.map(|(key, entry)| (key.clone(), entry.value.clone())).collect())
             }
-            Command::Put { .. } | Command::Swap { .. } | Command::Delete { .. } => None,
         }
     }
 }
@@ -143,15 +150,22 @@ impl Store {
     }
 }
 
-impl fmt::Display for Reply {
+impl fmt::Display for Answer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Done => f.write_str("done"),
             Self::Value(Some(value)) => f.write_str(value),
             Self::Value(None) => f.write_str("(no such key)"),
             Self::Entries(entries) => {
                 entries.iter().try_for_each(|(key, value)| writeln!(f, "{key} = {value}"))
             }
+        }
+    }
+}
+
+impl fmt::Display for Reply {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Done => f.write_str("done"),
             Self::NotSwapped(Some(value)) => write!(f, "not done: the value is {value}"),
             Self::NotSwapped(None) => f.write_str("not done: there is no such key"),
         }
@@ -201,7 +215,7 @@ mod tests {
     #[test]
     fn a_list_contains_the_keys_with_the_prefix() {
         let store = store(&[("a", "1"), ("ab", "2"), ("abc", "3"), ("b", "4")]);
-        let Some(Reply::Entries(entries)) = store.query(&Command::List { prefix: "ab".into() }) else {
+        let Answer::Entries(entries) = store.query(Query::List { prefix: "ab".into() }) else {
             panic!("no list")
         };
         assert_eq!(entries, [("ab".into(), "2".into()), ("abc".into(), "3".into())]);

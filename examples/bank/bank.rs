@@ -29,7 +29,11 @@ pub(crate) enum Command {
     Write { account: usize, amount: u64 },
     /// Pays a cheque into an account, but only once.
     Cash { cheque: Cheque, account: usize },
-    /// Finds the oldest cheque that nobody has cashed. It changes nothing.
+}
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(crate) enum Query {
+    /// Finds the oldest cheque that nobody has cashed.
     Oldest,
 }
 
@@ -48,15 +52,13 @@ impl Bank {
     pub(crate) fn total(&self) -> u64 {
         self.accounts.iter().chain(self.cheques.iter().map(|cheque| &cheque.amount)).sum()
     }
-
-    fn oldest(&self) -> Reply {
-        self.cheques.first().copied().map_or(Reply::Nothing, Reply::Cheque)
-    }
 }
 
 impl Replicated for Bank {
     type Command = Command;
     type Reply = Reply;
+    type Query = Query;
+    type Answer = Option<Cheque>;
 
     fn apply(&mut self, command: Command) -> Reply {
         match command {
@@ -79,14 +81,12 @@ impl Replicated for Bank {
                 }
                 Reply::Nothing
             }
-            Command::Oldest => self.oldest(),
         }
     }
 
-    fn query(&self, command: &Command) -> Option<Reply> {
-        match command {
-            Command::Oldest => Some(self.oldest()),
-            Command::Write { .. } | Command::Cash { .. } => None,
+    fn query(&self, query: Query) -> Option<Cheque> {
+        match query {
+            Query::Oldest => self.cheques.first().copied(),
         }
     }
 }

@@ -9,7 +9,7 @@ use std::{
 use quorate::Replicated;
 use serde::{Deserialize, Serialize};
 
-use crate::bank::{Bank, Cheque, Command, Reply};
+use crate::bank::{Bank, Cheque, Command, Query, Reply};
 
 /// A bug that the simulator must find.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, clap::ValueEnum)]
@@ -42,6 +42,8 @@ impl Flawed {
 impl Replicated for Flawed {
     type Command = Command;
     type Reply = Reply;
+    type Query = Query;
+    type Answer = Option<Cheque>;
 
     fn apply(&mut self, command: Command) -> Reply {
         match (self.bug, command) {
@@ -60,12 +62,12 @@ impl Replicated for Flawed {
         self.bank.apply(command)
     }
 
-    fn query(&self, command: &Command) -> Option<Reply> {
+    fn query(&self, query: Query) -> Option<Cheque> {
         if self.bug != Bug::Order {
-            return self.bank.query(command);
+            return self.bank.query(query);
         }
         let cheques: HashSet<Cheque> = self.bank.cheques.iter().copied().collect();
-        Some(cheques.into_iter().next().map_or(Reply::Nothing, Reply::Cheque))
+        cheques.into_iter().next()
     }
 }
 

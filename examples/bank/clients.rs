@@ -5,15 +5,21 @@ use std::borrow::Borrow;
 use quorate::{GroupApi, Replicated, client::CallError};
 use quorate_simulator::{
     Random,
-    typed::{SimulatedClient, TypedWorkload},
+    typed::{SimulatedClient, TaskResult, TypedWorkload},
 };
 
-use crate::bank::{ACCOUNTS, Bank, Command, Reply};
+use crate::bank::{ACCOUNTS, Bank, Cheque, Command, Query, Reply};
 
 /// The bank, or a bank with a bug.
-pub(crate) trait AnyBank: Replicated<Command = Command, Reply = Reply> + Borrow<Bank> {}
+pub(crate) trait AnyBank:
+    Replicated<Command = Command, Reply = Reply, Query = Query, Answer = Option<Cheque>> + Borrow<Bank>
+{
+}
 
-impl<B: Replicated<Command = Command, Reply = Reply> + Borrow<Bank>> AnyBank for B {}
+impl<B: Replicated<Command = Command, Reply = Reply, Query = Query, Answer = Option<Cheque>> + Borrow<Bank>>
+    AnyBank for B
+{
+}
 
 /// Moves money from one account to another. A real program would pass its `Client` to this function.
 fn pay<B: AnyBank>(bank: &impl GroupApi<B>, from: usize, to: usize, amount: u64) -> Result<(), CallError> {
@@ -25,7 +31,7 @@ fn pay<B: AnyBank>(bank: &impl GroupApi<B>, from: usize, to: usize, amount: u64)
 
 /// Cashes a cheque that nobody has cashed yet, such as one whose reply was lost.
 fn collect<B: AnyBank>(bank: &impl GroupApi<B>, account: usize) -> Result<(), CallError> {
-    if let Reply::Cheque(cheque) = bank.query(Command::Oldest)? {
+    if let Some(cheque) = bank.query(Query::Oldest)? {
         bank.call(Command::Cash { cheque, account })?;
     }
     Ok(())
@@ -41,13 +47,14 @@ impl<B: AnyBank> TypedWorkload for Customers<B> {
         self.0.clone()
     }
 
-    fn run_client(&self, bank: &SimulatedClient<B>, random: &mut Random) -> Result<(), CallError> {
+    fn run_client(&self, bank: &SimulatedClient<B>, random: &mut Random) -> TaskResult {
         let account = random.index(ACCOUNTS);
         if random.per_mille(200) {
-            collect(bank, account)
+            collect(bank, account)?;
         } else {
-            pay(bank, account, random.index(ACCOUNTS), 1 + random.below(50))
+            pay(bank, account, random.index(ACCOUNTS), 1 + random.below(50))?;
         }
+        Ok(())
     }
 
     /// The simulator calls this for the state of each server after every change.

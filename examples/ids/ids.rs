@@ -10,13 +10,9 @@
 //! are leased, and each epoch begins with the time of the server's clock. Only for this, that clock must not
 //! be behind.
 
-use std::{
-    ops::Range,
-    thread,
-    time::{Duration, Instant},
-};
+use std::{ops::Range, time::Duration};
 
-use quorate::{Client, Replicated, client::CallError};
+use quorate::{CallError, GroupApi, Replicated};
 use serde::{Deserialize, Serialize};
 
 /// An id has 41 bits for the time in milliseconds, which is enough for 69 years, 10 bits for the worker's
@@ -117,7 +113,13 @@ impl Replicated for Ids {
     fn query(&self, (): ()) {}
 }
 
+/// [`Ids`], or a variant with a planted bug in the tests.
+pub(crate) trait AnyIds: Replicated<Command = Command, Reply = Reply> {}
+
+impl<S: Replicated<Command = Command, Reply = Reply>> AnyIds for S {}
+
 /// Generates the ids of one lease.
+#[derive(Clone)]
 pub(crate) struct Generator {
     lease: Lease,
     /// The next timestamp, followed by the counter. This only grows, so no id is generated twice.
@@ -148,33 +150,36 @@ impl Generator {
 }
 
 /// A worker that generates ids. It only calls the cluster when it needs another lease.
+#[derive(Clone, Default)]
 pub(crate) struct Worker {
-    client: Client<Ids>,
-    leased: Option<(Generator, Instant)>,
+    /// The generator of the current lease, and the time at which that lease was requested.
+    leased: Option<(Generator, Duration)>,
 }
 
 impl Worker {
-    pub(crate) fn new(client: &Client<Ids>) -> Self {
-        Self { client: client.clone(), leased: None }
-    }
-
+    /// Returns a new id. `clock` may be any clock, even one that jumps.
+    ///
     /// # Errors
     /// If the cluster does not answer. Call it again.
-    pub(crate) fn next_id(&mut self) -> Result<u64, CallError> {
+    pub(crate) fn next_id<S: AnyIds>(
+        &mut self,
+        ids: &impl GroupApi<S>,
+        clock: impl Fn() -> Duration,
+    ) -> Result<u64, CallError> {
         loop {
             if let Some((generator, since)) = &mut self.leased
-                && let Some(id) = generator.next(since.elapsed())
+                && let Some(id) = generator.next(clock().saturating_sub(*since))
             {
                 return Ok(id);
             }
             // This is taken before the request. If the answer arrives late, a later time would make the ids
             // lag behind.
-            let since = Instant::now();
-            if let Reply::Lease(Some(lease)) = self.client.call(Command::Lease)? {
+            let since = clock();
+            if let Reply::Lease(Some(lease)) = ids.call(Command::Lease)? {
                 self.leased = Some((Generator::new(lease), since));
             } else {
                 // The cluster is new, or all workers' numbers are in use.
-                thread::sleep(Duration::from_millis(100));
+                ids.sleep(Duration::from_millis(100));
             }
         }
     }

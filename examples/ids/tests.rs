@@ -15,11 +15,11 @@ use std::{
 use quorate::{Replicated, client::CallError};
 use quorate_simulator::{
     Faults, Random, Simulation,
-    typed::{SimulatedClient, Typed, TypedWorkload, typed},
+    typed::{SimulatedClient, TaskResult, Typed, TypedWorkload, typed},
 };
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{Command, Generator, Ids, Lease, Reply};
+use crate::ids::{AnyIds, Command, Generator, Ids, Lease, Reply, Worker};
 
 const LEASE: Duration = Duration::from_millis(500);
 
@@ -32,48 +32,50 @@ const JUMP: Duration = Duration::from_millis(400);
 /// cluster had no leader.
 const ORDER: Duration = Duration::from_secs(1);
 
-/// An algorithm that generates ids from a lease.
-trait Making: 'static {
-    fn begin(lease: Lease) -> Self;
-    fn next(&mut self, elapsed: Duration) -> Option<u64>;
+/// The example's worker, or one with a bug.
+trait AnyWorker: Clone + Default + 'static {
+    fn next_id<S: AnyIds>(
+        &mut self,
+        client: &SimulatedClient<S>,
+        clock: impl Fn() -> Duration,
+    ) -> Result<u64, CallError>;
 }
 
-impl Making for Generator {
-    fn begin(lease: Lease) -> Self {
-        Self::new(lease)
-    }
-
-    fn next(&mut self, elapsed: Duration) -> Option<u64> {
-        self.next(elapsed)
+impl AnyWorker for Worker {
+    fn next_id<S: AnyIds>(
+        &mut self,
+        client: &SimulatedClient<S>,
+        clock: impl Fn() -> Duration,
+    ) -> Result<u64, CallError> {
+        Self::next_id(self, client, clock)
     }
 }
 
-/// The clock of a worker, which shows the time since it asked for its lease.
-struct Clock {
-    since: Duration,
-    /// How far the clock is ahead, and how far it is behind.
-    ahead: Duration,
-    behind: Duration,
+#[derive(Clone, Default)]
+struct Process<G> {
+    worker: G,
+    /// How far the worker's clock is ahead of the simulated time.
+    clock_offset: Duration,
 }
 
 struct Workers<S, G> {
     state: S,
-    /// Whether the ids must be in order, because the cluster always has a leader.
+    /// Whether the ids must be in order, because the cluster always has a leader and no clock jumps.
     checks_order: bool,
     made: RefCell<Made<G>>,
     total: Arc<AtomicU64>,
 }
 
 struct Made<G> {
-    /// The workers that have a lease, by the numbers of their clients. They outlive a restore.
-    workers: BTreeMap<usize, (G, Clock)>,
+    /// The running workers, by the numbers of their clients. They outlive a restore.
+    workers: BTreeMap<usize, Process<G>>,
     ids: BTreeSet<u64>,
     /// The ids that were generated with correct clocks, and when.
     in_time: Vec<(Duration, u64)>,
     numbers: Vec<Range<u64>>,
 }
 
-impl<S, G: Making> Workers<S, G> {
+impl<S: AnyIds, G: AnyWorker> Workers<S, G> {
     fn new(state: S, total: &Arc<AtomicU64>) -> Self {
         let made =
             Made { workers: BTreeMap::new(), ids: BTreeSet::new(), in_time: Vec::new(), numbers: Vec::new() };
@@ -86,36 +88,36 @@ impl<S, G: Making> Workers<S, G> {
         if random.per_mille(CRASHES) {
             workers.remove(&client);
         }
-        if random.per_mille(JUMPS)
-            && let Some((_, clock)) = workers.get_mut(&client)
-        {
-            clock.ahead = random.duration(Duration::ZERO, JUMP);
-            clock.behind = random.duration(Duration::ZERO, JUMP);
+        if !self.checks_order && random.per_mille(JUMPS) {
+            workers.entry(client).or_default().clock_offset = random.duration(Duration::ZERO, 2 * JUMP);
         }
     }
 
-    /// The worker generates an id, if its lease allows it.
-    fn make(&self, client: usize, now: Duration) -> bool {
+    /// Has the client's worker generate an id, and checks it.
+    fn generate(&self, client: &SimulatedClient<S>) -> Result<(), CallError> {
+        // The worker is cloned because `made` must not stay borrowed during a request.
+        let mut process = self.made.borrow_mut().workers.entry(client.number()).or_default().clone();
+        let result = process.worker.next_id(client, || client.now() + process.clock_offset);
         let made = &mut *self.made.borrow_mut();
-        let Some((making, clock)) = made.workers.get_mut(&client) else { return false };
-        let elapsed = (now + clock.ahead).saturating_sub(clock.since + clock.behind);
-        let Some(id) = making.next(elapsed) else { return false };
+        made.workers.insert(client.number(), process);
+        let id = result?;
+        let now = client.now();
         assert!(made.ids.insert(id), "the id {id} was made twice");
-        if self.checks_order && clock.ahead == clock.behind {
+        if self.checks_order {
             for (time, earlier) in made.in_time.iter().take_while(|(time, _)| *time + ORDER < now) {
                 assert!(*earlier < id, "{id} was made at {now:?}, and {earlier} at {time:?}");
             }
             made.in_time.push((now, id));
         }
         self.total.fetch_add(1, Ordering::Relaxed);
-        true
+        Ok(())
     }
 }
 
 impl<S, G> TypedWorkload for Workers<S, G>
 where
-    S: Replicated<Command = Command, Reply = Reply>,
-    G: Making,
+    S: AnyIds,
+    G: AnyWorker,
 {
     type State = S;
 
@@ -123,24 +125,17 @@ where
         self.state.clone()
     }
 
-    fn run_client(&self, client: &SimulatedClient<S>, random: &mut Random) -> Result<(), CallError> {
-        let (number, now) = (client.number(), client.now());
-        self.disturb(number, random);
-        let command = if random.per_mille(50) {
-            Command::Numbers(random.below(5).try_into().unwrap())
-        } else if (0..random.below(5)).all(|_| self.make(number, now)) {
-            // It has made several ids at the same moment.
-            return Ok(());
-        } else {
-            Command::Lease
-        };
-        match client.call(command)? {
-            Reply::Lease(Some(lease)) => {
-                let clock = Clock { since: now, ahead: Duration::ZERO, behind: Duration::ZERO };
-                self.made.borrow_mut().workers.insert(number, (G::begin(lease), clock));
+    fn run_client(&self, client: &SimulatedClient<S>, random: &mut Random) -> TaskResult {
+        self.disturb(client.number(), random);
+        if random.per_mille(50) {
+            if let Reply::Numbers(numbers) = client.call(Command::Numbers(random.below(5).try_into()?))? {
+                self.made.borrow_mut().numbers.push(numbers);
             }
-            Reply::Numbers(numbers) => self.made.borrow_mut().numbers.push(numbers),
-            Reply::Lease(None) => {}
+            return Ok(());
+        }
+        // Several ids are generated at the same moment.
+        for _ in 0..random.below(5) {
+            self.generate(client)?;
         }
         Ok(())
     }
@@ -165,7 +160,7 @@ fn short(simulation: Simulation) -> Simulation {
 #[test]
 fn no_id_is_made_twice_although_clocks_jump_and_workers_crash() {
     let total = Arc::default();
-    let workload = || typed(Workers::<_, Generator>::new(Ids::new(LEASE), &total));
+    let workload = || typed(Workers::<_, Worker>::new(Ids::new(LEASE), &total));
     let checked = Simulation::check(1..=4, short, workload);
     let total = total.load(Ordering::Relaxed);
     println!("{total} ids\n{checked}");
@@ -181,35 +176,51 @@ fn restoring(simulation: Simulation) -> Simulation {
 #[test]
 fn no_id_is_made_again_after_a_restore() {
     Simulation::check(1..=2, restoring, || {
-        typed(Workers::<_, Generator>::new(Ids::new(LEASE), &Arc::default()))
+        typed(Workers::<_, Worker>::new(Ids::new(LEASE), &Arc::default()))
     });
 }
 
 #[test]
 fn ids_are_roughly_ordered_by_time_while_there_is_a_leader() {
-    let workers = || Workers::<_, Generator>::new(Ids::new(LEASE), &Arc::default());
+    let workers = || Workers::<_, Worker>::new(Ids::new(LEASE), &Arc::default());
     let no_faults = |simulation| short(simulation).faults(Faults::none());
     Simulation::check(1..=2, no_faults, || typed(Workers { checks_order: true, ..workers() }));
 }
 
 /// The usual algorithm: the time of the clock, the worker's number, and a counter that restarts in each
 /// millisecond.
+#[derive(Clone, Default)]
 struct Usual {
-    lease: Lease,
+    lease: Option<Lease>,
+    since: Duration,
     last: Duration,
     counter: u64,
 }
 
-impl Making for Usual {
-    fn begin(lease: Lease) -> Self {
-        Self { lease, last: Duration::ZERO, counter: 0 }
+impl AnyWorker for Usual {
+    fn next_id<S: AnyIds>(
+        &mut self,
+        client: &SimulatedClient<S>,
+        clock: impl Fn() -> Duration,
+    ) -> Result<u64, CallError> {
+        loop {
+            if let Some(id) = self.next(clock().saturating_sub(self.since)) {
+                return Ok(id);
+            }
+            let since = clock();
+            if let Reply::Lease(lease) = client.call(Command::Lease)? {
+                *self = Self { lease, since, ..Self::default() };
+            }
+        }
     }
+}
 
+impl Usual {
     fn next(&mut self, elapsed: Duration) -> Option<u64> {
         self.counter = if elapsed == self.last { self.counter + 1 } else { 0 };
         self.last = elapsed;
         // A new generator trusts its clock.
-        let mut generator = Generator::new(self.lease.clone());
+        let mut generator = Generator::new(self.lease.clone()?);
         (0..=self.counter).map(|_| generator.next(elapsed)).last()?
     }
 }
@@ -271,9 +282,8 @@ fn planted_bugs_are_found() {
     };
     let usual = || typed(Workers::<_, Usual>::new(Ids::new(LEASE), &Arc::default()));
     find("ids begin anew when the clock goes back", &usual);
-    let hasty =
-        || typed(Workers::<_, Generator>::new(Hasty(Ids::new(LEASE), Duration::ZERO), &Arc::default()));
+    let hasty = || typed(Workers::<_, Worker>::new(Hasty(Ids::new(LEASE), Duration::ZERO), &Arc::default()));
     find("a number is given away at once", &hasty);
-    let ignores = || typed(Workers::<_, Generator>::new(IgnoresEpochs(Ids::new(LEASE)), &Arc::default()));
+    let ignores = || typed(Workers::<_, Worker>::new(IgnoresEpochs(Ids::new(LEASE)), &Arc::default()));
     find("the time goes back with a restore", &ignores);
 }

@@ -28,6 +28,11 @@ const METADATA: TableDefinition<'_, u32, &[u8]> = TableDefinition::new("metadata
 pub(crate) enum Command {
     /// Adds a posting. The reply is the new balance of its account.
     Post(Posting),
+}
+
+/// The queries of clients.
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Query {
     /// Returns the balance of an account.
     Balance(String),
 }
@@ -89,32 +94,32 @@ fn begin(database: &Database) -> Result<WriteTransaction, DatabaseError> {
     Ok(transaction)
 }
 
-/// Executes a command, and returns the balance of its account.
-fn execute(transaction: &WriteTransaction, command: &Command) -> Result<i64, DatabaseError> {
-    let (Command::Post(Posting { account, .. }) | Command::Balance(account)) = command;
+/// Adds a posting, and returns the new balance of its account.
+fn post(transaction: &WriteTransaction, posting: &Posting) -> Result<i64, DatabaseError> {
+    let account = posting.account.as_str();
     let mut balances = transaction.open_table(BALANCES)?;
-    let mut balance = balances.get(account.as_str())?.map_or(0, |balance| balance.value());
-    if let Command::Post(posting) = command {
-        balance = balance.saturating_add(posting.amount);
-        balances.insert(account.as_str(), balance)?;
-        let mut postings = transaction.open_table(POSTINGS)?;
-        let number = postings.last()?.map_or(1, |(last, _)| last.value() + 1);
-        postings.insert(number, &*state::encode(posting)?)?;
-    }
+    let mut balance = balances.get(account)?.map_or(0, |balance| balance.value());
+    balance = balance.saturating_add(posting.amount);
+    balances.insert(account, balance)?;
+    let mut postings = transaction.open_table(POSTINGS)?;
+    let number = postings.last()?.map_or(1, |(last, _)| last.value() + 1);
+    postings.insert(number, &*state::encode(posting)?)?;
     Ok(balance)
 }
 
 impl OnDiskStateMachine for Ledger {
     type Command = Command;
     type Reply = i64;
+    type Query = Query;
+    type Answer = i64;
     type View = LedgerView;
 
     // No command is ever rolled back.
     const BATCH_COMMITS: bool = true;
 
-    fn apply(&mut self, command: Command) -> Result<i64, DatabaseError> {
+    fn apply(&mut self, Command::Post(posting): Command) -> Result<i64, DatabaseError> {
         let transaction = self.take_transaction()?;
-        execute(self.transaction.insert(transaction), &command)
+        post(self.transaction.insert(transaction), &posting)
     }
 
     fn commit(&mut self, key: u32, metadata: &[u8]) -> Result<Commit<i64>, DatabaseError> {
@@ -141,10 +146,9 @@ impl OnDiskStateMachine for Ledger {
         Ok(LedgerView(self.database.begin_read()?))
     }
 
-    fn query(view: &LedgerView, command: &Command) -> Result<Option<i64>, DatabaseError> {
-        match command {
-            Command::Post(_) => Ok(None),
-            Command::Balance(account) => view.balance(account).map(Some),
+    fn query(view: &LedgerView, query: Query) -> Result<i64, DatabaseError> {
+        match query {
+            Query::Balance(account) => view.balance(&account),
         }
     }
 

@@ -6,10 +6,10 @@ use std::{
     time::Duration,
 };
 
-use quorate::{client::CallError, state::OnDisk};
+use quorate::state::OnDisk;
 use quorate_simulator::{
     Count, Random, Simulation,
-    typed::{SimulatedClient, TypedWorkload, on_disk},
+    typed::{SimulatedClient, TaskResult, TypedWorkload, on_disk},
 };
 
 use crate::ledger::{Command, Ledger, LedgerView, Posting};
@@ -29,11 +29,7 @@ impl TypedWorkload for Payments {
         OnDisk::new(Ledger::open)
     }
 
-    fn run_client(
-        &self,
-        client: &SimulatedClient<OnDisk<Ledger>>,
-        random: &mut Random,
-    ) -> Result<(), CallError> {
+    fn run_client(&self, client: &SimulatedClient<OnDisk<Ledger>>, random: &mut Random) -> TaskResult {
         let post = |account: &str, amount| {
             client.call(Command::Post(Posting {
                 account: account.to_owned(),

@@ -12,7 +12,7 @@ use quorate::{
     state::{Commit, DatabaseSnapshot, OnDiskStateMachine as _},
 };
 
-use super::*;
+use super::{ledger::Query, *};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -68,7 +68,8 @@ fn a_server_that_joins_gets_the_ledger() {
     }
     let address = initial_member.addresses()[0].1.clone().unwrap();
     let joined = start(two.join(address)).unwrap();
-    assert_eq!(joined.call(Command::Balance("ada".into())).unwrap(), 100);
+    assert_eq!(post(&joined, 0), 100);
+    assert_eq!(joined.query(Query::Balance("ada".into())).unwrap(), 100);
     assert_eq!(joined.read(|ledger| ledger.balance("ada").unwrap()).unwrap(), 100);
     // The log was compacted, so the new server needs a snapshot of the ledger.
     wait_until("the state has come from the leader", || {

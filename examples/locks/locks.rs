@@ -8,7 +8,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use quorate::{Replicated, Server, client::CallError};
+use quorate::{CallError, GroupApi, Replicated};
 use serde::{Deserialize, Serialize};
 
 /// A place in the queue for a lock. The first process in the queue holds the lock, so each holder has a
@@ -40,9 +40,21 @@ pub(crate) enum Command {
     Renew { lock: String, token: Token },
     /// Releases the lock, or leaves the queue.
     Leave { lock: String, token: Token },
-    /// Returns the token of the process that holds the lock.
-    Holder { lock: String },
 }
+
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Query {
+    /// Returns whether the process with this token holds the lock.
+    Holds { lock: String, token: Token },
+}
+
+/// [`Locks`], or a variant with a planted bug in the tests.
+pub(crate) trait AnyLocks:
+    Replicated<Command = Command, Reply = Option<Token>, Query = Query, Answer = bool>
+{
+}
+
+impl AnyLocks for Locks {}
 
 impl Locks {
     /// Returns the token of the process that holds the lock.
@@ -55,6 +67,8 @@ impl Locks {
 impl Replicated for Locks {
     type Command = Command;
     type Reply = Option<Token>;
+    type Query = Query;
+    type Answer = bool;
 
     fn apply(&mut self, command: Command) -> Option<Token> {
         match command {
@@ -69,14 +83,12 @@ impl Replicated for Locks {
                 Some(token)
             }
             Command::Leave { lock, token } => self.places.remove(&(lock, token)).map(|_| token),
-            Command::Holder { lock } => self.holder(&lock),
         }
     }
 
-    fn query(&self, command: &Command) -> Option<Option<Token>> {
-        match command {
-            Command::Holder { lock } => Some(self.holder(lock)),
-            Command::Queue { .. } | Command::Renew { .. } | Command::Leave { .. } => None,
+    fn query(&self, query: Query) -> bool {
+        match query {
+            Query::Holds { lock, token } => self.holder(&lock) == Some(token),
         }
     }
 
@@ -116,18 +128,21 @@ impl Fence {
 ///
 /// # Errors
 /// If the cluster does not answer. The place in the queue is then released when its lease ends.
-pub(crate) fn acquire(server: &Server<Locks>, lock: &str, lease: Duration) -> Result<Token, CallError> {
+pub(crate) fn acquire<S: AnyLocks>(
+    locks: &impl GroupApi<S>,
+    lock: &str,
+    lease: Duration,
+) -> Result<Token, CallError> {
     loop {
-        let mut place = server.call(Command::Queue { lock: lock.to_owned(), lease })?;
+        let mut place = locks.call(Command::Queue { lock: lock.to_owned(), lease })?;
         // If this process is suspended while it waits, it may lose its place. It then enters the queue again.
         while let Some(token) = place {
-            let name = lock.to_owned();
-            let is_our_turn = move |locks: &Locks| (locks.holder(&name) == Some(token)).then_some(());
-            if server.wait_until_async(is_our_turn).wait(lease / 3).is_ok() {
+            let holds = Query::Holds { lock: lock.to_owned(), token };
+            if locks.with_timeout(lease / 3).watch(holds, &false) == Ok(true) {
                 return Ok(token);
             }
             // This also returns an error if the cluster does not answer.
-            place = server.call(Command::Renew { lock: lock.to_owned(), token })?;
+            place = locks.call(Command::Renew { lock: lock.to_owned(), token })?;
         }
     }
 }

@@ -11,7 +11,8 @@ mod tests;
 
 use std::{error::Error, thread, time::Duration};
 
-use quorate_examples::three_servers::ThreeServers;
+use quorate::TestCluster;
+use quorate_examples::without_leadership_transfer;
 
 use locks::{Command, Fence, Locks, Token, acquire};
 
@@ -36,15 +37,16 @@ impl Report {
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let mut all = ThreeServers::start(7437, Locks::default)?;
+    let mut cluster = TestCluster::start_with(3, Locks::default(), without_leadership_transfer)?;
+    let client = cluster.client();
     let mut report = Report::default();
 
-    let ada = acquire(&all.servers[0], "report", LEASE)?;
+    let ada = acquire(&client, "report", LEASE)?;
     println!("Ada has the lock:");
     report.write(ada, "Ada begins.");
 
     println!("Ada is suspended, and does not renew her lease of {LEASE:?}. Bob waits for the lock.");
-    let bob = acquire(&all.servers[1], "report", LEASE)?;
+    let bob = acquire(&client, "report", LEASE)?;
     println!("Bob has the lock:");
     report.write(bob, "Bob goes on.");
 
@@ -52,11 +54,11 @@ fn main() -> Result<(), Box<dyn Error>> {
     report.write(ada, "Ada ends.");
 
     println!("The leader is killed. Eve waits for the lock, and Bob releases it.");
-    all.kill_leader()?;
+    cluster.stop(cluster.leader()?)?;
     let eve = thread::scope(|scope| {
-        let waiting = scope.spawn(|| acquire(&all.servers[0], "report", LEASE));
+        let waiting = scope.spawn(|| acquire(&client, "report", LEASE));
         let leave = Command::Leave { lock: "report".to_owned(), token: bob };
-        let left = all.servers[1].call(leave);
+        let left = client.call(leave);
         let token = waiting.join().map_err(|_| "the thread has panicked")??;
         left.map(|_| token).map_err(Box::<dyn Error>::from)
     })?;

@@ -14,11 +14,11 @@ use std::{
 use quorate::{Replicated, client::CallError};
 use quorate_simulator::{
     Random, Simulation,
-    typed::{SimulatedClient, TypedWorkload, typed},
+    typed::{SimulatedClient, TaskResult, TypedWorkload, typed},
 };
 use serde::{Deserialize, Serialize};
 
-use crate::locks::{Command, Fence, Locks, Token};
+use crate::locks::{AnyLocks, Command, Fence, Locks, Query, Token, acquire};
 
 const LEASE: Duration = Duration::from_millis(400);
 
@@ -84,11 +84,12 @@ fn lock() -> String {
     "file".to_owned()
 }
 
-impl<S: Replicated<Command = Command, Reply = Option<Token>>> Processes<S> {
-    fn enter_queue(&self, client: &SimulatedClient<S>) -> Result<Token, CallError> {
+impl<S: AnyLocks> Processes<S> {
+    fn acquire(&self, client: &SimulatedClient<S>) -> Result<Token, CallError> {
         let before = self.file.borrow().greatest;
-        let token = client.call(Command::Queue { lock: lock(), lease: LEASE })?.expect("it gets a place");
+        let token = acquire(client, &lock(), LEASE)?;
         assert!(token > before, "the new token {token:?} is not greater than {before:?}");
+        self.holders.borrow_mut().insert(client.number(), token);
         Ok(token)
     }
 
@@ -121,38 +122,32 @@ fn pause<S: Replicated>(client: &SimulatedClient<S>, chances: u32, random: &mut 
     client.sleep(random.duration(least, most));
 }
 
-impl<S: Replicated<Command = Command, Reply = Option<Token>>> TypedWorkload for Processes<S> {
+impl<S: AnyLocks> TypedWorkload for Processes<S> {
     type State = S;
 
     fn state(&self) -> S {
         self.state.clone()
     }
 
-    fn run_client(&self, client: &SimulatedClient<S>, random: &mut Random) -> Result<(), CallError> {
+    fn run_client(&self, client: &SimulatedClient<S>, random: &mut Random) -> TaskResult {
         let process = client.number();
         self.write(process);
         let held = self.holders.borrow().get(&process).copied();
         let token = match held {
             Some(token) => token,
-            None => self.enter_queue(client)?,
+            None => self.acquire(client)?,
         };
         while !random.per_mille(CRASHES) {
             pause(client, PAUSES, random);
             // What the process believes can be outdated, and an error does not change it.
-            let has_lock = self.holders.borrow().contains_key(&process);
             let goes_on = match random.below(8) {
                 0 => client.call(Command::Renew { lock: lock(), token }) != Ok(None),
-                1 if has_lock => {
+                1 => {
                     self.holders.borrow_mut().remove(&process);
-                    return client.call(Command::Leave { lock: lock(), token }).map(drop);
+                    client.call(Command::Leave { lock: lock(), token })?;
+                    return Ok(());
                 }
-                _ if has_lock => self.increment(client, token, random),
-                _ => {
-                    if client.query(Command::Holder { lock: lock() }) == Ok(Some(token)) {
-                        self.holders.borrow_mut().insert(process, token);
-                    }
-                    true
-                }
+                _ => self.increment(client, token, random),
             };
             if !goes_on {
                 break;
@@ -211,9 +206,13 @@ enum Bug {
 #[derive(Clone, Serialize, Deserialize)]
 struct Flawed(Locks, Bug);
 
+impl AnyLocks for Flawed {}
+
 impl Replicated for Flawed {
     type Command = Command;
     type Reply = Option<Token>;
+    type Query = Query;
+    type Answer = bool;
 
     fn apply(&mut self, command: Command) -> Option<Token> {
         match (self.1, &command) {
@@ -224,8 +223,8 @@ impl Replicated for Flawed {
         self.0.apply(command)
     }
 
-    fn query(&self, command: &Command) -> Option<Option<Token>> {
-        self.0.query(command)
+    fn query(&self, query: Query) -> bool {
+        self.0.query(query)
     }
 
     fn begin_epoch(&mut self, epoch: u64) {

@@ -9,19 +9,20 @@ mod tests;
 
 use std::{error::Error, time::Duration};
 
-use quorate::Client;
-use quorate_examples::{load::Load, three_servers::ThreeServers};
+use quorate::{Client, TestCluster};
+use quorate_examples::{kv_store::Query, load::Load, without_leadership_transfer};
 use shards::{Router, SLOTS, Slots};
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let mut cluster = ThreeServers::start(7446, Slots::default)?;
-    for server in &cluster.servers {
+    let mut cluster = TestCluster::start_with(3, Slots::default(), without_leadership_transfer)?;
+    for server in cluster.servers() {
         server.group("one").and(["two", "three"]).start_all(|_| Slots::default())?;
     }
     let first = Client::<Slots>::builder(cluster.addresses()).follow_restores(false).build();
     let groups = [(*first).clone(), first.group("one"), first.group("two"), first.group("three")];
     let ask = |group: usize, request| groups[group].call(request);
-    let router = || Router { ask, patience: Duration::from_millis(20), groups: [0; SLOTS] };
+    let read = |group: usize, query| groups[group].query(query);
+    let router = || Router { ask, read, patience: Duration::from_millis(20), groups: [0; SLOTS] };
     let connect = || {
         let mut router = router();
         move |key: &str, command: &_| router.call(key, command)
@@ -32,17 +33,22 @@ fn main() -> Result<(), Box<dyn Error>> {
             router().move_to(slot, slot % 4)?;
         }
         load.watch("Meanwhile, three of four slots have moved to other groups.", 0);
-        cluster.servers[0].admin().balance_leaders().wait(Duration::from_secs(10))?;
+        cluster.server(0).admin().balance_leaders().wait(Duration::from_secs(10))?;
         load.watch("The servers share the work:", 3);
-        for group in cluster.servers[0].admin().groups()? {
+        for group in cluster.server(0).admin().groups()? {
             println!(
                 "  {} is led by {}.",
                 group.name,
                 group.leader.map_or("nobody".to_owned(), |id| id.to_string())
             );
         }
-        cluster.servers.remove(1).stop()?;
+        cluster.stop(1)?;
         load.watch("One of them is killed.", 3);
+        let key = "client 0";
+        println!(
+            "The first client has counted to {}.",
+            router().query(key, &Query::Get { key: key.to_owned() })?
+        );
         Ok(())
     })
 }

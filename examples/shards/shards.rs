@@ -12,7 +12,7 @@
 use std::{collections::BTreeMap, thread, time::Duration};
 
 use quorate::{Replicated, client::CallError};
-use quorate_examples::kv_store::{Command, Reply, Store};
+use quorate_examples::kv_store::{Answer, Command, Query, Reply, Store};
 use serde::{Deserialize, Serialize};
 
 /// Keys belong to slots. A slot moves in one command, so it must be smaller than `max_entry_bytes`. Choose
@@ -40,6 +40,13 @@ pub(crate) enum Request {
     Update(usize, Slot),
 }
 
+/// A query for the store in one slot.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct SlotQuery {
+    pub(crate) slot: usize,
+    pub(crate) query: Query,
+}
+
 /// The state of a group: slots by their numbers.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Slots(pub(crate) BTreeMap<usize, Slot>);
@@ -47,8 +54,9 @@ pub(crate) struct Slots(pub(crate) BTreeMap<usize, Slot>);
 impl Replicated for Slots {
     type Command = Request;
     type Reply = (Option<Reply>, Slot);
-    type Query = ();
-    type Answer = ();
+    type Query = SlotQuery;
+    /// `None` if the group does not have the slot.
+    type Answer = Option<Answer>;
 
     fn apply(&mut self, request: Request) -> (Option<Reply>, Slot) {
         match request {
@@ -67,26 +75,47 @@ impl Replicated for Slots {
         }
     }
 
-    fn query(&self, (): ()) {}
+    fn query(&self, SlotQuery { slot, query }: SlotQuery) -> Option<Answer> {
+        let slot = self.0.get(&slot).filter(|slot| slot.step.1)?;
+        Some(slot.data.as_ref()?.query(query))
+    }
 }
 
 /// Finds the group that has a key.
-pub(crate) struct Router<A> {
+pub(crate) struct Router<A, R> {
     /// Sends a request to the group with this number.
     pub(crate) ask: A,
+    /// Sends a query to the group with this number.
+    pub(crate) read: R,
     /// How long a client waits for the end of a move before it finishes the move itself.
     pub(crate) patience: Duration,
     /// The group in which each slot was found last.
     pub(crate) groups: [usize; SLOTS],
 }
 
-impl<A: Fn(usize, Request) -> Result<(Option<Reply>, Slot), CallError>> Router<A> {
+impl<A, R> Router<A, R>
+where
+    A: Fn(usize, Request) -> Result<(Option<Reply>, Slot), CallError>,
+    R: Fn(usize, SlotQuery) -> Result<Option<Answer>, CallError>,
+{
     /// Executes a command for this key.
     pub(crate) fn call(&mut self, key: &str, command: &Command) -> Result<Reply, CallError> {
-        let slot = key.bytes().fold(0, |hash: usize, byte| hash.wrapping_mul(31) ^ usize::from(byte)) % SLOTS;
+        let slot = slot_of(key);
         loop {
             if let (Some(reply), _) = (self.ask)(self.groups[slot], Request::Use(slot, command.clone()))? {
                 return Ok(reply);
+            }
+            thread::sleep(self.patience);
+            self.groups[slot] = self.find(slot)?.group;
+        }
+    }
+
+    /// Answers a query for this key.
+    pub(crate) fn query(&mut self, key: &str, query: &Query) -> Result<Answer, CallError> {
+        let slot = slot_of(key);
+        loop {
+            if let Some(answer) = (self.read)(self.groups[slot], SlotQuery { slot, query: query.clone() })? {
+                return Ok(answer);
             }
             thread::sleep(self.patience);
             self.groups[slot] = self.find(slot)?.group;
@@ -121,4 +150,8 @@ impl<A: Fn(usize, Request) -> Result<(Option<Reply>, Slot), CallError>> Router<A
             group = known.group;
         }
     }
+}
+
+fn slot_of(key: &str) -> usize {
+    key.bytes().fold(0, |hash: usize, byte| hash.wrapping_mul(31) ^ usize::from(byte)) % SLOTS
 }

@@ -16,14 +16,14 @@ use std::{
 
 use linearizability::{Model, Operation, by_key, check};
 use quorate::{Replicated, client::CallError};
-use quorate_examples::kv_store::{Command, Reply, Store};
+use quorate_examples::kv_store::{Answer, Command, Query, Reply, Store};
 use quorate_simulator::{
     Random, Simulation,
-    typed::{SimulatedClient, Typed, TypedWorkload, typed},
+    typed::{SimulatedClient, TaskResult, Typed, TypedWorkload, typed},
 };
 use serde::{Deserialize, Serialize};
 
-use crate::shards::{Request, Router, SLOTS, Slot, Slots};
+use crate::shards::{Request, Router, SLOTS, Slot, SlotQuery, Slots};
 
 /// The number of groups in addition to the first one.
 const SHARDS: usize = 2;
@@ -34,7 +34,7 @@ const CRASHES: u32 = 40;
 /// No program needs more calls than this, even if many others move its slot.
 const CALLS_MAX: usize = 200;
 
-type Answer = (Option<Reply>, Slot);
+type SlotReply = (Option<Reply>, Slot);
 
 /// A write, or a read with its result.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -47,13 +47,6 @@ impl Action {
     fn key(&self) -> &'static str {
         match self {
             Self::Put(key, _) | Self::Get(key, _) => key,
-        }
-    }
-
-    fn command(&self) -> Command {
-        match self {
-            Self::Put(key, value) => Command::Put { key: (*key).into(), value: value.clone(), expires: None },
-            Self::Get(key, _) => Command::Get { key: (*key).into() },
         }
     }
 }
@@ -108,7 +101,7 @@ impl Programs {
         group: &SimulatedClient<Planted>,
         request: &Request,
         random: &mut Random,
-    ) -> Result<Answer, CallError> {
+    ) -> Result<SlotReply, CallError> {
         if random.per_mille(CRASHES) {
             if random.per_mille(500) {
                 group.call(request)?;
@@ -128,16 +121,13 @@ impl Programs {
         client: &SimulatedClient<Planted>,
         number: usize,
         action: Action,
-        call: impl FnOnce(&str, &Command) -> Result<Reply, CallError>,
+        execute: impl FnOnce(Action) -> Result<Action, CallError>,
     ) -> Result<(), CallError> {
         let began = client.now();
         if !Register::is_read(&action) {
             self.seen.borrow_mut().history.insert(number, Operation::pending(number, began, action.clone()));
         }
-        let action = match (call(action.key(), &action.command())?, action) {
-            (Reply::Value(seen), Action::Get(key, _)) => Action::Get(key, seen),
-            (_, action) => action,
-        };
+        let action = execute(action)?;
         self.seen
             .borrow_mut()
             .history
@@ -157,7 +147,7 @@ impl TypedWorkload for Programs {
         Some(typed(self.clone()))
     }
 
-    fn run_client(&self, client: &SimulatedClient<Planted>, random: &mut Random) -> Result<(), CallError> {
+    fn run_client(&self, client: &SimulatedClient<Planted>, random: &mut Random) -> TaskResult {
         self.seen.borrow_mut().started += 1;
         let number = self.seen.borrow().started;
         let groups = random.pick(&self.seen.borrow().maps).copied().unwrap_or([0; SLOTS]);
@@ -166,19 +156,38 @@ impl TypedWorkload for Programs {
             assert!(calls.replace(calls.get() + 1) < CALLS_MAX, "a program gets nowhere");
             self.ask(&client.group(group), &request, &mut crashes.borrow_mut())
         };
+        let read = |group, query| {
+            let answer = client.group::<Planted>(group).query(query)?;
+            if answer.is_none() {
+                self.refusals.fetch_add(1, Ordering::Relaxed);
+            }
+            Ok(answer)
+        };
         // Without patience, the router does not call the sleep of `std` for any time.
-        let mut router = Router { ask, patience: Duration::ZERO, groups };
+        let mut router = Router { ask, read, patience: Duration::ZERO, groups };
         let key = KEYS[random.index(KEYS.len())];
         let result = match random.below(5) {
             0 => router.move_to(usize::from(key.as_bytes()[0]) % SLOTS, random.index(SHARDS + 1)).map(drop),
             kind => {
                 let action =
                     if kind <= 2 { Action::Put(key, number.to_string()) } else { Action::Get(key, None) };
-                self.use_key(client, number, action, |key, command| router.call(key, command))
+                self.use_key(client, number, action, |action| match &action {
+                    Action::Put(_, value) => {
+                        router.call(
+                            key,
+                            &Command::Put { key: key.into(), value: value.clone(), expires: None },
+                        )?;
+                        Ok(action)
+                    }
+                    Action::Get(..) => match router.query(key, &Query::Get { key: key.into() })? {
+                        Answer::Value(seen) => Ok(Action::Get(key, seen)),
+                        Answer::Entries(_) => panic!("`Get` returned a list"),
+                    },
+                })
             }
         };
         self.seen.borrow_mut().maps.push(router.groups);
-        result
+        Ok(result?)
     }
 
     /// The backup may lack the writes that had not ended when it was taken.
@@ -217,31 +226,32 @@ struct Planted {
 
 impl Replicated for Planted {
     type Command = Request;
-    type Reply = Answer;
-    type Query = ();
-    type Answer = ();
+    type Reply = SlotReply;
+    type Query = SlotQuery;
+    type Answer = Option<Answer>;
 
-    fn apply(&mut self, request: Request) -> Answer {
+    fn apply(&mut self, request: Request) -> SlotReply {
         if let Request::Update(slot, Slot { step: (_, true), .. }) = &request
             && self.bug == Some(Bug::LateSteps)
         {
             self.slots.0.remove(slot);
         }
-        let answer = self.slots.apply(request.clone());
-        match (request, &answer) {
-            (Request::Update(slot, _), (_, Slot { step: (_, false), data: Some(data), .. })) => {
-                self.old.insert(slot, data.clone());
-            }
-            (Request::Use(slot, command), (None, _)) if self.bug == Some(Bug::OldReads) => {
-                let reply = self.old.get(&slot).and_then(|data| data.query(&command));
-                return (reply, Slot::default());
-            }
-            _ => {}
+        let reply = self.slots.apply(request.clone());
+        if let Request::Update(slot, _) = request
+            && let (_, Slot { step: (_, false), data: Some(data), .. }) = &reply
+        {
+            self.old.insert(slot, data.clone());
+        }
+        reply
+    }
+
+    fn query(&self, request: SlotQuery) -> Option<Answer> {
+        let answer = self.slots.query(request.clone());
+        if answer.is_none() && self.bug == Some(Bug::OldReads) {
+            return Some(self.old.get(&request.slot)?.query(request.query));
         }
         answer
     }
-
-    fn query(&self, (): ()) {}
 }
 
 fn short(simulation: Simulation) -> Simulation {
@@ -262,7 +272,7 @@ fn no_write_is_lost_while_slots_move() {
         || programs(None, &refusals),
     );
     let refusals = refusals.load(Ordering::Relaxed);
-    println!("{checked}; {refusals} commands came to a group that did not have the key");
+    println!("{checked}; {refusals} requests came to a group that did not have the key");
     // The simulations must have caused enough faults and requests.
     assert!(checked.counts.faults() > 3 && refusals > 30, "{checked}, {refusals} refusals");
 }

@@ -9,16 +9,17 @@ mod transfer;
 
 use std::{error::Error, thread::sleep, time::Duration};
 
-use quorate_examples::three_servers::ThreeServers;
+use quorate::TestCluster;
+use quorate_examples::without_leadership_transfer;
 use transfer::{Bank, Command, sweep, transfer};
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let mut cluster = ThreeServers::start(7443, || ())?;
+    let mut cluster = TestCluster::start_with(3, (), without_leadership_transfer)?;
     let bank = |name: &str| Bank { accounts: [(name.into(), 100)].into(), ..Bank::default() };
     let start = |server: &quorate::Server<()>| -> Result<_, Box<dyn Error>> {
         Ok([server.group("north").start(bank("ada"))?, server.group("south").start(bank("bob"))?])
     };
-    let groups = cluster.servers.iter().map(start).collect::<Result<Vec<_>, _>>()?;
+    let groups = cluster.servers().map(start).collect::<Result<Vec<_>, _>>()?;
     let show = |what: &str| -> Result<(), Box<dyn Error>> {
         let [ada, bob] = groups[2].each_ref().map(|group| group.read(|bank| bank.accounts.clone()));
         println!("{what} {:?} {:?}", ada?, bob?);
@@ -35,7 +36,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     println!(
         "She pays another 20, but the program and its server crash in the middle of the transfer: {result:?}"
     );
-    cluster.servers.remove(0).stop()?;
+    cluster.stop(0)?;
     show("The transfer was committed, but the money is on neither account:")?;
     let earlier = sweep(&groups[2], &[])?;
     sleep(Duration::from_secs(2));

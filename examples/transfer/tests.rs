@@ -16,7 +16,7 @@ use std::{
 use quorate::{Replicated, client::CallError};
 use quorate_simulator::{
     Random, Simulation,
-    typed::{SimulatedClient, Typed, TypedWorkload, typed},
+    typed::{SimulatedClient, TaskResult, Typed, TypedWorkload, typed},
 };
 use serde::{Deserialize, Serialize};
 
@@ -240,7 +240,7 @@ impl TypedWorkload for Clients {
         banks(self.bug)[self.side].clone()
     }
 
-    fn run_client(&self, client: &SimulatedClient<Tested>, random: &mut Random) -> Result<(), CallError> {
+    fn run_client(&self, client: &SimulatedClient<Tested>, random: &mut Random) -> TaskResult {
         if self.side == PAYEE {
             return Ok(());
         }

@@ -13,7 +13,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate::{Group, Replicated, client::CallError};
+use quorate::{GroupApi, Replicated, client::CallError};
 use serde::{Deserialize, Serialize};
 
 /// The accounts of one group, and its part in unfinished transfers.
@@ -46,11 +46,18 @@ pub(crate) enum Command {
     Forget { number: u64 },
 }
 
+/// Lists the numbers of a group's unfinished transfers.
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Query {
+    Outgoing,
+    Incoming,
+}
+
 impl Replicated for Bank {
     type Command = Command;
     type Reply = Option<u64>;
-    type Query = ();
-    type Answer = ();
+    type Query = Query;
+    type Answer = Vec<u64>;
 
     fn apply(&mut self, command: Command) -> Option<u64> {
         match command {
@@ -88,11 +95,16 @@ impl Replicated for Bank {
         }
     }
 
-    fn query(&self, (): ()) {}
+    fn query(&self, query: Query) -> Vec<u64> {
+        match query {
+            Query::Outgoing => self.outgoing.keys().chain(&self.committed).copied().collect(),
+            Query::Incoming => self.incoming.keys().copied().collect(),
+        }
+    }
 }
 
 /// Sends a command to the payer's group (0) or the payee's (1). It must take effect only once, as with
-/// [`Group::call`].
+/// [`GroupApi::call`].
 type Call<'a, E> = &'a dyn Fn(usize, Command) -> Result<Option<u64>, E>;
 
 /// Moves money, and returns whether the transfer was committed. After an error, the result is not known yet,
@@ -115,9 +127,9 @@ pub(crate) fn settle<E>(call: Call<'_, E>, number: u64, commit: bool) -> Result<
 /// Ends the transfers that were already unfinished in the last call (`earlier`), because the programs that
 /// began them have probably crashed. Call this every few seconds on every server, for both directions, each
 /// time with the last result. If a program is only slow, its transfer may be aborted.
-pub(crate) fn sweep(groups: &[Group<Bank>; 2], earlier: &[u64]) -> Result<Vec<u64>, CallError> {
-    let paid = groups[0].read(|bank| bank.outgoing.keys().chain(&bank.committed).copied().collect())?;
-    let received: Vec<u64> = groups[1].read(|bank| bank.incoming.keys().copied().collect())?;
+pub(crate) fn sweep(groups: &[impl GroupApi<Bank>; 2], earlier: &[u64]) -> Result<Vec<u64>, CallError> {
+    let paid = groups[0].query(Query::Outgoing)?;
+    let received = groups[1].query(Query::Incoming)?;
     let under_way = [paid, received].concat();
     for number in under_way.iter().filter(|number| earlier.contains(number)) {
         settle(&|group, command| groups[group].call(command), *number, false)?;

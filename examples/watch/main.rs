@@ -8,14 +8,14 @@ mod watch;
 
 use std::{error::Error, thread, time::Duration};
 
-use quorate::{Client, client::CallError};
-use quorate_examples::three_servers::ThreeServers;
+use quorate::{CallError, TestCluster};
+use quorate_examples::without_leadership_transfer;
 
 use watch::{Command, News, Store, next_news};
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let mut cluster = ThreeServers::start(7431, || Store::keeping(1_000))?;
-    let client = Client::new(cluster.addresses());
+    let mut cluster = TestCluster::start_with(3, Store::keeping(1_000), without_leadership_transfer)?;
+    let client = cluster.client();
     let watcher = client.clone();
     let mut known = None;
     let watching = thread::spawn(move || -> Result<(), CallError> {
@@ -37,7 +37,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         thread::sleep(Duration::from_millis(200));
         if degrees == Some(20) {
             println!("The leader is killed. The watcher still sees each change exactly once.");
-            cluster.kill_leader()?;
+            cluster.stop(cluster.leader()?)?;
         }
         let value = degrees.map(|degrees| degrees.to_string());
         client.call(Command::Put("temperature/kitchen".into(), value))?;

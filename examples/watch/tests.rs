@@ -6,15 +6,15 @@ use std::{
     marker::PhantomData,
 };
 
-use quorate::{Consistency, Replicated, client::CallError};
+use quorate::{CallError, Consistency, Replicated};
 use quorate_simulator::{
     Count, Random, Simulation,
-    typed::{SimulatedClient, Typed, TypedWorkload, typed},
+    typed::{SimulatedClient, TaskResult, Typed, TypedWorkload, typed},
 };
 use serde::{Deserialize, Serialize};
 
 use super::{
-    watch::{Change, Position},
+    watch::{Answer, Change, Position, Query},
     *,
 };
 
@@ -23,15 +23,20 @@ use super::{
 const KEPT: usize = 20;
 const CLIENTS: usize = 4;
 
-type Reply = Option<(Position, News)>;
-
 /// The store, or a version of it with a bug.
-trait Variant: Replicated<Command = Command, Reply = Reply> {
-    /// Whether the servers remember how far each watcher is.
-    const REMEMBERS: bool = false;
-
+trait Variant: Replicated<Command: From<Command>, Query = Query, Answer = Answer> {
     fn of(store: Store) -> Self;
     fn store(&self) -> &Store;
+
+    /// Gets the news after `known`, by default with the example's client code.
+    fn fetch(
+        client: &SimulatedClient<Self>,
+        prefix: &str,
+        mut known: Option<Position>,
+    ) -> Result<Answer, CallError> {
+        let news = next_news(client, prefix, &mut known)?;
+        Ok(Some((known.expect("`next_news` sets the position"), news)))
+    }
 }
 
 impl Variant for Store {
@@ -53,7 +58,13 @@ struct Remembers {
 }
 
 impl Variant for Remembers {
-    const REMEMBERS: bool = true;
+    fn fetch(
+        client: &SimulatedClient<Self>,
+        prefix: &str,
+        _known: Option<Position>,
+    ) -> Result<Answer, CallError> {
+        client.call(RemembersCommand::TakeNews(prefix.to_owned()))
+    }
 
     fn of(store: Store) -> Self {
         Self { store, told: BTreeMap::new() }
@@ -64,14 +75,32 @@ impl Variant for Remembers {
     }
 }
 
-impl Replicated for Remembers {
-    type Command = Command;
-    type Reply = Reply;
-    type Query = ();
-    type Answer = ();
+#[derive(Serialize, Deserialize)]
+enum RemembersCommand {
+    Write(Command),
+    TakeNews(String),
+}
 
-    fn apply(&mut self, command: Command) -> Reply {
-        let Command::Watch(prefix, _) = command else { return self.store.apply(command) };
+impl From<Command> for RemembersCommand {
+    fn from(command: Command) -> Self {
+        Self::Write(command)
+    }
+}
+
+impl Replicated for Remembers {
+    type Command = RemembersCommand;
+    type Reply = Answer;
+    type Query = Query;
+    type Answer = Answer;
+
+    fn apply(&mut self, command: RemembersCommand) -> Answer {
+        let prefix = match command {
+            RemembersCommand::Write(command) => {
+                self.store.apply(command);
+                return None;
+            }
+            RemembersCommand::TakeNews(prefix) => prefix,
+        };
         let news = self.store.news(&prefix, self.told.get(&prefix).copied());
         if let Some((last, _)) = &news {
             self.told.insert(prefix, *last);
@@ -79,7 +108,9 @@ impl Replicated for Remembers {
         news
     }
 
-    fn query(&self, (): ()) {}
+    fn query(&self, query: Query) -> Answer {
+        self.store.query(query)
+    }
 }
 
 /// A store with a bug: it returns the changes that it still has, even if the watcher lacks earlier ones.
@@ -98,16 +129,17 @@ impl Variant for Conceals {
 
 impl Replicated for Conceals {
     type Command = Command;
-    type Reply = Reply;
+    type Reply = ();
+    type Query = Query;
+    type Answer = Answer;
 
-    fn apply(&mut self, command: Command) -> Reply {
-        self.0.apply(command)
+    fn apply(&mut self, command: Command) {
+        self.0.apply(command);
     }
 
-    fn query(&self, command: &Command) -> Option<Reply> {
-        let Command::Watch(prefix, after) = command else { return None };
+    fn query(&self, Query::News { prefix, after }: Query) -> Answer {
         let kept = self.0.changes.front().map_or(0, |first| first.number - 1);
-        Some(self.0.news(prefix, after.map(|(epoch, last)| (epoch, last.max(kept)))))
+        self.0.news(&prefix, after.map(|(epoch, last)| (epoch, last.max(kept))))
     }
 }
 
@@ -127,14 +159,16 @@ impl Variant for IgnoresEpochs {
 
 impl Replicated for IgnoresEpochs {
     type Command = Command;
-    type Reply = Reply;
+    type Reply = ();
+    type Query = Query;
+    type Answer = Answer;
 
-    fn apply(&mut self, command: Command) -> Reply {
-        self.0.apply(command)
+    fn apply(&mut self, command: Command) {
+        self.0.apply(command);
     }
 
-    fn query(&self, command: &Command) -> Option<Reply> {
-        self.0.query(command)
+    fn query(&self, query: Query) -> Answer {
+        self.0.query(query)
     }
 }
 
@@ -202,25 +236,19 @@ impl<V: Variant> TypedWorkload for Watching<V> {
         V::of(Store::keeping(KEPT))
     }
 
-    fn run_client(&self, client: &SimulatedClient<V>, random: &mut Random) -> Result<(), CallError> {
+    fn run_client(&self, client: &SimulatedClient<V>, random: &mut Random) -> TaskResult {
         let number = client.number();
-        let reply = if number < 2 {
+        if number < 2 {
             self.written.update(|written| written + 1);
             let key = format!("{}/{}", random.pick(&["a", "b"]).unwrap_or(&"a"), random.below(3));
             let value = if random.per_mille(200) { None } else { Some(self.written.get().to_string()) };
-            client.call(Command::Put(key, value))?
-        } else {
-            let watch = Command::Watch(Self::prefix(number).to_owned(), self.position(number));
-            // A server that is behind returns no changes, which does no harm.
-            let consistency =
-                if random.per_mille(500) { Consistency::Local } else { Consistency::Linearizable };
-            if V::REMEMBERS {
-                client.call(watch)?
-            } else {
-                client.with_consistency(consistency).query(watch)?
-            }
-        };
-        if let Some(news) = reply {
+            client.call(V::Command::from(Command::Put(key, value)))?;
+            return Ok(());
+        }
+        // A server that is behind returns no changes, which does no harm.
+        let consistency = if random.per_mille(500) { Consistency::Local } else { Consistency::Linearizable };
+        let client = client.with_consistency(consistency);
+        if let Some(news) = V::fetch(&client, Self::prefix(number), self.position(number))? {
             self.hear(number, news);
         }
         Ok(())

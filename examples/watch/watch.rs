@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use quorate::{Client, Replicated, client::CallError};
+use quorate::{CallError, GroupApi, Replicated};
 use serde::{Deserialize, Serialize};
 
 /// Keys with values, and their latest changes, the oldest first.
@@ -36,9 +36,16 @@ pub(crate) struct Change {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum Command {
     Put(String, Option<String>),
-    /// Returns the changes of the keys with this prefix after this position.
-    Watch(String, Option<Position>),
 }
+
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Query {
+    /// Returns the changes of the keys with this prefix after this position.
+    News { prefix: String, after: Option<Position> },
+}
+
+/// The news and the position after them, or `None` if nothing has changed.
+pub(crate) type Answer = Option<(Position, News)>;
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum News {
@@ -56,7 +63,7 @@ impl Store {
     }
 
     /// Returns the news after a position, and the position after them. `None` if there are none.
-    pub(crate) fn news(&self, prefix: &str, after: Option<Position>) -> Option<(Position, News)> {
+    pub(crate) fn news(&self, prefix: &str, after: Option<Position>) -> Answer {
         let now = (self.epoch, self.last);
         let forgotten = self.last - self.changes.len() as u64;
         // Before the first change, the store is empty in every epoch.
@@ -75,10 +82,11 @@ impl Store {
 
 impl Replicated for Store {
     type Command = Command;
-    type Reply = Option<(Position, News)>;
+    type Reply = ();
+    type Query = Query;
+    type Answer = Answer;
 
-    fn apply(&mut self, command: Command) -> Self::Reply {
-        let Command::Put(key, value) = command else { return self.query(&command).flatten() };
+    fn apply(&mut self, Command::Put(key, value): Command) {
         match value.clone() {
             Some(value) => self.values.insert(key.clone(), value),
             None => self.values.remove(&key),
@@ -88,29 +96,27 @@ impl Replicated for Store {
         if self.changes.len() > self.kept {
             self.changes.pop_front();
         }
-        None
     }
 
     fn begin_epoch(&mut self, epoch: u64) {
         self.epoch = epoch;
     }
 
-    fn query(&self, command: &Command) -> Option<Self::Reply> {
-        let Command::Watch(prefix, after) = command else { return None };
-        Some(self.news(prefix, *after))
+    fn query(&self, Query::News { prefix, after }: Query) -> Answer {
+        self.news(&prefix, after)
     }
 }
 
 /// Waits for news about the keys with this prefix. `known` says how far the caller is. If a program stores
 /// it, it can continue from there after a restart.
-pub(crate) fn next_news(
-    client: &Client<Store>,
+pub(crate) fn next_news<S: Replicated<Query = Query, Answer = Answer>>(
+    client: &impl GroupApi<S>,
     prefix: &str,
     known: &mut Option<Position>,
 ) -> Result<News, CallError> {
     loop {
-        let command = Command::Watch(prefix.to_owned(), *known);
-        match client.watch(command, &None) {
+        let query = Query::News { prefix: prefix.to_owned(), after: *known };
+        match client.watch(query, &None) {
             Ok(Some((last, news))) => {
                 *known = Some(last);
                 return Ok(news);

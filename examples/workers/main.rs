@@ -16,8 +16,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use quorate::{Client, FencingToken, LeadershipChange};
-use quorate_examples::three_servers::ThreeServers;
+use quorate::{Client, FencingToken, LeadershipChange, TestCluster};
+use quorate_examples::without_leadership_transfer;
 
 use supervisor::{Supervisor, Worker};
 use workers::{Command, Tasks, Turn};
@@ -82,15 +82,17 @@ fn work(changes: impl Iterator<Item = LeadershipChange>, server: &str, client: &
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let mut cluster = ThreeServers::start(7449, Tasks::default)?;
-    let client = Client::new(cluster.addresses());
-    for (address, server) in cluster.addresses().to_vec().into_iter().zip(&cluster.servers) {
+    let mut cluster = TestCluster::start_with(3, Tasks::default(), without_leadership_transfer)?;
+    let client = cluster.client();
+    for (address, server) in cluster.addresses().into_iter().zip(cluster.servers()) {
         let changes = server.leadership();
         let client = client.clone();
         thread::spawn(move || work(changes, &address, &client));
     }
     thread::sleep(Duration::from_secs(5));
-    println!("{} is killed.", cluster.kill_leader()?);
+    let leader = cluster.leader()?;
+    cluster.stop(leader)?;
+    println!("{} is killed.", cluster.addresses()[leader]);
     thread::sleep(Duration::from_secs(5));
     Ok(())
 }

@@ -14,11 +14,11 @@ use std::{
     time::Duration,
 };
 
-use quorate::{FencingToken, NodeId, Replicated, client::CallError};
+use quorate::{FencingToken, NodeId, Replicated};
 use quorate_simulator::{
     Leadership, Random, Simulation,
     plan::{Action, AdminOp, Planned, Target, Via},
-    typed::{SimulatedClient, Typed, TypedWorkload, typed},
+    typed::{SimulatedClient, TaskResult, Typed, TypedWorkload, typed},
 };
 use serde::{Deserialize, Serialize};
 
@@ -176,7 +176,7 @@ impl<S: Replicated<Command = Command, Reply = Option<Turn>>> TypedWorkload for O
         }
     }
 
-    fn run_client(&self, client: &SimulatedClient<S>, _random: &mut Random) -> Result<(), CallError> {
+    fn run_client(&self, client: &SimulatedClient<S>, _random: &mut Random) -> TaskResult {
         let line = &self.lines[client.number() / TASKS.len()][client.number() % TASKS.len()];
         if line.borrow().calls.front().is_none_or(|(due, _)| *due > client.now()) {
             return Ok(());

@@ -329,13 +329,13 @@ mod tests {
         sync::atomic::{AtomicBool, Ordering},
     };
 
-    use quorate::{Replicated, client::CallError};
+    use quorate::Replicated;
 
     use super::*;
     use crate::{
         Random,
         plan::{GroupSettings, NodeSettings},
-        typed::{SimulatedClient, TypedWorkload, typed},
+        typed::{SimulatedClient, TaskResult, TypedWorkload, typed},
     };
 
     #[derive(Clone, serde::Serialize, serde::Deserialize)]
@@ -364,8 +364,8 @@ mod tests {
             Sum(0)
         }
 
-        fn run_client(&self, client: &SimulatedClient<Sum>, random: &mut Random) -> Result<(), CallError> {
-            client.call(1 + random.below(100))
+        fn run_client(&self, client: &SimulatedClient<Sum>, random: &mut Random) -> TaskResult {
+            Ok(client.call(1 + random.below(100))?)
         }
 
         fn check(&self, sum: &Sum) -> Result<(), String> {
@@ -492,8 +492,9 @@ mod tests {
             Self::default()
         }
 
-        fn run_client(&self, client: &SimulatedClient<Self>, random: &mut Random) -> Result<(), CallError> {
-            client.call(random.below(100)).map(drop)
+        fn run_client(&self, client: &SimulatedClient<Self>, random: &mut Random) -> TaskResult {
+            client.call(random.below(100))?;
+            Ok(())
         }
     }
 

@@ -83,6 +83,9 @@ pub struct Plan {
     /// requests that its role forbids.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub secrets: bool,
+    /// Whether an additional client watches the main group in a loop, which must survive failovers.
+    #[serde(default)]
+    pub watch_loop: bool,
     /// The programs of the clients, in their order. Further clients are steady.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub client_programs: Vec<ClientProgram>,

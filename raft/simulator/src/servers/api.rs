@@ -3,7 +3,7 @@
 use std::{any::Any, collections::BTreeMap, sync::Arc, time::Duration};
 
 use quorate::{
-    Client, Consistency, Group, GroupId, NodeId, Server, ServerBuilder,
+    Client, Consistency, Group, GroupId, LocalGroup, NodeId, Server, ServerBuilder,
     admin::{Admin, AdminError, GroupStatus, ServerStatus},
     client::{CallError, ClientBuilder, GroupLeadership, Pending, SessionUsage},
     node::{NodeStatus, StopReason},
@@ -15,7 +15,7 @@ use slog::Logger;
 
 use super::{
     database::Database,
-    ledger::{Command, Contents, LATEST, Ledger, View},
+    ledger::{Command, Contents, LATEST, Ledger, Query, View},
     shared::{Context, group_name},
     workload::{self, on_disk::UserDatabase},
 };
@@ -117,15 +117,17 @@ pub(super) struct Placement {
 #[derive(Clone, Debug)]
 pub(super) enum Request {
     Call(Command),
-    Query(Consistency, Command),
+    Query(Consistency, Query),
     /// Reads with a closure.
     Read,
     /// Waits with a closure until the state has this many commands.
     WaitUntil(u64),
     /// Waits until the state differs from this one.
     Watch(View),
-    /// Does the same as `Watch`, with [`Command::SlowGet`].
+    /// Does the same as `Watch`, with [`Query::SlowGet`].
     SlowWatch(View),
+    /// Waits until the answer to the query is not the empty view.
+    WatchQuery(Consistency, Query),
 }
 
 /// An administrative operation. Servers are given by their addresses.
@@ -170,7 +172,8 @@ pub(super) trait Handle: Send + Sync {
 
     fn id(&self) -> Option<GroupId>;
 
-    fn leadership(&self) -> GroupLeadership;
+    /// Returns `None` for a remote handle.
+    fn leadership(&self) -> Option<GroupLeadership>;
 
     /// Returns the status of the replica on this server, if there is one.
     fn status(&self) -> Option<NodeStatus>;
@@ -197,10 +200,26 @@ pub(super) trait AnyServer: Send + Sync {
 }
 
 /// A ledger of any version, in memory or on disk.
-trait AnyLedger: State<Command: TryFrom<Command> + Send, Reply = View, View: AsRef<Contents>> + Clone {}
+trait AnyLedger:
+    State<
+        Command: TryFrom<Command> + Send,
+        Reply = View,
+        Query: TryFrom<Query>,
+        Answer = View,
+        View: AsRef<Contents>,
+    > + Clone
+{
+}
 
-impl<S: State<Command: TryFrom<Command> + Send, Reply = View, View: AsRef<Contents>> + Clone> AnyLedger
-    for S
+impl<
+    S: State<
+            Command: TryFrom<Command> + Send,
+            Reply = View,
+            Query: TryFrom<Query>,
+            Answer = View,
+            View: AsRef<Contents>,
+        > + Clone,
+> AnyLedger for S
 {
 }
 
@@ -312,7 +331,8 @@ pub(super) fn connect(
 
 /// Returns the handle of the group with this name, or of the main group.
 pub(super) fn remote_group(client: &RemoteClient, name: Option<String>) -> Arc<dyn Handle> {
-    Arc::new(name.map_or_else(|| Group::clone(client), |name| client.group(name)))
+    let group = name.map_or_else(|| Group::clone(client), |name| client.group(name));
+    Arc::new(TypedHandle { group, local: None })
 }
 
 /// Executes an operation.
@@ -352,7 +372,7 @@ struct TypedServer<S: State> {
 
 impl<S: AnyLedger> AnyServer for TypedServer<S> {
     fn main_group(&self) -> Arc<dyn Handle> {
-        Arc::new(Group::clone(&self.server))
+        local_handle(LocalGroup::clone(&self.server))
     }
 
     fn start_group(&self, group: usize, on: &[String]) -> Result<Arc<dyn Handle>, ServerError> {
@@ -364,7 +384,7 @@ impl<S: AnyLedger> AnyServer for TypedServer<S> {
                 config.node.compact_after_bytes = plan.nodes.compact_after_bytes / 8;
             }
         });
-        Ok(Arc::new(builder.start(state)?.with_timeout(plan.clients.timeout)))
+        Ok(local_handle(builder.start(state)?.with_timeout(plan.clients.timeout)))
     }
 
     fn session_usage(&self) -> Option<SessionUsage> {
@@ -428,58 +448,74 @@ impl<S: AnyLedger> AnyServer for TypedServer<S> {
     }
 }
 
-/// Converts a command. A program cannot send one of a later version.
-fn known<S: AnyLedger>(command: Command) -> Result<S::Command, CallError> {
-    command.try_into().map_err(|_| CallError::NotReadOnly)
+/// Converts a command or a query. A program cannot send one of a later version.
+fn known<T>(request: impl TryInto<T>) -> Result<T, CallError> {
+    request.try_into().map_err(|_| CallError::TypeMismatch)
 }
 
 fn view(ledger: &impl AsRef<Contents>) -> View {
     ledger.as_ref().view.clone()
 }
 
-impl<S: AnyLedger> Handle for Group<S> {
+struct TypedHandle<S> {
+    group: Group<S>,
+    /// The same handle, if it belongs to a server.
+    local: Option<LocalGroup<S>>,
+}
+
+fn local_handle<S: AnyLedger>(local: LocalGroup<S>) -> Arc<dyn Handle> {
+    Arc::new(TypedHandle { group: Group::clone(&local), local: Some(local) })
+}
+
+impl<S: AnyLedger> Handle for TypedHandle<S> {
     fn begin(&self, request: Request) -> Result<Pending<View>, CallError> {
         let in_background = match &request {
-            Request::Query(_, command) => *command == Command::BackgroundGet,
+            Request::Query(_, query) => *query == Query::BackgroundGet,
             Request::Read => true,
             Request::WaitUntil(position) | Request::Watch(View { position, .. }) => position % 2 == 0,
-            Request::Call(_) | Request::SlowWatch(_) => false,
+            Request::Call(_) | Request::SlowWatch(_) | Request::WatchQuery(..) => false,
         };
-        let group = if in_background { self.with_background_reads() } else { self.clone() };
+        let group = if in_background { self.group.with_background_reads() } else { self.group.clone() };
         let group = if matches!(request, Request::Read) { group.with_follower_reads() } else { group };
         Ok(match request {
-            Request::Call(command) => group.call_async(known::<S>(command)?),
-            Request::Query(consistency, command) => {
-                group.with_consistency(consistency).query_async(known::<S>(command)?)
+            Request::Call(command) => group.call_async(known::<S::Command>(command)?),
+            Request::Query(consistency, query) => {
+                group.with_consistency(consistency).query_async(known::<S::Query>(query)?)
             }
             Request::Read => group.read_async(view),
             Request::WaitUntil(least) => {
-                group.wait_until_async(move |state| Some(view(state)).filter(|view| view.position >= least))
+                // A remote handle has no `wait_until`. The position is committed, so a linearizable read sees it.
+                let Some(local) = &self.local else { return Ok(group.read_async(view)) };
+                let local = if in_background { local.with_background_reads() } else { local.clone() };
+                local.wait_until_async(move |state| Some(view(state)).filter(|view| view.position >= least))
             }
-            Request::SlowWatch(seen) => group.watch_async(known::<S>(Command::SlowGet)?, &seen),
-            Request::Watch(seen) => group.watch_async(known::<S>(Command::Get)?, &seen),
+            Request::WatchQuery(consistency, query) => {
+                group.with_consistency(consistency).watch_async(known::<S::Query>(query)?, &View::default())
+            }
+            Request::SlowWatch(seen) => group.watch_async(known::<S::Query>(Query::SlowGet)?, &seen),
+            Request::Watch(seen) => group.watch_async(known::<S::Query>(Query::Get)?, &seen),
         })
     }
 
     fn call_async(&self, command: Command) -> Box<dyn Any + Send> {
-        Box::new(known::<S>(command).map(|command| self.call_async(command)))
+        Box::new(known::<S::Command>(command).map(|command| self.group.call_async(command)))
     }
 
     fn id(&self) -> Option<GroupId> {
-        self.id()
+        self.group.group_id()
     }
 
-    fn leadership(&self) -> GroupLeadership {
-        self.leadership()
+    fn leadership(&self) -> Option<GroupLeadership> {
+        self.local.as_ref().map(LocalGroup::leadership)
     }
 
     fn status(&self) -> Option<NodeStatus> {
         // The last status of a replica that is being restarted is out of date.
-        self.status().filter(|status| !matches!(status.stopped, Some(StopReason::Requested)))
+        self.local.as_ref()?.status().filter(|status| !matches!(status.stopped, Some(StopReason::Requested)))
     }
 
     fn local_state(&self, is_complete: bool) -> Result<Contents, CallError> {
-        self.with_consistency(Consistency::Local).read(move |state| {
+        self.group.with_consistency(Consistency::Local).read(move |state| {
             if is_complete { state.as_ref().clone() } else { Contents::of_view(view(state)) }
         })
     }

@@ -29,7 +29,7 @@ use quorate::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ledger::{Command, Contents, Known, View, introduced_in},
+    ledger::{Command, Contents, Known, KnownQuery, View, introduced_in},
     load::{self, Blob},
 };
 use crate::{
@@ -176,6 +176,8 @@ impl<const VERSION: u32> Database<VERSION> {
 impl<const VERSION: u32> OnDiskStateMachine for Database<VERSION> {
     type Command = Known<VERSION>;
     type Reply = View;
+    type Query = KnownQuery<VERSION>;
+    type Answer = View;
     type View = Contents;
 
     const VERSION: u32 = VERSION;
@@ -292,8 +294,8 @@ impl<const VERSION: u32> OnDiskStateMachine for Database<VERSION> {
         Ok(self.committed("view"))
     }
 
-    fn query(view: &Contents, Known(command): &Known<VERSION>) -> Result<Option<View>, DatabaseError> {
-        Ok(view.query(command))
+    fn query(view: &Contents, KnownQuery(query): KnownQuery<VERSION>) -> Result<View, DatabaseError> {
+        Ok(view.query(&query))
     }
 
     /// Returns the file. If the ledger has a blob, returns a stream that is large and slow instead.

@@ -13,6 +13,7 @@ use quorate::{Replicated, state::Digest};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::{
+    clients::watch_loop,
     load::{self, Blob, DatabaseLock},
     operators::failures,
     scenarios::divergence,
@@ -104,6 +105,17 @@ pub(super) enum Command {
     Fetch(u64, usize),
     /// Does the same as `Append`, and applies a command that needs this version to the user's state.
     User(u64, u32, Bytes),
+    /// Changes nothing.
+    Nop,
+    /// Changes nothing, but adds this number of bytes to the reply, and takes this time.
+    Costly(usize, Duration),
+    /// Has this bug. It is not counted as a command.
+    Poison(u64, Bug),
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) enum Query {
+    /// Returns the summary of the state.
     Get,
     /// Does the same as `Get`, but [blocks](load::block_query) the state machine first. On disk, it holds a
     /// lock that commits need.
@@ -112,10 +124,31 @@ pub(super) enum Command {
     BackgroundGet,
     /// Does the same as `Get`, and queries the user's state.
     GetUser(u32, Bytes),
+    /// Like `GetUser`, but returns an empty view while the user's answer equals `seen`. Otherwise every command
+    /// would wake the watch.
+    WatchUser { version: u32, query: Bytes, seen: Bytes },
     /// Does the same as `Get`, but adds this number of bytes to the reply, and takes this time.
     Costly(usize, Duration),
-    /// Has this bug. It is not counted as a command.
-    Poison(u64, Bug),
+    /// Always returns an empty view. The number identifies a watch of the [`watch_loop`].
+    Constant(u64),
+}
+
+impl Query {
+    /// Returns the encoded query for the user's state, if there is one.
+    pub(super) const fn user_query(&self) -> Option<&Bytes> {
+        match self {
+            Self::GetUser(_, query) | Self::WatchUser { query, .. } => Some(query),
+            _ => None,
+        }
+    }
+
+    /// Combines the ledger's view with the answer of the user's state.
+    pub(super) fn wrap_answer(&self, view: &View, answer: Bytes) -> View {
+        match self {
+            Self::WatchUser { seen, .. } if *seen == answer => View::default(),
+            _ => View { user_reply: Some(answer), ..view.clone() },
+        }
+    }
 }
 
 impl Command {
@@ -130,12 +163,7 @@ impl Command {
             | Self::Padded(number, _)
             | Self::Fetch(number, _)
             | Self::User(number, ..) => Some(*number),
-            Self::Get
-            | Self::SlowGet
-            | Self::BackgroundGet
-            | Self::GetUser(..)
-            | Self::Costly(..)
-            | Self::Poison(..) => None,
+            Self::Nop | Self::Costly(..) | Self::Poison(..) => None,
         }
     }
 }
@@ -159,6 +187,30 @@ impl<const VERSION: u32> From<Known<VERSION>> for Command {
     }
 }
 
+/// A query that a program for the versions up to `VERSION` can decode.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(try_from = "Query", into = "Query")]
+pub(super) struct KnownQuery<const VERSION: u32>(pub(super) Query);
+
+impl<const VERSION: u32> TryFrom<Query> for KnownQuery<VERSION> {
+    type Error = &'static str;
+
+    fn try_from(query: Query) -> Result<Self, &'static str> {
+        match query {
+            Query::GetUser(version, _) | Query::WatchUser { version, .. } if version > VERSION => {
+                Err("unknown query")
+            }
+            _ => Ok(Self(query)),
+        }
+    }
+}
+
+impl<const VERSION: u32> From<KnownQuery<VERSION>> for Query {
+    fn from(known: KnownQuery<VERSION>) -> Self {
+        known.0
+    }
+}
+
 impl Contents {
     /// Returns contents of which only the summary is known.
     pub(super) fn of_view(view: View) -> Self {
@@ -168,7 +220,7 @@ impl Contents {
     pub(super) fn apply(&mut self, command: &Command) -> View {
         match *command {
             Command::Poison(number, Bug::Timer) => self.broken_timer = Some(number),
-            Command::Costly(..) => return self.query(command).unwrap_or_default(),
+            Command::Costly(bytes, time) => return self.costly_view(bytes, time),
             Command::Poison(number, bug) => {
                 self.poisons.insert(number);
                 let before = self.view.broken_rule.replace("a half-changed state is used".to_owned());
@@ -213,25 +265,29 @@ impl Contents {
         self.user.iter().for_each(|user| user.compare(self, cause));
     }
 
-    pub(super) fn query(&self, command: &Command) -> Option<View> {
-        let user_reply = match (command, &self.user) {
-            (Command::Get, _) => None,
-            (Command::SlowGet, _) => {
-                self.lock.hold(load::block_query);
-                None
+    pub(super) fn query(&self, query: &Query) -> View {
+        match query {
+            Query::Get => {}
+            Query::SlowGet => self.lock.hold(load::block_query),
+            Query::BackgroundGet => load::block_query(),
+            Query::Costly(bytes, time) => return self.costly_view(*bytes, *time),
+            Query::GetUser(_, user_query) | Query::WatchUser { query: user_query, .. } => {
+                // The ledger of a foreign cluster has no user state.
+                if let Some(user) = &self.user {
+                    return query.wrap_answer(&self.view, user.query(user_query));
+                }
             }
-            (Command::BackgroundGet, _) => {
-                load::block_query();
-                None
+            Query::Constant(watch) => {
+                watch_loop::record_evaluation(*watch);
+                return View::default();
             }
-            (&Command::Costly(bytes, time), _) => {
-                os::sleep(time);
-                Some(vec![0; bytes].into())
-            }
-            (Command::GetUser(_, query), Some(user)) => Some(user.query(query)?),
-            _ => return None,
-        };
-        Some(View { user_reply, ..self.view.clone() })
+        }
+        self.view.clone()
+    }
+
+    fn costly_view(&self, bytes: usize, time: Duration) -> View {
+        os::sleep(time);
+        View { user_reply: Some(vec![0; bytes].into()), ..self.view.clone() }
     }
 
     fn begin_epoch(&mut self, epoch: u64) {
@@ -272,7 +328,7 @@ impl Contents {
 pub(super) const fn introduced_in(command: &Command) -> u32 {
     match command {
         Command::AppendV2(_) => 2,
-        Command::User(_, version, _) | Command::GetUser(version, _) => *version,
+        Command::User(_, version, _) => *version,
         _ => 1,
     }
 }
@@ -306,6 +362,8 @@ impl<const VERSION: u32> AsRef<Contents> for Ledger<VERSION> {
 impl<const VERSION: u32> Replicated for Ledger<VERSION> {
     type Command = Known<VERSION>;
     type Reply = View;
+    type Query = KnownQuery<VERSION>;
+    type Answer = View;
 
     const VERSION: u32 = VERSION;
 
@@ -313,8 +371,8 @@ impl<const VERSION: u32> Replicated for Ledger<VERSION> {
         self.contents.apply(&command)
     }
 
-    fn query(&self, Known(command): &Known<VERSION>) -> Option<View> {
-        self.contents.query(command)
+    fn query(&self, KnownQuery(query): KnownQuery<VERSION>) -> View {
+        self.contents.query(&query)
     }
 
     fn begin_epoch(&mut self, epoch: u64) {

@@ -45,6 +45,8 @@ type ReplicaIds = (Option<NodeId>, BTreeSet<NodeId>);
 /// A server and its groups. Only threads of the server's process may own it.
 pub(super) struct Program {
     server: Box<dyn AnyServer>,
+    /// The index of the server's machine.
+    host: usize,
     /// The groups that were started.
     groups: Mutex<BTreeMap<usize, StartedGroup>>,
     replicas: Mutex<BTreeMap<GroupId, ReplicaIds>>,
@@ -148,6 +150,12 @@ impl Program {
             && let Some(node) = self.server.main_group().status().map(|status| status.core.id)
         {
             let cluster = self.server.cluster_id();
+            let program = output.lock().program.upgrade();
+            if let Some(program) = program
+                && workload::exists()
+            {
+                clients::spawn_leader_worker(&context, self.host, group, program);
+            }
             os::spawn("leader", move || leadership::run(&context, (cluster, group), node, &*handle, &output));
         }
     }
@@ -317,7 +325,7 @@ pub(super) fn run(context: &Context, host: usize, options: &ServerOptions, outpu
         Ok(server) => server,
         Err(error) => return output.lock().exit = Some(Exit::NotStarted(error)),
     };
-    let program = Arc::new(Program { server, groups: Mutex::default(), replicas: Mutex::default() });
+    let program = Arc::new(Program { server, host, groups: Mutex::default(), replicas: Mutex::default() });
     output.lock().program = Arc::downgrade(&program);
     let repeat = |name: &str, interval, step: fn(&Program, &Context, usize, &Arc<Mutex<Output>>)| {
         let (program, context, output) = (Arc::clone(&program), context.clone(), Arc::clone(output));

@@ -22,6 +22,7 @@ impl Search<'_> {
     pub(super) fn simplify_conditions(&mut self) {
         self.simplify_network();
         self.keeps(|plan| plan.secrets = false);
+        self.keeps(|plan| plan.watch_loop = false);
         self.keeps(|plan| plan.processors = crate::plan::default_processors());
         self.keeps(|plan| plan.disks.sync_max = plan.disks.sync_min);
         self.keeps(|plan| plan.on_disk = false);

@@ -10,7 +10,8 @@ use std::{
 };
 
 use bytes::Bytes;
-use quorate::{Consistency, GroupApi, client::CallError, state::State};
+use quorate::{Consistency, GroupApi, client::CallError, internals::Sealed, state::State};
+use serde::de::DeserializeOwned;
 
 use super::erased::{decoded, encoded};
 use crate::simulation::fail;
@@ -24,7 +25,16 @@ pub struct SimulatedClient<S> {
     thread: Rc<dyn ClientThread>,
     group: usize,
     consistency: Consistency,
+    /// `None` lets the simulator choose the timeout of each request.
+    timeout: Option<Duration>,
     state: PhantomData<fn() -> S>,
+}
+
+/// An encoded request of the user's code.
+pub(crate) enum UserRequest {
+    Call(Bytes),
+    Query { query: Bytes, consistency: Consistency },
+    Watch { query: Bytes, seen: Bytes, consistency: Consistency },
 }
 
 /// The thread of a client, with encoded commands and replies.
@@ -32,15 +42,15 @@ pub(crate) trait ClientThread {
     fn number(&self) -> usize;
     fn now(&self) -> Duration;
     fn sleep(&self, time: Duration);
-    /// Sends a query with this consistency, or else a command.
-    fn send(&self, group: usize, command: Bytes, query: Option<Consistency>) -> Result<Bytes, CallError>;
+    fn send(&self, group: usize, request: UserRequest, timeout: Option<Duration>)
+    -> Result<Bytes, CallError>;
     /// Returns the type of a group's state, if the group exists.
     fn state_type(&self, group: usize) -> Option<TypeId>;
 }
 
 impl<S: State> SimulatedClient<S> {
     pub(super) fn new(thread: Rc<dyn ClientThread>, group: usize) -> Self {
-        Self { thread, group, consistency: Consistency::Linearizable, state: PhantomData }
+        Self { thread, group, consistency: Consistency::Linearizable, timeout: None, state: PhantomData }
     }
 
     /// Sends a command, like [`Group::call`](quorate::Group::call).
@@ -48,24 +58,37 @@ impl<S: State> SimulatedClient<S> {
     /// # Errors
     /// [`CallError`]. Some timeouts are very short. The command may still take effect later, as in production.
     pub fn call(&self, command: impl Borrow<S::Command>) -> Result<S::Reply, CallError> {
-        self.send(command.borrow(), None)
+        self.send(UserRequest::Call(encoded(command.borrow())))
     }
 
-    /// Sends a read-only command, like [`Group::query`](quorate::Group::query).
+    /// Sends a query, like [`Group::query`](quorate::Group::query).
     ///
     /// # Errors
     /// [`CallError`].
+    pub fn query(&self, query: impl Borrow<S::Query>) -> Result<S::Answer, CallError> {
+        self.send(UserRequest::Query { query: encoded(query.borrow()), consistency: self.consistency })
+    }
+
+    /// Waits until the answer differs from `seen`, like [`Group::watch`](quorate::Group::watch).
     ///
-    /// # Panics
-    /// Panics if the state does not answer this command as a query.
-    pub fn query(&self, command: impl Borrow<S::Command>) -> Result<S::Reply, CallError> {
-        self.send(command.borrow(), Some(self.consistency))
+    /// # Errors
+    /// [`CallError::WaitTimedOut`] if the answer has not changed. Otherwise the same as [`query`](Self::query).
+    pub fn watch(&self, query: impl Borrow<S::Query>, seen: &S::Answer) -> Result<S::Answer, CallError> {
+        let query = encoded(query.borrow());
+        self.send(UserRequest::Watch { query, seen: encoded(seen), consistency: self.consistency })
+    }
+
+    /// Returns a handle whose requests have this timeout. By default, the simulator chooses timeouts between a
+    /// millisecond and ten seconds.
+    #[must_use]
+    pub fn with_timeout(&self, timeout: Duration) -> Self {
+        Self { timeout: Some(timeout), ..self.clone() }
     }
 
     /// Returns a handle whose queries have this consistency. The default is `Linearizable`.
     #[must_use]
     pub fn with_consistency(&self, consistency: Consistency) -> Self {
-        Self { consistency, ..Self::new(Rc::clone(&self.thread), self.group) }
+        Self { consistency, ..self.clone() }
     }
 
     /// Returns a handle of the [group with this number](super::TypedWorkload::for_another_group).
@@ -79,10 +102,11 @@ impl<S: State> SimulatedClient<S> {
             let state = type_name::<T>();
             fail(&format!("there is no group {number} with the state `{state}`: see `Simulation::groups`"));
         }
-        SimulatedClient::new(Rc::clone(&self.thread), number)
+        SimulatedClient { timeout: self.timeout, ..SimulatedClient::new(Rc::clone(&self.thread), number) }
     }
 
     /// Returns the number of this client. They are counted from 0, beginning with those of the first group.
+    /// The clients of [leader-only code](super::TypedWorkload::run_leader) have higher numbers, one per server.
     #[must_use]
     pub fn number(&self) -> usize {
         self.thread.number()
@@ -99,19 +123,49 @@ impl<S: State> SimulatedClient<S> {
         self.thread.sleep(time);
     }
 
-    fn send(&self, command: &S::Command, query: Option<Consistency>) -> Result<S::Reply, CallError> {
-        let reply = self.thread.send(self.group, encoded(command), query)?;
+    fn send<T: DeserializeOwned>(&self, request: UserRequest) -> Result<T, CallError> {
+        let reply = self.thread.send(self.group, request, self.timeout)?;
         Ok(decoded(&reply))
     }
 }
 
+impl<S> Sealed for SimulatedClient<S> {}
+
 impl<S: State> GroupApi<S> for SimulatedClient<S> {
+    type Owned = Self;
+
     fn call(&self, command: impl Borrow<S::Command>) -> Result<S::Reply, CallError> {
         Self::call(self, command)
     }
 
-    fn query(&self, command: impl Borrow<S::Command>) -> Result<S::Reply, CallError> {
-        Self::query(self, command)
+    fn query(&self, query: impl Borrow<S::Query>) -> Result<S::Answer, CallError> {
+        Self::query(self, query)
+    }
+
+    fn watch(&self, query: impl Borrow<S::Query>, seen: &S::Answer) -> Result<S::Answer, CallError> {
+        Self::watch(self, query, seen)
+    }
+
+    fn with_timeout(&self, timeout: Duration) -> Self {
+        Self::with_timeout(self, timeout)
+    }
+
+    fn with_consistency(&self, consistency: Consistency) -> Self {
+        Self::with_consistency(self, consistency)
+    }
+
+    fn now(&self) -> Duration {
+        Self::now(self)
+    }
+
+    fn sleep(&self, duration: Duration) {
+        Self::sleep(self, duration);
+    }
+}
+
+impl<S> Clone for SimulatedClient<S> {
+    fn clone(&self) -> Self {
+        Self { thread: Rc::clone(&self.thread), ..*self }
     }
 }
 

@@ -31,7 +31,7 @@ pub(crate) trait AnyDatabase: Send {
 
 /// The view of an [`AnyDatabase`].
 pub(crate) trait AnyView: Send {
-    fn query(&self, command: &Bytes) -> Result<Option<Bytes>, DatabaseError>;
+    fn query(&self, query: &Bytes) -> Result<Bytes, DatabaseError>;
     fn digest(&self) -> Result<Option<Digest>, DatabaseError>;
     fn as_any(&self) -> &dyn Any;
 }
@@ -110,8 +110,8 @@ impl<D: OnDiskStateMachine> AnyDatabase for Database<D> {
 struct View<D: OnDiskStateMachine>(D::View);
 
 impl<D: OnDiskStateMachine> AnyView for View<D> {
-    fn query(&self, command: &Bytes) -> Result<Option<Bytes>, DatabaseError> {
-        Ok(D::query(&self.0, &decoded(command))?.map(|reply| encoded(&reply)))
+    fn query(&self, query: &Bytes) -> Result<Bytes, DatabaseError> {
+        Ok(encoded(&D::query(&self.0, decoded(query))?))
     }
 
     fn digest(&self) -> Result<Option<Digest>, DatabaseError> {

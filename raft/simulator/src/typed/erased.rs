@@ -10,13 +10,13 @@ use std::{
 
 use bytes::Bytes;
 use quorate::{
-    NodeId, Replicated,
+    LeadershipGuard, NodeId, Replicated,
     state::{self, EncodingError, OnDisk, OnDiskStateMachine, State},
 };
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
-    ClientThread, SimulatedClient, TypedWorkload,
+    ClientThread, SimulatedClient, TaskResult, TypedWorkload,
     database::{self, OpenDatabase},
     extreme,
 };
@@ -103,7 +103,8 @@ impl Typed {
             );
         }
         let decode = |command: &[u8]| state::decode_command::<S::Command>(command).map(drop);
-        self.0.set_earlier(Earlier { state, version: S::VERSION, decode });
+        let knows_query = |query: &[u8]| state::decode_command::<S::Query>(query).is_ok();
+        self.0.set_earlier(Earlier { state, version: S::VERSION, decode, knows_query });
         self
     }
 }
@@ -138,6 +139,7 @@ pub(crate) struct Earlier {
     pub(crate) state: Initial,
     pub(crate) version: u32,
     pub(crate) decode: fn(&[u8]) -> Result<(), EncodingError>,
+    pub(crate) knows_query: fn(&[u8]) -> bool,
 }
 
 impl Typed {
@@ -156,7 +158,7 @@ pub(crate) trait AnyState: Send {
     /// Returns a copy that was encoded and decoded.
     fn restored(&self) -> Box<dyn AnyState>;
     fn apply(&mut self, command: &Bytes) -> Bytes;
-    fn query(&self, command: &Bytes) -> Option<Bytes>;
+    fn query(&self, query: &Bytes) -> Bytes;
     fn advance_time(&mut self, passed: Duration);
     fn time_until_deadline(&self) -> Option<Duration>;
     fn begin_version(&mut self, version: u32);
@@ -176,6 +178,13 @@ pub(crate) trait AnyTypedWorkload {
     fn set_earlier(&mut self, earlier: Earlier);
     fn state_type(&self) -> TypeId;
     fn run_client(&self, thread: Rc<dyn ClientThread>, group: usize, random: &mut Random);
+    fn run_leader(
+        &self,
+        thread: Rc<dyn ClientThread>,
+        group: usize,
+        guard: &LeadershipGuard,
+        random: &mut Random,
+    ) -> TaskResult;
     fn on_leadership(&self, node: NodeId, now: Duration, leadership: Leadership, random: &mut Random);
     fn on_restore(&self, taken: Duration);
     fn extreme_variant(&self, command: &Bytes, random: &mut Random) -> Option<Bytes>;
@@ -186,6 +195,9 @@ pub(crate) trait AnyTypedWorkload {
     fn reply_text(&self, reply: &Bytes) -> String;
     /// Returns the digest of a reply as the clients decode it.
     fn reply_digest(&self, reply: &Bytes) -> Option<state::Digest>;
+    fn query_text(&self, query: &Bytes) -> String;
+    fn answer_text(&self, answer: &Bytes) -> String;
+    fn answer_digest(&self, answer: &Bytes) -> Option<state::Digest>;
 }
 
 struct InMemory<R>(R);
@@ -203,8 +215,8 @@ impl<R: Replicated> AnyState for InMemory<R> {
         encoded(&self.0.apply(decoded(command)))
     }
 
-    fn query(&self, command: &Bytes) -> Option<Bytes> {
-        self.0.query(&decoded(command)).map(|reply| encoded(&reply))
+    fn query(&self, query: &Bytes) -> Bytes {
+        encoded(&self.0.query(decoded(query)))
     }
 
     fn advance_time(&mut self, passed: Duration) {
@@ -276,6 +288,16 @@ impl<W: TypedWorkload> AnyTypedWorkload for ErasedWorkload<W> {
         let _ended = self.workload.run_client(&SimulatedClient::new(thread, group), random);
     }
 
+    fn run_leader(
+        &self,
+        thread: Rc<dyn ClientThread>,
+        group: usize,
+        guard: &LeadershipGuard,
+        random: &mut Random,
+    ) -> TaskResult {
+        self.workload.run_leader(&SimulatedClient::new(thread, group), guard, random)
+    }
+
     fn on_leadership(&self, node: NodeId, now: Duration, leadership: Leadership, random: &mut Random) {
         self.workload.on_leadership(node, now, leadership, random);
     }
@@ -311,6 +333,18 @@ impl<W: TypedWorkload> AnyTypedWorkload for ErasedWorkload<W> {
 
     fn reply_text(&self, reply: &Bytes) -> String {
         text::<<W::State as State>::Reply>(reply)
+    }
+
+    fn query_text(&self, query: &Bytes) -> String {
+        text::<<W::State as State>::Query>(query)
+    }
+
+    fn answer_text(&self, answer: &Bytes) -> String {
+        text::<<W::State as State>::Answer>(answer)
+    }
+
+    fn answer_digest(&self, answer: &Bytes) -> Option<state::Digest> {
+        state::Digest::of(&decoded::<<W::State as State>::Answer>(answer)).ok()
     }
 }
 

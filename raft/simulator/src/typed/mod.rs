@@ -2,8 +2,8 @@
 //! own types.
 //!
 //! ```
-//! use quorate::{Replicated, client::CallError};
-//! use quorate_simulator::{Random, Simulation, typed::{SimulatedClient, TypedWorkload, typed}};
+//! use quorate::Replicated;
+//! use quorate_simulator::{Random, Simulation, typed::{SimulatedClient, TaskResult, TypedWorkload, typed}};
 //! use serde::{Deserialize, Serialize};
 //!
 //! #[derive(Clone, Default, Serialize, Deserialize)]
@@ -13,13 +13,16 @@
 //!     type Command = u64;
 //!     type Reply = u64;
 //!     type Query = ();
-//!     type Answer = ();
+//!     type Answer = u64;
+//!
 //!     fn apply(&mut self, more: u64) -> u64 {
 //!         self.0 += more;
 //!         self.0
 //!     }
 //!
-//!     fn query(&self, (): ()) {}
+//!     fn query(&self, (): ()) -> u64 {
+//!         self.0
+//!     }
 //! }
 //!
 //! /// Counts in steps of two.
@@ -31,8 +34,8 @@
 //!     fn state(&self) -> Counter {
 //!         Counter::default()
 //!     }
-//!     fn run_client(&self, client: &SimulatedClient<Counter>, random: &mut Random) -> Result<(), CallError> {
-//!         let before = client.call(0)?;
+//!     fn run_client(&self, client: &SimulatedClient<Counter>, random: &mut Random) -> TaskResult {
+//!         let before = client.query(())?;
 //!         let after = client.call(2 * random.below(100))?;
 //!         assert!(after >= before, "the sum has fallen from {before} to {after}");
 //!         Ok(())
@@ -72,16 +75,20 @@ mod extreme;
 #[cfg(test)]
 mod tests;
 
-use std::time::Duration;
+use std::{error::Error, time::Duration};
 
-use quorate::{FencingToken, NodeId, client::CallError, state::State};
+use quorate::{FencingToken, LeadershipGuard, NodeId, state::State};
 
 use super::random::Random;
-pub(crate) use client::ClientThread;
 pub use client::SimulatedClient;
+pub(crate) use client::{ClientThread, UserRequest};
 pub(crate) use database::{AnyDatabase, AnyView};
 pub(crate) use erased::{AnyState, AnyTypedWorkload, Initial};
 pub use erased::{Typed, on_disk, typed};
+
+/// The result of simulated client code. `?` converts a [`CallError`](quorate::CallError) or the application's own
+/// error type. An error is not a violation: panic to report one.
+pub type TaskResult = Result<(), Box<dyn Error>>;
 
 /// Describes what clients do with a replicated state, and what must always be true: see [the module](self).
 ///
@@ -109,12 +116,29 @@ pub trait TypedWorkload: 'static {
     ///
     /// # Errors
     /// An error only ends this task. Requests fail during faults, so it is no violation.
-    fn run_client(&self, client: &SimulatedClient<Self::State>, random: &mut Random)
-    -> Result<(), CallError>;
+    fn run_client(&self, client: &SimulatedClient<Self::State>, random: &mut Random) -> TaskResult;
 
-    /// Is called with what a thread on this node sees that waits for leadership, like
-    /// [`LocalGroup::leadership`](quorate::LocalGroup::leadership). Use it to simulate work that only the leader may
-    /// do: see [`Leadership`].
+    /// Runs leader-only work, like the body of a loop over
+    /// [`LocalGroup::leadership`](quorate::LocalGroup::leadership). It is called for each new guard, on a thread in
+    /// the server's process, and `client` is that server's own handle. Return when the guard is no longer held.
+    ///
+    /// The rules for blocking code and the command limit of [`run_client`](Self::run_client) apply. Every loop
+    /// must send a request or sleep, or simulated time stands still. The thread is killed with its server.
+    ///
+    /// # Errors
+    /// An error is not a violation. If the guard is still held, this method is called again after a backoff.
+    fn run_leader(
+        &self,
+        client: &SimulatedClient<Self::State>,
+        guard: &LeadershipGuard,
+        random: &mut Random,
+    ) -> TaskResult {
+        let _ = (client, guard, random);
+        Ok(())
+    }
+
+    /// Observes the guards of each node, including those that end with a crash: see [`Leadership`]. It cannot
+    /// block or send requests; use [`run_leader`](Self::run_leader) for that.
     fn on_leadership(&self, node: NodeId, now: Duration, leadership: Leadership, random: &mut Random) {
         let _ = (node, now, leadership, random);
     }

@@ -10,7 +10,7 @@ use std::{
     rc::Rc,
 };
 
-use quorate::Replicated;
+use quorate::{CallError, Replicated};
 use serde::{Deserialize, Serialize};
 
 use super::*;
@@ -31,17 +31,21 @@ struct Counter {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 enum Command {
     Add(u64),
+}
+
+#[derive(Serialize, Deserialize)]
+enum Query {
     Show,
 }
 
 impl Replicated for Counter {
     type Command = Command;
     type Reply = u64;
+    type Query = Query;
+    type Answer = u64;
 
-    fn apply(&mut self, command: Command) -> u64 {
-        if let Command::Add(more) = command {
-            self.sum += if self.doubles { 2 * more } else { more };
-        }
+    fn apply(&mut self, Command::Add(more): Command) -> u64 {
+        self.sum += if self.doubles { 2 * more } else { more };
         self.sum
     }
 
@@ -49,8 +53,8 @@ impl Replicated for Counter {
         self.time += passed;
     }
 
-    fn query(&self, command: &Command) -> Option<u64> {
-        (*command == Command::Show).then_some(self.sum)
+    fn query(&self, Query::Show: Query) -> u64 {
+        self.sum
     }
 }
 
@@ -70,9 +74,9 @@ impl TypedWorkload for Counting {
         Counter { doubles: self.doubles, ..Counter::default() }
     }
 
-    fn run_client(&self, client: &SimulatedClient<Counter>, random: &mut Random) -> Result<(), CallError> {
+    fn run_client(&self, client: &SimulatedClient<Counter>, random: &mut Random) -> TaskResult {
         if random.per_mille(330) {
-            client.query(Command::Show)?;
+            client.query(Query::Show)?;
             self.looks.update(|looks| looks + 1);
             return Ok(());
         }
@@ -168,14 +172,16 @@ impl TypedWorkload for Sharing {
         Counter::default()
     }
 
-    fn run_client(&self, client: &SimulatedClient<Counter>, random: &mut Random) -> Result<(), CallError> {
+    fn run_client(&self, client: &SimulatedClient<Counter>, random: &mut Random) -> TaskResult {
         let more = 1 + random.below(9);
         self.ledger.borrow_mut().perhaps += more;
         // Half of the commands go to the next group.
         let result = client.group::<Counter>((self.group + random.index(2)) % 3).call(Command::Add(more));
         let mut ledger = self.ledger.borrow_mut();
         assert!(ledger.sums.is_empty(), "clients of group {} go on while others are judged", self.group);
-        result.map(|_| ledger.surely += more)
+        result?;
+        ledger.surely += more;
+        Ok(())
     }
 
     fn check_end(&self, counter: &Counter) -> Result<(), String> {

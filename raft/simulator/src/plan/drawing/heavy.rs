@@ -77,6 +77,7 @@ pub(super) fn draw(seed: u64, voters: u64) -> Plan {
         load: Some(Load { command_bytes, keys, slow_part, slow_time }),
         keeps_guard: false,
         secrets: false,
+        watch_loop: false,
         groups: vec![GroupSettings { voters: Vec::new(), keeps_guard: false, is_needed: false }; named],
         actions: draw_restarts(fault_phase, random),
     }

@@ -137,7 +137,7 @@ pub(crate) fn draw_for_workload(profile: Profile, seed: u64, initial_members: Op
         return draw(profile, seed, initial_members);
     }
     let is_kept = |action: &Action| matches!(action, Action::Fault { .. } | Action::Admin { .. });
-    Plan { secrets: false, ..draw_with(profile, seed, initial_members, is_kept) }
+    Plan { secrets: false, watch_loop: false, ..draw_with(profile, seed, initial_members, is_kept) }
 }
 
 fn draw_with(
@@ -176,6 +176,7 @@ fn draw_with(
         load: None,
         keeps_guard: Random::new(seed, "guards").per_mille(500),
         secrets: Random::new(seed, "secrets").per_mille(500),
+        watch_loop: Random::new(seed, "watch loop").per_mille(333),
         groups: draw_groups(profile, voters, &mut random),
         actions: Vec::new(),
     };

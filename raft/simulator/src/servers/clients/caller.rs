@@ -20,7 +20,7 @@ use crate::{
     servers::{
         api::{Handle, RemoteClient, Request},
         history::{MONOTONIC_READS, TimeSample, check_rules},
-        ledger::{Command, View},
+        ledger::{Command, Query, View},
         names,
         shared::{ClientId, Context, name_of},
     },
@@ -104,18 +104,20 @@ impl Caller {
         match step {
             Step::Call => self.send(Request::Call(Command::Append(number))),
             Step::CallV2 => self.send(Request::Call(Command::AppendV2(number))),
-            Step::Query(consistency) => self.send(Request::Query(consistency, Command::Get)),
+            Step::Query(consistency) => self.send(Request::Query(consistency, Query::Get)),
             Step::ReadOwnWrite => {
                 self.execute(Step::Call).and_then(|_| self.execute(Step::Query(Consistency::Sequential)))
             }
             Step::Read if has_closures => self.send(Request::Read),
             Step::WaitUntil if has_closures => {
                 let position = self.execute(Step::Call)?.position;
-                self.send(Request::WaitUntil(position))
+                match self.send(Request::WaitUntil(position)) {
+                    // `check_error` has verified that the replica may be absent.
+                    Err(CallError::NoLocalReplica) => self.execute(Step::Query(Consistency::Linearizable)),
+                    result => result,
+                }
             }
-            Step::Read | Step::WaitUntil => {
-                self.send(Request::Query(Consistency::Linearizable, Command::Get))
-            }
+            Step::Read | Step::WaitUntil => self.send(Request::Query(Consistency::Linearizable, Query::Get)),
             Step::Watch => self.watch().map(|(view, _)| view),
         }
     }
@@ -157,7 +159,7 @@ impl Caller {
         self.send(Request::Call(Command::Lease(self.next_number(), LEASE)))?;
         let granted = self.context.now();
         loop {
-            let view = self.send(Request::Query(Consistency::Linearizable, Command::Get))?;
+            let view = self.send(Request::Query(Consistency::Linearizable, Query::Get))?;
             let now = self.context.now();
             if !view.has_lease || now > granted + LEASE_MAX {
                 let is_punctual = !view.has_lease && now + Duration::from_millis(2) >= sent + LEASE;
@@ -176,7 +178,7 @@ impl Caller {
     pub(in crate::servers) fn check_long_lease(&self) -> Result<View, CallError> {
         self.send(Request::Call(Command::Lease(self.next_number(), LONG_LEASE)))?;
         os::sleep(LONG_LEASE + Duration::from_secs(1));
-        let view = self.send(Request::Query(Consistency::Linearizable, Command::Get))?;
+        let view = self.send(Request::Query(Consistency::Linearizable, Query::Get))?;
         self.report(ensure(!view.has_lease, TIMERS, || {
             format!("a lease of {LONG_LEASE:?} has not ended a second later")
         }));
@@ -226,7 +228,10 @@ impl Caller {
             latest: self.context.lock().groups[self.group].history.latest,
         };
         self.trace(None, || describe(self.group, &request, None));
-        if matches!(request, Request::Query(Consistency::Local, _)) {
+        if matches!(
+            request,
+            Request::Query(Consistency::Local, _) | Request::WatchQuery(Consistency::Local, _)
+        ) {
             self.may_have_reply.get_or_init(|| ());
         }
         let pending = self.handle.begin(request.clone())?;
@@ -308,9 +313,12 @@ impl Caller {
         }
         shared.counts.count(match request {
             Request::Call(_) => Count::Commands,
-            Request::Query(Consistency::Local | Consistency::Sequential, _) => Count::ReadsLocal,
+            Request::Query(Consistency::Local | Consistency::Sequential, _)
+            | Request::WatchQuery(Consistency::Local, _) => Count::ReadsLocal,
             Request::Query(Consistency::Lease, _) if self.context.plan.nodes.lease_reads => Count::ReadsLease,
-            Request::Watch(_) | Request::SlowWatch(_) | Request::WaitUntil(_) => Count::ChangesTold,
+            Request::Watch(_) | Request::SlowWatch(_) | Request::WatchQuery(..) | Request::WaitUntil(_) => {
+                Count::ChangesTold
+            }
             Request::Query(..) | Request::Read => Count::ReadsLinearizable,
         });
         let history = &mut shared.groups[self.group].history;
@@ -320,8 +328,11 @@ impl Caller {
             })
         };
         match request {
-            Request::Query(Consistency::Local | Consistency::AtLeast(_), _) => return history.on_view(view),
-            Request::Query(Consistency::Sequential, _) => {
+            Request::Query(Consistency::Local | Consistency::AtLeast(_), _)
+            | Request::WatchQuery(Consistency::Local | Consistency::AtLeast(_), _) => {
+                return history.on_view(view);
+            }
+            Request::Query(Consistency::Sequential, _) | Request::WatchQuery(Consistency::Sequential, _) => {
                 at_least(before.seen).and_then(|()| history.on_view(view))?;
             }
             Request::Watch(seen) => {

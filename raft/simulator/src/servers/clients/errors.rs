@@ -38,7 +38,7 @@ impl Caller {
         };
         let is_unfit = match error {
             CallError::TimedOut | CallError::Unknown(_) => is_read,
-            CallError::ReadFailed(reason) => reason.contains("without a replica") && self.has_own_replica(),
+            CallError::NoLocalReplica => self.has_own_replica(),
             _ => false,
         };
         ensure(!is_unfit, "errors that fit the request", || format!("a read has failed: {error}"))?;

@@ -4,6 +4,8 @@ mod caller;
 mod errors;
 mod hostile;
 mod one_shot;
+mod waiting;
+pub(super) mod watch_loop;
 mod workload;
 
 use std::{
@@ -19,7 +21,7 @@ use quorate::{Consistency, client::CallError};
 use self::caller::Step;
 use super::{
     api::{self, RemoteClient, Request},
-    ledger::{Command, View},
+    ledger::{Query, View},
     network::proxy_address,
     program::Program,
     shared::{ClientId, Context, Probe, ProbeKind, Shared, group_name, name_of},
@@ -33,7 +35,7 @@ use crate::{
 pub(super) use self::{
     caller::{Caller, Outstanding},
     one_shot::{Clients, OneShot},
-    workload::finish_tasks,
+    workload::{finish_tasks, spawn_leader_worker},
 };
 /// The steps of a probe. All other steps are drawn from these too.
 const STEPS: [Step; 8] = [
@@ -65,6 +67,10 @@ pub(super) fn programs(plan: &Plan) -> impl Iterator<Item = (usize, ClientProgra
 
 /// Starts the remote clients. Those that need the proxy run on the machine `outside`.
 pub(super) fn spawn_remote(context: &Context, inside: &Machine, outside: &Machine) {
+    if context.plan.watch_loop {
+        let client = Client::auxiliary(context, None, None);
+        inside.start_process("watch loop").spawn("client", move || watch_loop::run(client));
+    }
     if context.plan.secrets {
         let context = context.clone();
         inside.start_process("hostile client").spawn("client", move || hostile::run(&context));
@@ -100,7 +106,7 @@ fn check_health(context: &Context, latest: &Mutex<Option<Caller>>) {
         let caller = latest.lock().clone();
         if let Some(caller) = caller.filter(|_| !is_idle) {
             let caller = Caller { timeout: HEALTH_CHECK, ..caller };
-            if caller.send(Request::Query(Consistency::Local, Command::Get)).is_ok() {
+            if caller.send(Request::Query(Consistency::Local, Query::Get)).is_ok() {
                 os::sleep(HEALTH_CHECK);
             }
         }
@@ -126,6 +132,7 @@ struct Client {
     next_step: Duration,
     /// The number of the last probe that it has begun.
     last_probe: u64,
+    answers_probes: bool,
 }
 
 /// A remote client, from its start to its end.
@@ -154,6 +161,19 @@ impl Client {
             uncollected,
             next_step: Duration::ZERO,
             last_probe: 0,
+            answers_probes: true,
+        }
+    }
+
+    /// Creates a client in addition to those of the plan. Probes do not wait for it.
+    fn auxiliary(context: &Context, host: Option<usize>, server: Option<Arc<Program>>) -> Self {
+        // The lower numbers belong to the clients of the plan, and to one-shot clients.
+        let first_number = (context.plan.groups.len() + 2) * context.plan.clients.count + 1;
+        let id = ClientId { number: first_number + host.unwrap_or(0), host };
+        Self {
+            own_group: None,
+            answers_probes: false,
+            ..Self::new(context, id, ClientProgram::default(), server)
         }
     }
 
@@ -177,20 +197,32 @@ impl Client {
     /// meanwhile.
     fn wait_for_turn(&mut self, may_send: impl Fn(&Shared) -> bool) {
         loop {
-            let (probe, may_send) = {
-                let shared = self.context.lock();
-                (shared.probe.clone(), !shared.is_idle && may_send(&shared))
-            };
-            let rest = self.next_step.saturating_sub(self.context.now());
-            match probe {
-                Some(probe) if probe.number != self.last_probe => {
-                    self.last_probe = probe.number;
-                    self.run_probe(&probe);
-                }
-                None if may_send && rest.is_zero() => return,
-                _ => os::sleep(if rest.is_zero() { POLL } else { rest.min(POLL) }),
+            if self.answer_probe() {
+                continue;
             }
+            let rest = self.next_step.saturating_sub(self.context.now());
+            if rest.is_zero() && !self.is_suspended() && may_send(&self.context.lock()) {
+                return;
+            }
+            os::sleep(if rest.is_zero() { POLL } else { rest.min(POLL) });
         }
+    }
+
+    /// Returns whether the main thread forbids all requests except those of a probe.
+    fn is_suspended(&self) -> bool {
+        let shared = self.context.lock();
+        shared.is_idle || shared.probe.is_some()
+    }
+
+    /// Runs the current probe if it is new. Returns whether it was.
+    fn answer_probe(&mut self) -> bool {
+        let Some(probe) = self.context.lock().probe.clone() else { return false };
+        if !self.answers_probes || probe.number == self.last_probe {
+            return false;
+        }
+        self.last_probe = probe.number;
+        self.run_probe(&probe);
+        true
     }
 
     /// Begins a pause, unless one is in progress.

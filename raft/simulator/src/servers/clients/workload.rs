@@ -3,25 +3,28 @@
 //! That code is in control of its thread. So the thread answers the probes of the main thread whenever the
 //! code sends a request or sleeps.
 
-use std::{any::TypeId, cell::RefCell, rc::Rc, time::Duration};
+use std::{any::TypeId, cell::RefCell, rc::Rc, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use quorate::{Consistency, client::CallError};
+use quorate::{Consistency, LeadershipChange, client::CallError};
 
-use super::Client;
+use super::{Caller, Client, POLL, waiting::wait_while};
 use crate::{
+    os,
     plan::Plan,
     random::Random,
     servers::{
         Step,
         api::Request,
         cluster::ServerCluster,
-        ledger::{Command, View},
+        ledger::{Command, Query, View},
+        names,
+        program::Program,
         shared::{Context, Shared, name_of},
         workload,
     },
     simulation::fail,
-    typed::ClientThread,
+    typed::{ClientThread, UserRequest},
 };
 
 /// Of a thousand calls, this many are given up within a short time.
@@ -41,7 +44,7 @@ pub(super) fn group_of(plan: &Plan, number: usize) -> Option<usize> {
 /// Describes a request for the trace, with its reply if there is one.
 pub(super) fn describe(group: usize, request: &Request, reply: Option<&View>) -> String {
     match (describe_own(group, request), reply) {
-        (Some(text), Some(view)) => format!("{text} -> {}", describe_reply(group, view)),
+        (Some(text), Some(view)) => format!("{text} -> {}", describe_reply(group, request, view)),
         (Some(text), None) => text,
         (None, Some(view)) => format!("{request:?} -> position {}", view.position),
         (None, None) => format!("{request:?}"),
@@ -51,23 +54,29 @@ pub(super) fn describe(group: usize, request: &Request, reply: Option<&View>) ->
 /// Describes a request if it is one of the user's code.
 fn describe_own(group: usize, request: &Request) -> Option<String> {
     let workload = workload::get(group)?;
-    match request {
+    let (verb, consistency, query) = match request {
         Request::Call(Command::User(.., command)) => {
-            Some(format!("calls {}", workload.command_text(command)))
+            return Some(format!("calls {}", workload.command_text(command)));
         }
-        Request::Query(Consistency::Linearizable, Command::GetUser(_, command)) => {
-            Some(format!("queries {}", workload.command_text(command)))
-        }
-        Request::Query(consistency, Command::GetUser(_, command)) => {
-            Some(format!("queries {} ({consistency:?})", workload.command_text(command)))
-        }
-        _ => None,
+        Request::Query(consistency, query) => ("queries", consistency, query),
+        Request::WatchQuery(consistency, query) => ("watches", consistency, query),
+        _ => return None,
+    };
+    let query = workload.query_text(query.user_query()?);
+    match consistency {
+        Consistency::Linearizable => Some(format!("{verb} {query}")),
+        _ => Some(format!("{verb} {query} ({consistency:?})")),
     }
 }
 
-fn describe_reply(group: usize, view: &View) -> String {
-    let reply = workload::get(group).zip(view.user_reply.as_ref());
-    reply.map(|(workload, reply)| workload.reply_text(reply)).unwrap_or_default()
+fn describe_reply(group: usize, request: &Request, view: &View) -> String {
+    let (Some(workload), Some(reply)) = (workload::get(group), &view.user_reply) else {
+        return String::new();
+    };
+    match request {
+        Request::Call(_) => workload.reply_text(reply),
+        _ => workload.answer_text(reply),
+    }
 }
 
 /// Returns the name of an error. Its message would not fit into a line of the story.
@@ -95,6 +104,37 @@ pub(super) fn run_tasks(client: Client, group: usize) {
         context.lock().running_tasks.insert(id);
         workload.run_client(Rc::clone(&thread) as _, group, &mut random);
         thread.client.borrow_mut().pause();
+    }
+}
+
+/// Starts the thread that runs the leader-only code of a group's workload, in the process of a server.
+pub(in crate::servers) fn spawn_leader_worker(
+    context: &Context,
+    host: usize,
+    group: usize,
+    server: Arc<Program>,
+) {
+    let mut client = Client::auxiliary(context, Some(host), Some(server));
+    client.own_group = Some(group);
+    os::spawn("leader worker", move || run_leader_worker(client, group));
+}
+
+fn run_leader_worker(mut client: Client, group: usize) {
+    let Some(workload) = workload::get(group) else { return };
+    let Some(changes) = client.wait_for_caller(group).handle.leadership() else { return };
+    let context = client.context.clone();
+    let thread =
+        Rc::new(Thread { context: context.clone(), number: client.id.number, client: RefCell::new(client) });
+    for change in changes {
+        let LeadershipChange::Started(guard) = change else { continue };
+        let mut random =
+            Random::new(context.plan.seed, &format!("worker of {group} in {}", guard.token().term));
+        while guard.is_held() {
+            if workload.run_leader(Rc::clone(&thread) as _, group, &guard, &mut random).is_ok() {
+                break;
+            }
+            thread.sleep(POLL);
+        }
     }
 }
 
@@ -135,15 +175,16 @@ impl ClientThread for Thread {
         client.wait_for_turn(|shared| may_go_on(&self.context.plan, shared));
     }
 
-    fn send(&self, group: usize, command: Bytes, query: Option<Consistency>) -> Result<Bytes, CallError> {
+    fn send(
+        &self,
+        group: usize,
+        request: UserRequest,
+        timeout: Option<Duration>,
+    ) -> Result<Bytes, CallError> {
         let mut client = self.client.borrow_mut();
         client.wait_for_turn(|shared| may_go_on(&self.context.plan, shared));
-        let result = client.send_own(group, command, query);
+        let result = client.send_own(group, request, timeout);
         client.pause();
-        assert!(
-            result != Err(CallError::NotReadOnly),
-            "the state's `query` does not answer this: use `call`"
-        );
         result.map(|view| view.user_reply.unwrap_or_default())
     }
 
@@ -157,42 +198,97 @@ impl Client {
     fn send_own(
         &mut self,
         group: usize,
-        command: Bytes,
-        query: Option<Consistency>,
+        request: UserRequest,
+        timeout: Option<Duration>,
     ) -> Result<View, CallError> {
-        let Some(mut caller) = self.caller(group) else { fail("the group of a workload was removed") };
-        let is_impatient = self.random.per_mille(IMPATIENT);
+        let mut caller = self.wait_for_caller(group);
+        caller.timeout = timeout.unwrap_or(caller.timeout);
+        let is_impatient = timeout.is_none() && self.random.per_mille(IMPATIENT);
         if is_impatient {
             caller.timeout = Duration::from_millis(1 << self.random.below(9));
         }
-        let context = &self.context;
-        let version =
-            workload::programs::needed_version(group, &command, query.is_some()).map_err(|broken| {
-                context.report(group, Err(broken));
-                CallError::TypeMismatch
-            })?;
-        let request = match query {
-            Some(consistency) => Request::Query(consistency, Command::GetUser(version, command)),
-            None => Request::Call(Command::User(caller.next_number(), version, command)),
+        let context = self.context.clone();
+        let request = ledger_request(&caller, request)?;
+        let sender = match self.id.host {
+            Some(host) => format!("the worker on {}", names::server(host)),
+            None => format!("client {}", self.id.number),
         };
         let told = context.tell(|story, now| {
             let mut text = describe_own(group, &request).unwrap_or_default();
             if !context.plan.groups.is_empty() {
                 text = format!("{text} in {}", name_of(group));
             }
-            story.add_request(now, format!("client {} {text}", self.id.number))
+            story.add_request(now, format!("{sender} {text}"))
         });
-        let result = caller.send(request);
-        if let Some(request) = told {
+        let result = self.execute(&caller, &request);
+        if let Some(event) = told {
             let text = match &result {
-                Ok(view) => describe_reply(group, view),
+                Ok(view) => describe_reply(group, &request, view),
                 Err(error) if is_impatient => {
                     format!("{} (its timeout was {:?})", describe_error(error), caller.timeout)
                 }
                 Err(error) => describe_error(error),
             };
-            context.tell(|story, now| story.add_reply(request, now, text));
+            context.tell(|story, now| story.add_reply(event, now, text));
         }
         result
+    }
+
+    /// Returns the handle of a group. A server may not have started the group yet.
+    fn wait_for_caller(&mut self, group: usize) -> Caller {
+        loop {
+            match self.caller(group) {
+                Some(caller) => return caller,
+                None if self.server.is_some() => os::sleep(POLL),
+                None => fail("the group of a workload was removed"),
+            }
+        }
+    }
+
+    /// Sends a request and waits for its result. A long wait must not delay probes.
+    fn execute(&mut self, caller: &Caller, request: &Request) -> Result<View, CallError> {
+        let is_watch = matches!(request, Request::WatchQuery(..));
+        if !is_watch && caller.timeout <= self.context.plan.clients.timeout {
+            return caller.send(request.clone());
+        }
+        loop {
+            let mut outstanding = caller.begin(request.clone())?;
+            let result = wait_while(&mut outstanding.pending, caller.timeout, || {
+                if is_watch {
+                    return !self.is_suspended();
+                }
+                self.answer_probe();
+                true
+            });
+            if let Some(result) = result {
+                caller.end(&outstanding, &result);
+                return result;
+            }
+            // A watch would keep an idle group from quiescing, so it is cancelled and restarted later.
+            drop(outstanding);
+            self.wait_for_turn(|_| true);
+        }
+    }
+}
+
+/// Wraps a request of the user's code in a request to the ledger.
+fn ledger_request(caller: &Caller, request: UserRequest) -> Result<Request, CallError> {
+    let group = caller.group;
+    match request {
+        UserRequest::Call(command) => match workload::programs::needed_version(group, &command) {
+            Ok(version) => Ok(Request::Call(Command::User(caller.next_number(), version, command))),
+            Err(broken) => {
+                caller.context.report(group, Err(broken));
+                Err(CallError::TypeMismatch)
+            }
+        },
+        UserRequest::Query { query, consistency } => {
+            let version = workload::programs::query_version(group, &query);
+            Ok(Request::Query(consistency, Query::GetUser(version, query)))
+        }
+        UserRequest::Watch { query, seen, consistency } => {
+            let version = workload::programs::query_version(group, &query);
+            Ok(Request::WatchQuery(consistency, Query::WatchUser { version, query, seen }))
+        }
     }
 }

@@ -251,7 +251,7 @@ impl FailureOperator {
                     None
                 }
                 None => Some(clients.start_one_shot(group, hosts.contact_addresses(), |caller| {
-                    caller.send_unchecked(Command::Get)
+                    caller.send_unchecked(Command::Nop)
                 })),
             };
             self.suspects.insert(group, sender);

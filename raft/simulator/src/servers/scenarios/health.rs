@@ -13,8 +13,15 @@ use crate::{
     counts::Count,
     plan::{AdminOp, Fault, Impairment, PowerLoss, Target, Via},
     servers::{
-        Step, api::Request, clients::OneShot, cluster::ServerCluster, injector::UNTIL_ENDED, ledger::Command,
-        load, program::Status, require, workload,
+        Step,
+        api::Request,
+        clients::OneShot,
+        cluster::ServerCluster,
+        injector::UNTIL_ENDED,
+        ledger::{Command, Query},
+        load,
+        program::Status,
+        require, workload,
     },
     violation::Violation,
 };
@@ -121,7 +128,7 @@ fn impair(
         Impairment::StuckQuery => {
             let group = if cluster.hosts.replica_hosts(group).contains(&at) { group } else { 0 };
             load::hold_queries();
-            let request = Request::Query(Consistency::Local, Command::SlowGet);
+            let request = Request::Query(Consistency::Local, Query::SlowGet);
             let address = cluster.hosts[at].address();
             programs.push(
                 cluster.clients.start_one_shot(group, vec![address.clone()], |caller| caller.send(request)),

@@ -19,7 +19,7 @@ use crate::{
         checks::liveness::{PROGRESS, await_preferred_leaders},
         cluster::ServerCluster,
         hosts::Hosts,
-        ledger::Command,
+        ledger::{Command, Query},
         require,
         shared::ProbeKind,
     },
@@ -79,7 +79,12 @@ pub(super) fn overload(cluster: &mut ServerCluster, group: usize, target: Target
 
     let process = cluster.operators.machine.start_process("hostile clients");
     for behavior in [Behavior::Greedy, Behavior::Greedy, Behavior::NotReading, Behavior::Vanishing] {
-        let command = Command::Costly([0, REPLY_BYTES][cluster.random.index(2)], COST);
+        let reply_bytes = [0, REPLY_BYTES][cluster.random.index(2)];
+        let load = [Load::Command, Load::Query, Load::Watch][cluster.random.index(3)];
+        let request = match load {
+            Load::Command => quorate::state::encode(&Command::Costly(reply_bytes, COST)),
+            _ => quorate::state::encode(&Query::Costly(reply_bytes, COST)),
+        };
         let client = HostileClient {
             address: cluster.hosts[at].address(),
             options: TcpOptions {
@@ -87,8 +92,8 @@ pub(super) fn overload(cluster: &mut ServerCluster, group: usize, target: Target
                 ..TcpOptions::default()
             },
             group: id.filter(|_| group > 0).unwrap_or(GroupId::MAIN),
-            load: [Load::Command, Load::Query, Load::Watch][cluster.random.index(3)],
-            command: quorate::state::encode(&command).unwrap_or_default(),
+            load,
+            command: request.unwrap_or_default(),
             behavior,
         };
         drop(process.spawn("hostile client", move || client.run()));
@@ -98,7 +103,7 @@ pub(super) fn overload(cluster: &mut ServerCluster, group: usize, target: Target
     cluster.run_one_shot(group, "a modest client", |caller| {
         let both = || {
             caller.send(Request::Call(Command::Append(caller.next_number())))?;
-            caller.send(Request::Query(Consistency::Linearizable, Command::Get))
+            caller.send(Request::Query(Consistency::Linearizable, Query::Get))
         };
         both().and_then(|_| both()).and_then(|_| both())
     })?;

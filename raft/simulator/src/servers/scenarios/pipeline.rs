@@ -27,7 +27,7 @@ use crate::{
         clients::{Caller, OneShot, Outstanding},
         cluster::ServerCluster,
         injector::UNTIL_ENDED,
-        ledger::{Command, View},
+        ledger::{Command, Query, View},
         load, require, workload,
     },
 };
@@ -176,12 +176,12 @@ fn run_program(caller: &Caller, pipeline: Pipeline, phase: &Mutex<Phase>) -> Res
     let request = |number| match pipeline.requests.at(number) {
         PipelineRequests::Commands => Request::Call(Command::Append(caller.next_number())),
         PipelineRequests::ExpensiveQueries => {
-            Request::Query(Consistency::Linearizable, Command::Costly(0, COST))
+            Request::Query(Consistency::Linearizable, Query::Costly(0, COST))
         }
-        PipelineRequests::SequentialQueries => Request::Query(Consistency::Sequential, Command::Get),
+        PipelineRequests::SequentialQueries => Request::Query(Consistency::Sequential, Query::Get),
         PipelineRequests::Watches => Request::Watch(seen.clone()),
         PipelineRequests::Queries | PipelineRequests::Mixed => {
-            Request::Query(Consistency::Linearizable, Command::Get)
+            Request::Query(Consistency::Linearizable, Query::Get)
         }
     };
     let requests =
@@ -219,9 +219,8 @@ fn send_hung_read(caller: &Caller, read: HungRead, seen: &View) -> Result<Vec<Ou
     let needs_query = load::query_runs() == 0
         && requests.iter_mut().all(|watch| watch.pending.wait(Duration::ZERO).is_ok());
     for number in 1..=BESIDE_HUNG {
-        let command =
-            if needs_query && number == BESIDE_HUNG * 3 / 4 { Command::SlowGet } else { Command::Get };
-        requests.push(caller.begin(Request::Query(Consistency::Linearizable, command))?);
+        let query = if needs_query && number == BESIDE_HUNG * 3 / 4 { Query::SlowGet } else { Query::Get };
+        requests.push(caller.begin(Request::Query(Consistency::Linearizable, query))?);
     }
     Ok(requests)
 }

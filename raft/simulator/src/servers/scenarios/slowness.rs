@@ -12,7 +12,7 @@ use crate::{
         api::Request,
         cluster::ServerCluster,
         injector::UNTIL_ENDED,
-        ledger::Command,
+        ledger::{Command, Query},
         load::{self, Blob, SLOW},
         operators::Goal,
         shared::ProbeKind,
@@ -36,8 +36,8 @@ pub(super) fn slow_query(cluster: &mut ServerCluster, group: usize, target: Targ
     cluster.probe(ProbeKind::Connect(at), vec![group])?;
     load::hold_queries();
     let blocked = cluster.random.per_mille(500).then_some(at);
-    let command = if blocked.is_some() { Command::SlowGet } else { Command::BackgroundGet };
-    let query = Request::Query(Consistency::Local, command);
+    let query = if blocked.is_some() { Query::SlowGet } else { Query::BackgroundGet };
+    let query = Request::Query(Consistency::Local, query);
     let program = cluster.clients.start_one_shot(group, vec![address], |caller| caller.send(query));
     cluster.expect(|_| (load::query_runs() == 0).then(|| "a slow query has not begun".to_owned()))?;
     cluster.run_for(SLOW)?;
@@ -68,7 +68,7 @@ pub(super) fn slow_query(cluster: &mut ServerCluster, group: usize, target: Targ
 
 /// Lets a new client send a local read to this server. No change of the leader moves such a read.
 fn read_first_from(cluster: &mut ServerCluster, group: usize, at: usize) -> Step {
-    let query = Request::Query(Consistency::Local, Command::Get);
+    let query = Request::Query(Consistency::Local, Query::Get);
     let addresses = vec![cluster.hosts[at].address()];
     let program = cluster.clients.start_one_shot(group, addresses, |caller| caller.send(query));
     cluster.await_one_shot(program, "a local read")?;

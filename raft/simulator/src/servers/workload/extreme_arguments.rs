@@ -36,7 +36,6 @@ impl UserState {
         let mut copy = self.state.boxed_clone();
         let tried = catch_unwind(AssertUnwindSafe(|| {
             for command in &commands {
-                copy.query(command);
                 copy.apply(command);
                 copy.time_until_deadline();
             }

@@ -25,7 +25,8 @@ pub(in crate::servers) fn run(
 ) {
     let mut random =
         Random::new(context.plan.seed, &format!("leader {node} of {group} at {:?}", context.now()));
-    for change in handle.leadership() {
+    let Some(changes) = handle.leadership() else { return };
+    for change in changes {
         let LeadershipChange::Started(guard) = change else { continue };
         let token = guard.token();
         output.lock().guards.insert(group, (node, token));

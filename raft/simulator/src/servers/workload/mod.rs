@@ -80,8 +80,13 @@ pub(super) fn adapt(plan: &mut Plan, workloads: &[Rc<dyn AnyTypedWorkload>]) {
         fail("`Simulation::groups` needs a workload with `for_another_group`");
     }
     plan.groups.truncate(named);
+    // Any workload may have leader-only code.
+    for group in &mut plan.groups {
+        group.keeps_guard = true;
+    }
     (plan.bare_nodes, plan.keeps_guard, plan.on_disk) = (false, true, is_on_disk);
     plan.load = None;
+    plan.watch_loop = false;
     plan.client_programs.clear();
     plan.actions.retain_mut(|planned| {
         planned.group = if planned.group <= named { planned.group } else { 0 };
@@ -171,9 +176,9 @@ impl Replica {
         }
     }
 
-    fn end_step(&self, reply: Option<&Bytes>, encode: impl FnOnce() -> Option<Bytes>) {
+    fn end_step(&self, input: Input<'_>, reply: Option<&Bytes>, encode: impl FnOnce() -> Option<Bytes>) {
         if self.records_steps() {
-            let reply = reply.map(|reply| self.workload.reply_text(reply));
+            let reply = reply.map(|reply| input.output_text(&*self.workload, reply));
             let after = encode();
             self.context.lock().steps.end(reply, after);
         }
@@ -247,9 +252,9 @@ impl UserState {
         reply
     }
 
-    pub(super) fn query(&self, command: &Bytes) -> Option<Bytes> {
+    pub(super) fn query(&self, query: &Bytes) -> Bytes {
         // A query cannot change the state, but a step needs one that it may change.
-        self.clone().step(Input::Query(command), |_| true)
+        self.clone().step(Input::Query(query), |_| true).unwrap_or_default()
     }
 
     pub(super) fn begin_version(&mut self, of_ledger: u32) {
@@ -276,7 +281,7 @@ impl UserState {
         let before = if is_new(&replica) { Some(state.boxed_clone()) } else { None };
         replica.begin_step(input, before.is_some(), || Some(state.encode()));
         let reply = input.give_to(state);
-        replica.end_step(reply.as_ref(), || Some(state.encode()));
+        replica.end_step(input, reply.as_ref(), || Some(state.encode()));
         replica.note(input, reply.as_ref());
         replica.check(state.as_any());
         if let Some(before) = &before {

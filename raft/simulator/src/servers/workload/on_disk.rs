@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     os::Process,
-    servers::ledger::{Command, Contents, Known, View, introduced_in},
+    servers::ledger::{Command, Contents, Known, KnownQuery, View, introduced_in},
     simulation::fail,
     typed::{AnyDatabase, AnyView, Initial},
 };
@@ -99,6 +99,8 @@ impl<const VERSION: u32> UserDatabase<VERSION> {
 impl<const VERSION: u32> OnDiskStateMachine for UserDatabase<VERSION> {
     type Command = Known<VERSION>;
     type Reply = View;
+    type Query = KnownQuery<VERSION>;
+    type Answer = View;
     type View = Contents;
 
     const VERSION: u32 = VERSION;
@@ -114,7 +116,7 @@ impl<const VERSION: u32> OnDiskStateMachine for UserDatabase<VERSION> {
             }
             let reply = self.user()?.apply(&command)?;
             if let Some(replica) = &replica {
-                replica.end_step(Some(&reply), || None);
+                replica.end_step(Input::Command(&command), Some(&reply), || None);
             }
             programs::compare_reply(self.group, &view, &command, &reply);
             self.applied = Some((command, reply.clone()));
@@ -193,13 +195,12 @@ impl<const VERSION: u32> OnDiskStateMachine for UserDatabase<VERSION> {
         Ok(contents)
     }
 
-    fn query(view: &Contents, command: &Known<VERSION>) -> Result<Option<View>, DatabaseError> {
-        match (command.clone().into(), &view.user_view) {
-            (Command::GetUser(_, query), Some(user)) => Ok(user
-                .lock()
-                .query(&query)?
-                .map(|reply| View { user_reply: Some(reply), ..view.view.clone() })),
-            (command, _) => Ok(view.query(&command)),
+    fn query(view: &Contents, KnownQuery(query): KnownQuery<VERSION>) -> Result<View, DatabaseError> {
+        match (query.user_query(), &view.user_view) {
+            (Some(user_query), Some(user)) => {
+                Ok(query.wrap_answer(&view.view, user.lock().query(user_query)?))
+            }
+            _ => Ok(view.query(&query)),
         }
     }
 

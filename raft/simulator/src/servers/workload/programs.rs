@@ -55,21 +55,23 @@ pub(super) fn versions(group: usize, of_ledger: u32) -> RangeInclusive<u32> {
     }
 }
 
-/// Returns the version of the ledger that a command or a query needs.
+/// Returns the version of the ledger that a query needs.
+pub(in crate::servers) fn query_version(group: usize, query: &Bytes) -> u32 {
+    let Some(workload) = get(group) else { return 1 };
+    let is_known = workload.earlier().is_none_or(|earlier| (earlier.knows_query)(query));
+    if is_known { 1 } else { 2 }
+}
+
+/// Returns the version of the ledger that a command needs.
 ///
 /// # Errors
 /// If the earlier program would get a command that it cannot decode.
-pub(in crate::servers) fn needed_version(
-    group: usize,
-    command: &Bytes,
-    is_query: bool,
-) -> Result<u32, BrokenGuarantee> {
+pub(in crate::servers) fn needed_version(group: usize, command: &Bytes) -> Result<u32, BrokenGuarantee> {
     let needed = get(group).map(|workload| {
         let needed =
             (workload.introduced_in(command).saturating_sub(first_version(&*workload)) + 1).min(LATEST);
         match workload.earlier().filter(|_| needed == 1).map(|earlier| (earlier.decode)(command)) {
             None | Some(Ok(())) => Ok(needed),
-            Some(Err(_)) if is_query => Ok(2),
             Some(Err(error)) => Err(format!(
                 "the earlier program cannot decode {}: {error}; increase `VERSION`, and return it from `introduced_in`",
                 workload.command_text(command)

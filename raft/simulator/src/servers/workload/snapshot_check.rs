@@ -39,7 +39,7 @@ impl Input<'_> {
     pub(super) fn give_to(self, state: &mut dyn AnyState) -> Option<Bytes> {
         match self {
             Self::Command(command) => return Some(state.apply(command)),
-            Self::Query(command) => return state.query(command),
+            Self::Query(query) => return Some(state.query(query)),
             Self::Time(passed) => state.advance_time(passed),
             Self::Version(version) => state.begin_version(version),
             Self::Epoch(epoch) => state.begin_epoch(epoch),
@@ -47,10 +47,25 @@ impl Input<'_> {
         None
     }
 
+    /// Formats the reply or the answer to this input.
+    pub(super) fn output_text(self, workload: &dyn AnyTypedWorkload, output: &Bytes) -> String {
+        match self {
+            Self::Query(_) => workload.answer_text(output),
+            _ => workload.reply_text(output),
+        }
+    }
+
+    fn output_digest(self, workload: &dyn AnyTypedWorkload, output: &Bytes) -> Option<Digest> {
+        match self {
+            Self::Query(_) => workload.answer_digest(output),
+            _ => workload.reply_digest(output),
+        }
+    }
+
     pub(super) fn describe(self, workload: &dyn AnyTypedWorkload) -> String {
         match self {
             Self::Command(command) => format!("the command {}", workload.command_text(command)),
-            Self::Query(command) => format!("the query {}", workload.command_text(command)),
+            Self::Query(query) => format!("the query {}", workload.query_text(query)),
             Self::Time(passed) => format!("`advance_time({passed:?})`"),
             Self::Version(version) => format!("`begin_version({version})`"),
             Self::Epoch(epoch) => format!("`begin_epoch({epoch})`"),
@@ -121,10 +136,12 @@ impl TakenStep<'_> {
     fn compare(&self, copy: &dyn AnyState, reply: Option<&Bytes>) -> Option<Disagreement> {
         let workload = self.workload;
         let step = || self.input.describe(workload);
-        let digest = |reply: Option<&Bytes>| reply.and_then(|reply| workload.reply_digest(reply));
+        let digest =
+            |reply: Option<&Bytes>| reply.and_then(|reply| self.input.output_digest(workload, reply));
         let (subject, in_replica, in_copy) = if self.reply != reply && digest(self.reply) != digest(reply) {
-            let text =
-                |reply: Option<&Bytes>| reply.map_or("absent".to_owned(), |it| workload.reply_text(it));
+            let text = |reply: Option<&Bytes>| {
+                reply.map_or("absent".to_owned(), |it| self.input.output_text(workload, it))
+            };
             (format!("the reply to {}", step()), text(self.reply), text(reply))
         } else if self.after.digest() != copy.digest() {
             match first_difference(&self.after.encode(), &copy.encode()) {

@@ -14,8 +14,8 @@ impl<F: Fn(&SimulatedClient<Counter>) -> Result<(), CallError> + 'static> TypedW
         Counter::default()
     }
 
-    fn run_client(&self, client: &SimulatedClient<Counter>, _random: &mut Random) -> Result<(), CallError> {
-        self.0(client)
+    fn run_client(&self, client: &SimulatedClient<Counter>, _random: &mut Random) -> TaskResult {
+        Ok(self.0(client)?)
     }
 }
 
@@ -30,7 +30,7 @@ fn violation(task: impl Fn(&SimulatedClient<Counter>) -> Result<(), CallError> +
 
 /// Has a race: another client may add something between the two requests.
 fn make_even(counter: &impl GroupApi<Counter>) -> Result<(), CallError> {
-    let sum = counter.query(Command::Show)?;
+    let sum = counter.query(Query::Show)?;
     let sum = counter.call(Command::Add(1 + (sum + 1) % 2))?;
     assert!(sum % 2 == 0, "{sum} is odd");
     Ok(())
@@ -83,9 +83,33 @@ fn a_task_in_progress_may_end_after_the_faults() {
 }
 
 #[test]
-fn a_wrong_group_and_a_query_that_writes_are_explained() {
-    let found = violation(|client| client.group::<Counter>(1).call(Command::Show).map(drop)).unwrap();
+fn a_wrong_group_is_explained() {
+    let found = violation(|client| client.group::<Counter>(1).query(Query::Show).map(drop)).unwrap();
     assert!(found.contains("there is no group 1") && found.contains("tests/clients.rs"), "{found}");
-    let found = violation(|client| client.query(Command::Add(1)).map(drop)).unwrap();
-    assert!(found.contains("use `call`"), "{found}");
+}
+
+#[test]
+fn watch_returns_only_when_its_answer_changes() {
+    let has_finished = Rc::new(Cell::new(false));
+    let finished = Rc::clone(&has_finished);
+    let task = move |client: &SimulatedClient<Counter>| {
+        let client = client.with_timeout(Duration::MAX);
+        if client.number() == 0 {
+            for amount in [0, 0, 7] {
+                client.sleep(Duration::from_secs(1));
+                client.call(Command::Add(amount))?;
+            }
+            return Ok(());
+        }
+        let timeout = Duration::from_millis(500);
+        let start = client.now();
+        assert_eq!(client.with_timeout(timeout).watch(Query::Show, &0), Err(CallError::WaitTimedOut));
+        assert!((timeout..2 * timeout).contains(&client.now().saturating_sub(start)));
+        assert_eq!(client.watch(Query::Show, &0), Ok(7));
+        finished.set(true);
+        // An endless watch must not block the final checks.
+        panic!("the watch returned {:?}", client.watch(Query::Show, &7));
+    };
+    assert_eq!(violation(task), None);
+    assert!(has_finished.get());
 }

@@ -2,17 +2,23 @@
 
 use std::{
     cell::{Cell, RefCell},
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
+    rc::Rc,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
 };
 
-use quorate::{FencingToken, NodeId, client::CallError};
+use quorate::{FencingToken, LeadershipGuard, NodeId};
 
-use super::Counter;
-use crate::{Faults, Leadership, Random, Simulation, typed::*};
+use super::{Command, Counter, Query};
+use crate::{
+    Faults, Leadership, Random, Simulation,
+    plan::{Fault, Planned, Target},
+    run,
+    typed::*,
+};
 
 /// What the threads see that wait for leadership.
 #[derive(Default)]
@@ -30,7 +36,7 @@ impl TypedWorkload for Leading {
         Counter::default()
     }
 
-    fn run_client(&self, _client: &SimulatedClient<Counter>, _random: &mut Random) -> Result<(), CallError> {
+    fn run_client(&self, _client: &SimulatedClient<Counter>, _random: &mut Random) -> TaskResult {
         Ok(())
     }
 
@@ -62,4 +68,63 @@ fn at_most_one_node_acts_as_leader_at_a_time() {
         typed(Leading { steps: Arc::clone(&steps), ..Leading::default() })
     });
     assert!(steps.load(Ordering::Relaxed) > 100, "leaders took {steps:?} steps");
+}
+
+/// Clients make the sum odd, and the leader's worker makes it even again.
+#[derive(Default)]
+struct Rounding {
+    /// The guards under which a worker has completed a command.
+    tokens: Rc<RefCell<BTreeSet<FencingToken>>>,
+}
+
+impl TypedWorkload for Rounding {
+    type State = Counter;
+
+    fn state(&self) -> Counter {
+        Counter::default()
+    }
+
+    fn run_client(&self, client: &SimulatedClient<Counter>, _random: &mut Random) -> TaskResult {
+        client.call(Command::Add(1))?;
+        client.sleep(Duration::from_millis(500));
+        Ok(())
+    }
+
+    fn run_leader(
+        &self,
+        server: &SimulatedClient<Counter>,
+        guard: &LeadershipGuard,
+        _random: &mut Random,
+    ) -> TaskResult {
+        let mut sum = server.query(Query::Show)?;
+        while guard.is_held() {
+            if sum % 2 == 0 {
+                sum = server.watch(Query::Show, &sum)?;
+            } else {
+                sum = server.call(Command::Add(1))?;
+                self.tokens.borrow_mut().insert(guard.token());
+            }
+        }
+        Ok(())
+    }
+}
+
+#[test]
+fn leader_worker_continues_on_the_next_leader() {
+    let mut plan = super::short(Simulation::new(1).nodes(3).faults(Faults::none()), 10).to_plan();
+    let stop = Fault::Stop.on(Target::Leader, Duration::from_secs(1));
+    plan.actions = vec![Planned::new(Duration::from_secs(4), stop)];
+    let workload = Rounding::default();
+    let tokens = Rc::clone(&workload.tokens);
+    assert_eq!(run(plan, typed(workload), false).violation, None);
+    assert!(tokens.borrow().len() >= 2, "{tokens:?}");
+}
+
+#[test]
+fn leader_worker_runs_under_faults() {
+    Simulation::check(
+        1..=3,
+        |simulation| super::short(simulation, 6).restores(),
+        || typed(Rounding::default()),
+    );
 }

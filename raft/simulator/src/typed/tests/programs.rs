@@ -102,8 +102,9 @@ impl<const BUG: u8> TypedWorkload for Updating<BUG> {
         New::default()
     }
 
-    fn run_client(&self, client: &SimulatedClient<New<BUG>>, _random: &mut Random) -> Result<(), CallError> {
-        client.call(if client.number() == 0 { NewCommand::Add(1) } else { NewCommand::Tick }).map(drop)
+    fn run_client(&self, client: &SimulatedClient<New<BUG>>, _random: &mut Random) -> TaskResult {
+        client.call(if client.number() == 0 { NewCommand::Add(1) } else { NewCommand::Tick })?;
+        Ok(())
     }
 
     fn check_end(&self, state: &New<BUG>) -> Result<(), String> {
@@ -208,11 +209,7 @@ impl TypedWorkload for Storing {
         OnDisk::new(move |directory| Stored::open(directory, forgets_sum))
     }
 
-    fn run_client(
-        &self,
-        client: &SimulatedClient<OnDisk<Stored>>,
-        random: &mut Random,
-    ) -> Result<(), CallError> {
+    fn run_client(&self, client: &SimulatedClient<OnDisk<Stored>>, random: &mut Random) -> TaskResult {
         if random.per_mille(300) {
             client.call(1)?;
             self.acknowledged.update(|count| count + 1);

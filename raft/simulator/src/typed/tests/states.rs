@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use quorate::{Replicated, client::CallError};
+use quorate::Replicated;
 use serde::{Deserialize, Serialize};
 
 use super::short;
@@ -62,8 +62,8 @@ impl TypedWorkload for Upgrading {
         Versioned { versions: Vec::new(), local }
     }
 
-    fn run_client(&self, client: &SimulatedClient<Versioned>, random: &mut Random) -> Result<(), CallError> {
-        client.call([1, 2, 5][random.index(3)])
+    fn run_client(&self, client: &SimulatedClient<Versioned>, random: &mut Random) -> TaskResult {
+        Ok(client.call([1, 2, 5][random.index(3)])?)
     }
 
     fn check_end(&self, state: &Versioned) -> Result<(), String> {
@@ -139,11 +139,11 @@ impl TypedWorkload for Working {
         Jobs::default()
     }
 
-    fn run_client(&self, client: &SimulatedClient<Jobs>, _random: &mut Random) -> Result<(), CallError> {
+    fn run_client(&self, client: &SimulatedClient<Jobs>, _random: &mut Random) -> TaskResult {
         for _ in 0..5 {
             client.call(Change::Fill)?;
         }
-        client.call(self.0)
+        Ok(client.call(self.0)?)
     }
 }
 
@@ -182,6 +182,8 @@ enum Use {
 impl Replicated for Forgetful {
     type Command = Use;
     type Reply = Option<u64>;
+    type Query = Use;
+    type Answer = Option<u64>;
 
     fn apply(&mut self, command: Use) -> Option<u64> {
         match command {
@@ -195,8 +197,8 @@ impl Replicated for Forgetful {
         None
     }
 
-    fn query(&self, _command: &Use) -> Option<Option<u64>> {
-        Some(self.last)
+    fn query(&self, _query: Use) -> Option<u64> {
+        self.last
     }
 
     fn advance_time(&mut self, _passed: Duration) {
@@ -213,9 +215,14 @@ impl TypedWorkload for Using {
         Forgetful::default()
     }
 
-    fn run_client(&self, client: &SimulatedClient<Forgetful>, _random: &mut Random) -> Result<(), CallError> {
+    fn run_client(&self, client: &SimulatedClient<Forgetful>, _random: &mut Random) -> TaskResult {
         client.call(Use::Set)?;
-        if matches!(self.0, Use::InQuery) { client.query(self.0) } else { client.call(self.0) }.map(drop)
+        if matches!(self.0, Use::InQuery) {
+            client.query(self.0)?;
+        } else {
+            client.call(self.0)?;
+        }
+        Ok(())
     }
 }
 

@@ -2,12 +2,12 @@
 
 use std::{cell::RefCell, ops::Range, time::Duration};
 
-use quorate::{Replicated, client::CallError};
+use quorate::Replicated;
 use quorate_simulator::{
     Faults, Random, Simulation,
     plan::{Action, Fault, NetworkConditions, NodeSettings, Plan, Planned, PowerLoss, Profile, Target},
     run,
-    typed::{SimulatedClient, TypedWorkload, typed},
+    typed::{SimulatedClient, TaskResult, TypedWorkload, typed},
 };
 use serde::{Deserialize, Serialize};
 
@@ -60,7 +60,7 @@ impl TypedWorkload for Timing {
         Stopwatch::default()
     }
 
-    fn run_client(&self, client: &SimulatedClient<Stopwatch>, _random: &mut Random) -> Result<(), CallError> {
+    fn run_client(&self, client: &SimulatedClient<Stopwatch>, _random: &mut Random) -> TaskResult {
         let sent = client.now();
         let first = self.readings.borrow().first().copied();
         if first.is_none_or(|first| !self.quiet.contains(&(sent - first.answered))) {

@@ -2,12 +2,12 @@
 
 use std::cell::Cell;
 
-use quorate::{Replicated, client::CallError};
+use quorate::Replicated;
 use quorate_simulator::{
     Random, Report,
     plan::Plan,
     run,
-    typed::{SimulatedClient, TypedWorkload, typed},
+    typed::{SimulatedClient, TaskResult, TypedWorkload, typed},
 };
 use serde::{Deserialize, Serialize};
 
@@ -88,7 +88,7 @@ impl TypedWorkload for Planted {
         Sum { sum: 0, is_late: self.bug == Bug::AnotherAfterRestart && self.has_reply.get(), most }
     }
 
-    fn run_client(&self, client: &SimulatedClient<Sum>, random: &mut Random) -> Result<(), CallError> {
+    fn run_client(&self, client: &SimulatedClient<Sum>, random: &mut Random) -> TaskResult {
         let pauses = self.bug == Bug::Memory && self.begun.is_multiple_of(2);
         if !pauses || random.per_mille(500) {
             client.call(1 + random.below(100))?;
