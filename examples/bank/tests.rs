@@ -39,19 +39,19 @@ const REPORTS: [(Bug, &str); 4] = [
     (Bug::Twice, "the workload's invariant is violated at … s: there is … in all, and there was 500 (on n…)"),
     (
         Bug::Snapshot,
-        "completeness of snapshots is violated at … s: after the command {\"Cash\":…}, `state.bank.accounts[…]` is … on \
-         n…, but … after a restore from a snapshot: something is missing from snapshots, such as a field with \
-         `#[serde(skip)]`",
+        "completeness of snapshots is violated at … s: something is missing from snapshots, such as a field with \
+         `#[serde(skip)]`: after the command {\"Cash\":…}, `state.bank.accounts[…]` is … on n…, but … after a restore \
+         from a snapshot",
     ),
     (
         Bug::Order,
-        "determinism is violated at … s: the reply to the query \"Oldest\" is … on n…, but … in an equal state: it \
-         must depend only on the state and the command, and not on the order of a `HashMap`, a clock or random numbers",
+        "determinism is violated at … s: results must depend only on the state and the command, and not on the order \
+         of a `HashMap`, a clock or random numbers: the reply to the query \"Oldest\" is … on n…, but … in an equal state",
     ),
     // This clock shows nanoseconds. One that shows seconds would hardly ever tick between two replicas.
     (
         Bug::Clock,
-        "determinism is violated at … s: the reply to the command {\"Write\":…} is … on n…, but … a clock …",
+        "determinism is violated at … s: … a clock …: the reply to the command {\"Write\":…} is … on n…, but …",
     ),
 ];
 

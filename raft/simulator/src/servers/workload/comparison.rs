@@ -51,15 +51,16 @@ pub(super) fn compare(
     let (key, server) =
         ((group, view.digest, contents.clock, contents.epoch, view.upgrades), names::current_server());
     let Err(difference) = context.lock().first_states.compare(key, server, digest, encode) else { return };
-    let step = match cause {
+    let position = view.position;
+    let details = match cause {
         Cause::Command(command) => {
             let text = get(group).map(|workload| workload.command_text(command)).unwrap_or_default();
-            format!("command {}, which is {text}", view.position)
+            format!("command {position}: {difference}; the command is {text}")
         }
-        Cause::Time => format!("`advance_time`, which follows command {}", view.position),
-        Cause::Version => format!("`begin_version`, which follows command {}", view.position),
+        Cause::Time => format!("`advance_time`, which follows command {position}: {difference}"),
+        Cause::Version => format!("`begin_version`, which follows command {position}: {difference}"),
     };
-    let message = format!("the states first differ after {step}: {difference}");
+    let message = format!("the states first differ after {details}");
     context.report(group, Err(BrokenGuarantee::new(Violation::EQUAL_STATES, message)));
 }
 

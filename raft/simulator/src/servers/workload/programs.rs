@@ -73,7 +73,8 @@ pub(in crate::servers) fn needed_version(group: usize, command: &Bytes) -> Resul
         match workload.earlier().filter(|_| needed == 1).map(|earlier| (earlier.decode)(command)) {
             None | Some(Ok(())) => Ok(needed),
             Some(Err(error)) => Err(format!(
-                "the earlier program cannot decode {}: {error}; increase `VERSION`, and return it from `introduced_in`",
+                "the earlier program cannot decode a command; increase `VERSION`, and return it from \
+                 `introduced_in`: {} ({error})",
                 workload.command_text(command)
             )),
         }
@@ -92,9 +93,9 @@ pub(in crate::servers) fn is_comparable(view: &View) -> bool {
 pub(super) fn compare_reply(group: usize, view: &View, command: &Bytes, reply: &Bytes) {
     let Some(context) = CONTEXT.with_borrow(Clone::clone) else { return };
     let advice = if has_earlier() {
-        "keep the earlier behavior until the new version has begun"
+        "the new program must keep the earlier behavior until the new version has begun"
     } else {
-        "it must depend only on the state and the command"
+        "replies must depend only on the state and the command"
     };
     let (server, Some(workload)) = (names::current_server(), get(group)) else { return };
     let own = || (server.clone(), reply.clone());
@@ -106,7 +107,7 @@ pub(super) fn compare_reply(group: usize, view: &View, command: &Bytes, reply: &
         let command = workload.command_text(command);
         let again = if server == first_server { " after a restart" } else { "" };
         format!(
-            "the reply to {command} is {first} on {first_server}, and {reply} on {server}{again}: {advice}"
+            "{advice}: the reply to {command} is {first} on {first_server}, and {reply} on {server}{again}"
         )
     };
     context.report(group, ensure(is_equal, Violation::EQUAL_STATES, message));

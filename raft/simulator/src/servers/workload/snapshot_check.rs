@@ -104,14 +104,14 @@ impl TakenStep<'_> {
         let server = names::current_server();
         if is_deterministic {
             let message = format!(
-                "{subject} is {in_replica} on {server}, but {in_copy} after a restore from a snapshot: something \
-                 is missing from snapshots, such as a field with `#[serde(skip)]`"
+                "something is missing from snapshots, such as a field with `#[serde(skip)]`: {subject} is \
+                 {in_replica} on {server}, but {in_copy} after a restore from a snapshot"
             );
             return Err(BrokenGuarantee::new(COMPLETE_SNAPSHOTS, message));
         }
         let message = format!(
-            "{subject} is {in_replica} on {server}, but {in_copy} in an equal state: it must depend only on the \
-             state and the command, and not on the order of a `HashMap`, a clock or random numbers"
+            "results must depend only on the state and the command, and not on the order of a `HashMap`, a clock \
+             or random numbers: {subject} is {in_replica} on {server}, but {in_copy} in an equal state"
         );
         Err(BrokenGuarantee::new(Violation::DETERMINISM, message))
     }

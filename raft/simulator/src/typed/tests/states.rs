@@ -153,10 +153,9 @@ fn hash_maps_are_equal_until_a_command_depends_on_their_order() {
     assert_eq!(run(plan.clone(), typed(Working(Change::Fill)), false).violation, None);
     let message =
         run(plan, typed(Working(Change::Take)), false).violation.expect("a bug was planted").message;
-    assert!(
-        message.starts_with(r#"after the command "Take", `state.waiting["#) && message.contains("`HashMap`"),
-        "{message}"
-    );
+    let (diagnosis, details) = message.split_once(": ").unwrap();
+    assert!(diagnosis.contains("`HashMap`"), "{message}");
+    assert!(details.starts_with(r#"after the command "Take", `state.waiting["#), "{message}");
 }
 
 /// Each command uses the field `last` in one way. Snapshots do not have it.
@@ -239,6 +238,8 @@ fn a_field_that_snapshots_lack_is_found_without_a_fault_wherever_it_shows() {
         (Use::Unwrap, r#"the command "Unwrap" is handled on n1, but panics"#),
     ] {
         let Violation { guarantee, message, .. } = violation(command).expect(words);
-        assert!(guarantee == "completeness of snapshots" && message.starts_with(words), "{message}");
+        let (diagnosis, details) = message.split_once(": ").unwrap();
+        assert!(diagnosis.starts_with("something is missing from snapshots"), "{message}");
+        assert!(guarantee == "completeness of snapshots" && details.starts_with(words), "{message}");
     }
 }
