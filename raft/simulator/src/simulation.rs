@@ -110,7 +110,7 @@ impl Simulation {
     /// Also tries some commands of a [typed](crate::typed) workload with extreme arguments: numbers at the
     /// limits of their types, and empty or odd texts and lists. A panic is a violation, because such a
     /// command would halt all replicas. They are applied to a copy of the state, so the workload sees nothing
-    /// of them.
+    /// of them. Usually only one field changes, so that the command keeps the ids that it needs.
     pub fn extreme_arguments(mut self) -> Self {
         self.extreme_arguments = true;
         self

@@ -18,18 +18,26 @@ const NUMBERS: [i128; 9] = [
     u64::MAX as i128,
 ];
 
-/// How many changes are tried for one variant. Many give a value that the type does not allow.
-const ATTEMPTS: usize = 8;
+/// How many changes are tried for one variant. Many have no effect, or give a value that the type does not allow.
+const ATTEMPTS: usize = 32;
 
-/// Returns `command` with some numbers at the limits of their types, and some texts and lists empty or odd.
-/// Returns `None` if JSON cannot express the command.
+/// The chance in a thousand that another change follows. It is low because a command usually needs its other
+/// fields, such as ids, to reach a bug.
+const ANOTHER_CHANGE: u32 = 200;
+
+/// Returns `command` with one extreme field, or occasionally several: a number at the limit of its type, or an
+/// empty or odd string or list. Returns `None` if JSON cannot express the command.
 pub(super) fn variant<T: Serialize + DeserializeOwned>(command: &T, random: &mut Random) -> Option<T> {
     let mut json = serde_json::to_value(command).ok()?;
     for _ in 0..ATTEMPTS {
         let mut changed = json.clone();
         change_one(&mut changed, random);
-        if T::deserialize(&changed).is_ok() {
-            json = changed;
+        if changed == json || T::deserialize(&changed).is_err() {
+            continue;
+        }
+        json = changed;
+        if !random.per_mille(ANOTHER_CHANGE) {
+            break;
         }
     }
     T::deserialize(json).ok()
@@ -62,6 +70,19 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+
+    #[test]
+    fn most_variants_change_exactly_one_field() {
+        let mut random = Random::new(1, "test");
+        let mut by_changes = [0; 4];
+        for _ in 0..1000 {
+            let fields = variant(&[7_u64; 3], &mut random).unwrap();
+            let changes = fields.iter().filter(|field| **field != 7).count();
+            by_changes[changes] += 1;
+        }
+        assert!(by_changes[1] > 750, "{by_changes:?}");
+        assert!(by_changes[2] > 50, "some bugs need two extreme fields: {by_changes:?}");
+    }
 
     #[test]
     fn numbers_reach_the_limits_of_their_types() {
