@@ -11,7 +11,13 @@ use std::{
 
 use rustix::time::{ClockId, clock_gettime};
 
-use super::{plan::Plan, shrink::shrink, simulation::Report, trace, violation::Violation};
+use super::{
+    plan::Plan,
+    shrink::{FailedRun, shrink},
+    simulation::Report,
+    trace,
+    violation::Violation,
+};
 
 /// How many smaller plans are tried at most, and how much processor time this may take.
 const RUNS: u64 = 2000;
@@ -59,9 +65,12 @@ impl Failure {
     pub fn explain(original: Plan, violation: Violation, run: &dyn Fn(&Plan, bool) -> Report) -> Self {
         let until = processor_time() + SHRINK_TIME_MAX;
         // A search among plans that all go well would use up the whole time.
-        let repeats = (0..ATTEMPTS).any(|_| run(&original, false).violation.is_some());
-        let shrunk = shrink(original.clone(), violation, if repeats { RUNS } else { 0 }, |plan| {
-            if processor_time() < until { run(plan, false).violation } else { None }
+        let repeated = (0..ATTEMPTS).find_map(|_| FailedRun::from_report(run(&original, false)));
+        let repeats = repeated.is_some();
+        let activity = repeated.map(|failed| failed.activity).unwrap_or_default();
+        let failed = FailedRun { violation, activity };
+        let shrunk = shrink(original.clone(), failed, if repeats { RUNS } else { 0 }, |plan| {
+            if processor_time() < until { FailedRun::from_report(run(plan, false)) } else { None }
         });
         let is_cut_short = processor_time() >= until;
         let mut report = run(&shrunk.plan, true);

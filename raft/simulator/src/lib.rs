@@ -48,7 +48,6 @@ pub use counts::{Count, Counts};
 pub use failure::Failure;
 pub use faults::Faults;
 pub use random::Random;
-pub use shrink::{Shrunk, shrink};
 pub use simulation::{Report, Simulation, run};
 pub use summary::CheckSummary;
 pub use typed::Leadership;

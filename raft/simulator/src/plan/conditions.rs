@@ -64,6 +64,23 @@ pub struct ClientSettings {
     /// See [`Simulation::extreme_arguments`](crate::Simulation::extreme_arguments).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub extreme_arguments: bool,
+    /// The only tasks that the clients of a [typed](crate::typed) workload run. Shrinking sets this list. With
+    /// `None`, they draw one task after another from the plan's seed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tasks: Option<Vec<Task>>,
+}
+
+/// One call of [`run_client`](crate::typed::TypedWorkload::run_client).
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Task {
+    /// The number of the client that runs the task.
+    pub client: usize,
+    /// The earliest start, measured from when the clients may start their first tasks.
+    #[serde(with = "serde_micros")]
+    pub at: Duration,
+    /// The seed for the task's requests, and for their timeouts and pauses.
+    pub seed: u64,
 }
 
 impl NetworkConditions {

@@ -25,7 +25,7 @@ pub(crate) use self::validate::check_size;
 pub use action::{
     Action, AdminOp, Bug, ClientBehavior, ClientProgram, ClientRoute, Impairment, LeaderLoss, Target, Via,
 };
-pub use conditions::{ClientSettings, DiskSettings, NetworkConditions};
+pub use conditions::{ClientSettings, DiskSettings, NetworkConditions, Task};
 pub use corruption::Corruption;
 pub(crate) use drawing::{draw_for_workload, settings::for_catching_up};
 pub use fault::{Congestion, Direction, Fault, PowerLoss};

@@ -92,6 +92,12 @@ pub(crate) struct Shared {
     /// The clients of a user's workload that are in a task, and whether they may begin another.
     pub(super) running_tasks: BTreeSet<ClientId>,
     pub(super) may_begin_tasks: bool,
+    /// When a client was first ready for a task. The start times of tasks are relative to this.
+    pub(super) tasks_since: Option<Duration>,
+    /// How many tasks each client has started, including those before a restart.
+    pub(super) task_counts: BTreeMap<usize, usize>,
+    /// The seed for the extreme arguments of each command, drawn by the task that sent it last.
+    pub(super) argument_seeds: BTreeMap<bytes::Bytes, u64>,
     pub(super) probe: Option<Probe>,
     /// For each client that has begun the probe, what it is waiting for, or `None` when it has finished.
     pub(super) probe_results: BTreeMap<ClientId, Option<String>>,

@@ -9,19 +9,9 @@ use crate::plan::{Action, Fault, Plan, PowerLoss};
 const ROUND: [u64; 5] = [1000, 500, 100, 10, 1];
 
 impl Search<'_> {
-    /// Removes actions: all of them, halves, quarters, and finally single ones.
+    /// Removes the actions that the violation does not need.
     pub(super) fn drop_actions(&mut self) {
-        let mut length = self.plan.actions.len();
-        while length > 0 {
-            let mut start = 0;
-            while start < self.plan.actions.len() {
-                let end = (start + length).min(self.plan.actions.len());
-                if !self.keeps(|plan| drop(plan.actions.drain(start..end))) {
-                    start = end;
-                }
-            }
-            length /= 2;
-        }
+        self.drop_items(|plan| plan.actions.len(), |plan, range| drop(plan.actions.drain(range)));
     }
 
     /// Moves each action closer to the one before it, together with all later actions.

@@ -8,7 +8,7 @@ use crate::plan::Plan;
 impl Search<'_> {
     /// Ends the fault phase at the time of the violation, and removes all later actions.
     pub(super) fn end_with_the_violation(&mut self) {
-        let end = self.violation.at + Duration::from_millis(1);
+        let end = self.failed.violation.at + Duration::from_millis(1);
         self.keeps(|plan| end_fault_phase(plan, end.min(plan.fault_phase)));
         // With a user's workload, the fault phase begins only after the bootstrap, so it may still be much
         // too long.
@@ -17,14 +17,15 @@ impl Search<'_> {
         while self.keeps(half) {}
     }
 
-    /// Tries a shorter fault phase, fewer clients, fewer requests, and fewer nodes.
-    pub(super) fn shrink_cluster(&mut self) {
+    /// Tries a shorter fault phase and a lower request limit.
+    pub(super) fn shorten_run(&mut self) {
         let fault_phase = u64::try_from(self.plan.fault_phase.as_millis()).unwrap_or(u64::MAX);
         self.lower(fault_phase, 0, |plan, millis| end_fault_phase(plan, Duration::from_millis(millis)));
-        self.lower(self.plan.clients.count as u64, 0, |plan, count| {
-            plan.clients.count = usize::try_from(count).unwrap_or(usize::MAX);
-        });
         self.lower(self.plan.clients.requests, 0, |plan, requests| plan.clients.requests = requests);
+    }
+
+    /// Tries fewer groups, fewer nodes, and fewer clients.
+    pub(super) fn shrink_cluster(&mut self) {
         // If the workload needs its groups, a plan without them would be a different test, and not a smaller
         // one.
         if !self.plan.groups.iter().any(|group| group.is_needed) {
@@ -35,6 +36,9 @@ impl Search<'_> {
         }
         self.lower(self.plan.spares, 0, |plan, spares| plan.spares = spares);
         self.lower(self.plan.voters, 1, |plan, voters| plan.voters = voters);
+        self.lower(self.plan.clients.count as u64, 0, |plan, count| {
+            plan.clients.count = usize::try_from(count).unwrap_or(usize::MAX);
+        });
     }
 }
 

@@ -7,47 +7,68 @@
 //! |---|---|
 //! | `actions` | the actions: fewer of them, with shorter pauses and round durations |
 //! | `cluster` | the size: a shorter fault phase, fewer nodes, fewer clients with fewer requests |
+//! | `tasks` | the tasks of a user's workload: fewer and shorter ones |
 //! | `conditions` | the conditions: a good network, constant disks, default settings |
 
 mod actions;
 mod cluster;
 mod conditions;
+mod tasks;
 #[cfg(test)]
 mod tests;
 
-use super::{plan::Plan, violation::Violation};
+use std::ops::Range;
+
+use super::{plan::Plan, simulation::Report, trace::ClientActivity, violation::Violation};
+
+/// A run that ended with a violation.
+#[derive(Clone)]
+pub(crate) struct FailedRun {
+    pub(crate) violation: Violation,
+    pub(crate) activity: ClientActivity,
+}
+
+impl FailedRun {
+    /// Returns `None` if the run passed.
+    pub(crate) fn from_report(report: Report) -> Option<Self> {
+        Some(Self { violation: report.violation?, activity: report.trace.activity })
+    }
+}
 
 /// A plan that was made smaller.
 #[derive(Clone, Debug)]
-pub struct Shrunk {
+pub(crate) struct Shrunk {
     /// The plan.
-    pub plan: Plan,
+    pub(crate) plan: Plan,
     /// The violation that it causes.
-    pub violation: Violation,
+    pub(crate) violation: Violation,
     /// How many plans were tried.
-    pub runs: u64,
+    pub(crate) runs: u64,
 }
 
-/// Makes a plan smaller that causes `violation`.
+/// Shrinks the plan of a failed run.
 ///
-/// `breaks` executes a plan, and returns the violation that it causes. It must be deterministic. At most
+/// `breaks` executes a plan, and returns the run if it fails. It must be deterministic. At most
 /// `runs` plans are tried. Their order depends only on the results of `breaks`. To stop early, for example
 /// after a timeout, `breaks` can return that there was no violation. Then the search soon ends with the
 /// smallest plan so far.
-pub fn shrink(
+pub(crate) fn shrink(
     plan: Plan,
-    violation: Violation,
+    failed: FailedRun,
     runs: u64,
-    mut breaks: impl FnMut(&Plan) -> Option<Violation>,
+    mut breaks: impl FnMut(&Plan) -> Option<FailedRun>,
 ) -> Shrunk {
-    let mut search = Search { plan, violation, runs: 0, runs_max: runs, breaks: &mut breaks };
+    let mut search = Search { plan, failed, runs: 0, runs_max: runs, breaks: &mut breaks };
     search.drop_all_faults();
     loop {
         let before = search.plan.clone();
         search.end_with_the_violation();
         search.drop_actions();
-        search.close_gaps();
         search.shrink_cluster();
+        search.shrink_tasks();
+        // Time may run out, so the steps that do least for the story come last.
+        search.close_gaps();
+        search.shorten_run();
         search.simplify_conditions();
         search.simplify_actions();
         // A change that did not work before may work now, because the plan is different after each round.
@@ -55,33 +76,59 @@ pub fn shrink(
             break;
         }
     }
-    Shrunk { plan: search.plan, violation: search.violation, runs: search.runs }
+    Shrunk { plan: search.plan, violation: search.failed.violation, runs: search.runs }
 }
 
 /// The smallest plan so far.
 struct Search<'a> {
     plan: Plan,
-    violation: Violation,
+    failed: FailedRun,
     runs: u64,
     runs_max: u64,
-    breaks: &'a mut dyn FnMut(&Plan) -> Option<Violation>,
+    breaks: &'a mut dyn FnMut(&Plan) -> Option<FailedRun>,
 }
 
 impl Search<'_> {
-    /// Tries a change. Keeps it and returns true if the same guarantee is still violated.
+    /// Tries a change. Keeps it and returns true if the same guarantee is still violated, and the change does
+    /// not undo the removal of requests.
     fn keeps(&mut self, change: impl FnOnce(&mut Plan)) -> bool {
+        // Until the tasks are listed, a simpler cluster is worth a longer run: its requests are removed later.
+        let has_task_list = self.plan.clients.tasks.is_some();
+        let requests_max = if has_task_list { self.failed.activity.requests } else { usize::MAX };
+        self.keeps_within(requests_max, change)
+    }
+
+    /// Keeps a change and returns true if the same guarantee is violated within `requests_max` requests.
+    fn keeps_within(&mut self, requests_max: usize, change: impl FnOnce(&mut Plan)) -> bool {
         let mut candidate = self.plan.clone();
         change(&mut candidate);
         if candidate == self.plan || self.runs == self.runs_max {
             return false;
         }
         self.runs += 1;
-        match (self.breaks)(&candidate) {
-            Some(violation) if violation.guarantee == self.violation.guarantee => {
-                (self.plan, self.violation) = (candidate, violation);
-                true
+        let Some(failed) = (self.breaks)(&candidate) else { return false };
+        if failed.violation.guarantee != self.failed.violation.guarantee
+            || failed.activity.requests > requests_max
+        {
+            return false;
+        }
+        self.plan = candidate;
+        self.failed = failed;
+        true
+    }
+
+    /// Removes items from a list in the plan: all of them, halves, quarters, and finally single ones.
+    fn drop_items(&mut self, count: impl Fn(&Plan) -> usize, remove: impl Fn(&mut Plan, Range<usize>)) {
+        let mut length = count(&self.plan);
+        while length > 0 {
+            let mut start = 0;
+            while start < count(&self.plan) {
+                let end = (start + length).min(count(&self.plan));
+                if !self.keeps(|plan| remove(plan, start..end)) {
+                    start = end;
+                }
             }
-            _ => false,
+            length /= 2;
         }
     }
 

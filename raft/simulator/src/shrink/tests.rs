@@ -25,15 +25,16 @@ fn plan(actions: u64) -> Plan {
     plan
 }
 
-fn broken(guarantee: &'static str, at: Duration) -> Violation {
-    Violation { guarantee, message: String::new(), at, group: "main".to_owned(), node: None }
+fn broken(guarantee: &'static str, at: Duration) -> FailedRun {
+    let violation = Violation { guarantee, message: String::new(), at, group: "main".to_owned(), node: None };
+    FailedRun { violation, activity: ClientActivity::default() }
 }
 
 /// Makes a plan smaller that causes a violation whenever `breaks` returns true.
 fn shrink_while(plan: &Plan, runs: u64, mut breaks: impl FnMut(&Plan) -> bool) -> Shrunk {
     assert!(breaks(plan), "the plan does not break it in the first place");
-    let violation = broken("artificial", SECOND * 3000);
-    shrink(plan.clone(), violation.clone(), runs, |plan| breaks(plan).then(|| violation.clone()))
+    let failed = broken("artificial", SECOND * 3000);
+    shrink(plan.clone(), failed.clone(), runs, |plan| breaks(plan).then(|| failed.clone()))
 }
 
 fn is_crash_of(planned: &Planned, node: u64) -> bool {
@@ -119,6 +120,19 @@ fn shrinking_rejects_a_plan_that_violates_a_different_guarantee() {
     let shrunk = shrink(plan.clone(), broken("one", SECOND), 1000, |_| Some(broken("other", SECOND)));
     assert_eq!(shrunk.plan, plan);
     assert_eq!(shrunk.violation.guarantee, "one");
+}
+
+#[test]
+fn simpler_plan_is_rejected_if_its_listed_tasks_send_more_requests() {
+    let mut plan = plan(0);
+    plan.clients.tasks = Some(Vec::new());
+    let run = |plan: &Plan| {
+        let mut failed = broken("artificial", SECOND);
+        failed.activity.requests = if plan.voters < 3 { 300 } else { 3 };
+        failed
+    };
+    let shrunk = shrink(plan.clone(), run(&plan), 1000, |plan| Some(run(plan)));
+    assert_eq!(shrunk.plan.voters, 3);
 }
 
 #[test]

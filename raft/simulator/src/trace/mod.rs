@@ -20,6 +20,17 @@ use quorate::{
     consensus::{Envelope, LogIndex},
 };
 
+use crate::plan::Task;
+
+/// What the clients of a user's workload did before the first violation. Shrinking minimizes this.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ClientActivity {
+    /// The tasks, in the order in which they started.
+    pub(crate) tasks: Vec<Task>,
+    /// The number of commands and queries.
+    pub(crate) requests: usize,
+}
+
 /// What has happened, in order.
 #[derive(Debug, Default)]
 pub struct Trace {
@@ -31,6 +42,7 @@ pub struct Trace {
     /// The names of the groups that have records.
     groups: BTreeMap<GroupId, String>,
     pub(crate) story: Option<Story>,
+    pub(crate) activity: ClientActivity,
 }
 
 impl Trace {

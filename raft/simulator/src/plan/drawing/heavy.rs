@@ -69,6 +69,7 @@ pub(super) fn draw(seed: u64, voters: u64) -> Plan {
             requests,
             expect_restores: false,
             extreme_arguments: false,
+            tasks: None,
         },
         client_programs: vec![ClientProgram { behavior: ClientBehavior::Steady, route }],
         fault_phase,

@@ -290,6 +290,7 @@ fn draw_clients(profile: Profile, random: &mut Random) -> ClientSettings {
         requests: 400,
         expect_restores: false,
         extreme_arguments: false,
+        tasks: None,
     }
 }
 

@@ -11,7 +11,7 @@ use quorate::{Consistency, LeadershipChange, client::CallError};
 use super::{Caller, Client, POLL, waiting::wait_while};
 use crate::{
     os,
-    plan::Plan,
+    plan::{Plan, Task},
     random::Random,
     servers::{
         Step,
@@ -92,17 +92,14 @@ pub(super) fn run_tasks(client: Client, group: usize) {
     let Some(workload) = workload::get(group) else { return };
     let context = client.context.clone();
     let id = client.id;
-    let mut random = Random::new(context.plan.seed, &format!("tasks of {id:?} at {:?}", context.now()));
     let thread =
         Rc::new(Thread { context: context.clone(), number: id.number, client: RefCell::new(client) });
-    let may_begin = |shared: &Shared| {
-        shared.cluster.is_some() && shared.may_begin_tasks && shared.requests < context.plan.clients.requests
-    };
     loop {
         context.lock().running_tasks.remove(&id);
-        thread.client.borrow_mut().wait_for_turn(may_begin);
+        let task = thread.client.borrow_mut().wait_for_task();
+        thread.client.borrow_mut().start_task(task, group);
         context.lock().running_tasks.insert(id);
-        workload.run_client(Rc::clone(&thread) as _, group, &mut random);
+        workload.run_client(Rc::clone(&thread) as _, group, &mut Random::new(task.seed, "requests"));
         thread.client.borrow_mut().pause();
     }
 }
@@ -194,6 +191,61 @@ impl ClientThread for Thread {
 }
 
 impl Client {
+    /// Waits until the client's next task is due. Never returns if the plan has no more tasks for it.
+    fn wait_for_task(&mut self) -> Task {
+        let requests_max = self.context.plan.clients.requests;
+        loop {
+            self.wait_for_turn(|shared| {
+                shared.cluster.is_some() && shared.may_begin_tasks && shared.requests < requests_max
+            });
+            let now = self.context.now();
+            let since = *self.context.lock().tasks_since.get_or_insert(now);
+            let elapsed = now.saturating_sub(since);
+            match self.next_task(elapsed) {
+                Some(task) if task.at <= elapsed => return task,
+                Some(task) => self.next_step = since.saturating_add(task.at),
+                None => self.next_step = Duration::MAX,
+            }
+        }
+    }
+
+    /// Returns the client's next task in the plan's list. Without a list, draws a task that is due.
+    fn next_task(&self, elapsed: Duration) -> Option<Task> {
+        let plan = &self.context.plan;
+        let client = self.id.number;
+        let started = self.context.lock().task_counts.get(&client).copied().unwrap_or(0);
+        if let Some(tasks) = &plan.clients.tasks {
+            return tasks.iter().filter(|task| task.client == client).nth(started).copied();
+        }
+        // Plans are stored with whole microseconds.
+        let at = Duration::new(elapsed.as_secs(), elapsed.subsec_micros() * 1000);
+        let seed = Random::new(plan.seed, &format!("task {started} of client {client}")).number();
+        Some(Task { client, at, seed })
+    }
+
+    /// Records a task, and makes its timeouts and pauses independent of earlier tasks.
+    fn start_task(&mut self, task: Task, group: usize) {
+        // Connecting draws random numbers, which must not come from whichever task happens to be first.
+        self.caller(group);
+        self.random = Random::new(task.seed, "timing");
+        let mut shared = self.context.lock();
+        *shared.task_counts.entry(task.client).or_default() += 1;
+        if shared.violation.is_none() {
+            shared.trace.activity.tasks.push(task);
+        }
+    }
+
+    /// Counts a request for shrinking, and draws the seed for its extreme arguments.
+    fn record_request(&mut self, request: &UserRequest) {
+        let mut shared = self.context.lock();
+        if let UserRequest::Call(command) = request {
+            shared.argument_seeds.insert(command.clone(), self.random.number());
+        }
+        if shared.violation.is_none() {
+            shared.trace.activity.requests += 1;
+        }
+    }
+
     /// Sends a request of the user's code, and tells the story of it.
     fn send_own(
         &mut self,
@@ -202,6 +254,7 @@ impl Client {
         timeout: Option<Duration>,
     ) -> Result<View, CallError> {
         let mut caller = self.wait_for_caller(group);
+        self.record_request(&request);
         caller.timeout = timeout.unwrap_or(caller.timeout);
         let is_impatient = timeout.is_none() && self.random.per_mille(IMPATIENT);
         if is_impatient {

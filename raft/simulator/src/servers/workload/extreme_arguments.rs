@@ -11,6 +11,7 @@ use bytes::Bytes;
 use super::{CONTEXT, UserState, get, steps::Steps};
 use crate::{
     Random, panics,
+    servers::names,
     violation::{BrokenGuarantee, Violation},
 };
 
@@ -26,7 +27,9 @@ impl UserState {
     pub(super) fn try_extreme_arguments(&self, command: &Bytes) {
         let context = CONTEXT.with_borrow(Clone::clone);
         let Some(context) = context.filter(|context| context.plan.clients.extreme_arguments) else { return };
-        let mut random = Random::new(context.plan.seed, &format!("arguments at {:?}", context.now()));
+        // A seed that depends on the time would change whenever shrinking removes an earlier request.
+        let seed = context.lock().argument_seeds.get(command).copied().unwrap_or(context.plan.seed);
+        let mut random = Random::new(seed, &names::current_server());
         if !random.per_mille(SHARE) {
             return;
         }

@@ -1,0 +1,90 @@
+//! Runs the loop from the documentation of `Group::watch`, and checks that a failover does not end it.
+//!
+//! A watch may report an unavailable cluster only if it got no answer during its whole timeout. The API does not
+//! show such an answer, so the check infers it: replicas have evaluated the watch, and afterwards the same handle
+//! has completed several queries in a row.
+
+use std::{cell::Cell, time::Duration};
+
+use quorate::{CallError, Consistency, node::RefusalReason};
+
+use super::{Caller, Client, POLL, waiting::wait_while};
+use crate::{
+    os,
+    servers::{api::Request, ledger::Query},
+    violation::BrokenGuarantee,
+};
+
+/// Short, so that many timeouts expire during a failover or soon after it.
+const WATCH_TIMEOUT: Duration = Duration::from_secs(3);
+
+const QUERY_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// The queries are [`POLL`] apart, so this many take a second. That leaves time to retry a watch whose answer
+/// was lost.
+const QUERIES_IN_A_ROW: u32 = 10;
+
+/// A watch starts as a query, and is sent again when the client has received the unchanged answer.
+const EVALUATIONS_MIN: u32 = 2;
+
+thread_local! {
+    /// The id of the watch in progress. All simulated threads run on this real thread.
+    static CURRENT_WATCH: Cell<Option<u64>> = const { Cell::new(None) };
+    static EVALUATIONS: Cell<u32> = const { Cell::new(0) };
+}
+
+/// Records that a replica has evaluated the watch with this id.
+pub(in crate::servers) fn record_evaluation(watch: u64) {
+    if CURRENT_WATCH.get() == Some(watch) {
+        EVALUATIONS.set(EVALUATIONS.get() + 1);
+    }
+}
+
+/// Watches an answer that never changes, except while clients must be idle.
+pub(super) fn run(mut client: Client) {
+    let requests_max = client.context.plan.clients.requests;
+    loop {
+        client.wait_for_turn(|shared| shared.cluster.is_some() && shared.requests < requests_max);
+        if let Some(caller) = client.caller(0) {
+            check_watch(&mut client, &caller);
+        }
+        os::sleep(POLL);
+    }
+}
+
+fn check_watch(client: &mut Client, caller: &Caller) {
+    let id = client.random.number();
+    CURRENT_WATCH.set(Some(id));
+    EVALUATIONS.set(0);
+    let request = Request::WatchQuery(Consistency::Linearizable, Query::Constant(id));
+    let Ok(mut watch) = caller.handle.begin(request) else { return };
+    let mut successes = 0;
+    let result = wait_while(&mut watch, WATCH_TIMEOUT, || {
+        if client.is_suspended() {
+            return false;
+        }
+        if EVALUATIONS.get() >= EVALUATIONS_MIN && successes < QUERIES_IN_A_ROW {
+            let query = Request::Query(Consistency::Linearizable, Query::Get);
+            match caller.handle.send(query, QUERY_TIMEOUT) {
+                Ok(_) => successes += 1,
+                Err(_) => successes = 0,
+            }
+        }
+        true
+    });
+    let Some(Err(error)) = result else { return };
+    if successes == QUERIES_IN_A_ROW && reports_unavailability(&error) {
+        let message = format!("a watch failed although the cluster answered during its timeout: {error}");
+        client.context.report(0, Err(BrokenGuarantee::new("survival of watch loops", message)));
+    }
+}
+
+fn reports_unavailability(error: &CallError) -> bool {
+    match error {
+        CallError::Unreachable(_) | CallError::ReadTimedOut(_) => true,
+        CallError::Refused(refusal) => {
+            matches!(refusal.reason, RefusalReason::NoLeader | RefusalReason::ReadTimeout)
+        }
+        _ => false,
+    }
+}

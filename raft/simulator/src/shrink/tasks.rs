@@ -1,0 +1,54 @@
+//! Removes the requests of a user's workload that the violation does not need.
+//!
+//! Client code expects a reply to each request, so the unit of removal is the task. Each task has its own seed
+//! and start time, and therefore behaves the same when other tasks are removed.
+
+use std::ops::Range;
+
+use super::Search;
+use crate::plan::{Plan, Task};
+
+/// How many other seeds are tried for tasks in one round.
+const REDRAWS: usize = 50;
+
+/// A story with this many requests is short enough: a random search for a shorter one is not worth its time.
+const FEW_REQUESTS: usize = 8;
+
+impl Search<'_> {
+    /// Lists the tasks of the failed run in the plan, and then removes or shortens them.
+    pub(super) fn shrink_tasks(&mut self) {
+        let started = self.failed.activity.tasks.clone();
+        if started.is_empty() {
+            return;
+        }
+        self.keeps(|plan| plan.clients.tasks = Some(started));
+        self.drop_items(|plan| tasks(plan).len(), remove_tasks);
+        self.redraw_tasks();
+    }
+
+    /// Tries other seeds for the remaining tasks, because a long task cannot be removed in part.
+    fn redraw_tasks(&mut self) {
+        for index in (0..tasks(&self.plan).len()).cycle().take(REDRAWS) {
+            let requests = self.failed.activity.requests;
+            if requests <= FEW_REQUESTS {
+                return;
+            }
+            let seed = self.runs;
+            self.keeps_within(requests - 1, |plan| {
+                if let Some(tasks) = &mut plan.clients.tasks {
+                    tasks[index].seed = seed;
+                }
+            });
+        }
+    }
+}
+
+fn tasks(plan: &Plan) -> &[Task] {
+    plan.clients.tasks.as_deref().unwrap_or_default()
+}
+
+fn remove_tasks(plan: &mut Plan, range: Range<usize>) {
+    if let Some(tasks) = &mut plan.clients.tasks {
+        tasks.drain(range);
+    }
+}
