@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use quorate::{Replicated, Server, client::Group, logging};
+use quorate::{Replicated, Server, client::LocalGroup, logging};
 use serde::{Deserialize, Serialize};
 use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
 
@@ -33,7 +33,7 @@ const REPLICAS: usize = 3;
 /// - 1,200: what the node shares with its handles, and the smaller parts of the driver;
 /// - 1,100: the server's `ReplicaSlot`, its conditions, and what the watchdog knows about it;
 /// - 1,000: the group in the log's index and in the placement table;
-/// - 700: the `Group` that the program holds, with its session and its reads;
+/// - 700: the `LocalGroup` that the program holds, with its session and its reads;
 /// - 3,000: many small allocations, such as the first entries, and the growth of buffers that all groups
 ///   share.
 const BYTES_MAX: usize = 12_500;
@@ -70,7 +70,7 @@ fn a_quiesced_replica_needs_little_memory() {
     let directory = tempfile::tempdir().unwrap();
     let servers = start_servers(directory.path());
 
-    let mut replicas: Vec<Group<Empty>> = Vec::with_capacity((FIRST + MORE) * REPLICAS);
+    let mut replicas: Vec<LocalGroup<Empty>> = Vec::with_capacity((FIRST + MORE) * REPLICAS);
     let [before, after] = [0..FIRST, FIRST..FIRST + MORE].map(|numbers| {
         for server in &servers {
             let groups = server.group(numbers.start.to_string()).timeout(TIMEOUT);
@@ -146,7 +146,7 @@ fn start_servers(directory: &Path) -> [Server<Empty>; REPLICAS] {
 }
 
 /// Waits until all replicas are quiesced, and returns the allocated bytes.
-fn allocated_when_quiesced(replicas: &[Group<Empty>]) -> usize {
+fn allocated_when_quiesced(replicas: &[LocalGroup<Empty>]) -> usize {
     let begin = Instant::now();
     while !replicas.iter().all(|replica| replica.status().is_some_and(|status| status.is_quiesced)) {
         assert!(begin.elapsed() < TIMEOUT, "not all replicas are quiesced");

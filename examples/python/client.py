@@ -25,6 +25,7 @@ SESSION_APPLIED, SESSION_OPENED, SESSION_REFUSED = 0, 1, 4
 SESSION_EXPIRED, USER_REPLY, READ_VALUE = 0, 0, 0
 PERMANENT_REASONS = {2: "too large", 3: "unknown command"}
 STATE_MACHINE_FAILED = 12
+UNKNOWN_QUERY, READ_FAILED = 2, 3
 
 SESSION_TIMEOUT_MS = 600_000
 # The client has only one command or read in flight, so its batches have one too.
@@ -52,12 +53,17 @@ class Client:
         # Whether an attempt of the current request may have taken effect without a response.
         self.in_doubt = False
 
-    def query(self, command):
-        """Returns the reply to a read-only command. The read is linearizable."""
-        request = numbers(READ, BATCH, QUERY) + with_length(encode(command)) + numbers(LINEARIZABLE, IN_FOREGROUND)
+    def query(self, query):
+        """Returns the answer to a query. The read is linearizable."""
+        request = numbers(READ, BATCH, QUERY) + with_length(encode(query)) + numbers(LINEARIZABLE, IN_FOREGROUND)
         response = self._request(request, READ_RESULT, time.monotonic() + self.timeout)
         response.number()  # the number of results
-        if (result := response.number()) != READ_VALUE:
+        result = response.number()
+        if result == UNKNOWN_QUERY:
+            raise Error("the server does not know this query")
+        if result == READ_FAILED:
+            raise Error(response.text())
+        if result != READ_VALUE:
             raise Error(f"the read has failed with result {result}")
         return decode(response.bytes())
 

@@ -9,7 +9,7 @@ from connection import Error, Secret
 
 
 class Store:
-    """The commands of `examples/kv_store.rs`. A variant of an enum is a map from its name to its fields."""
+    """The requests of `examples/kv_store.rs`. A variant of an enum is a map from its name to its fields."""
 
     def __init__(self, client):
         self.client = client

@@ -22,10 +22,15 @@ const MESSAGES_MAX: usize = 100;
 
 #[derive(Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
-enum Request {
+enum Command {
     Send { key: String, msg: Value },
-    Poll { offsets: HashMap<String, usize> },
     CommitOffsets { offsets: HashMap<String, usize> },
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(tag = "type", rename_all = "snake_case")]
+enum Query {
+    Poll { offsets: HashMap<String, usize> },
     ListCommittedOffsets { keys: Vec<String> },
 }
 
@@ -46,41 +51,40 @@ impl Logs {
 }
 
 impl Replicated for Logs {
-    type Command = Request;
+    type Command = Command;
     type Reply = Result<Value>;
+    type Query = Query;
+    type Answer = Result<Value>;
 
-    fn apply(&mut self, request: Request) -> Self::Reply {
-        match request {
-            Request::Send { key, msg } => {
+    fn apply(&mut self, command: Command) -> Self::Reply {
+        match command {
+            Command::Send { key, msg } => {
                 let log = self.messages.entry(key).or_default();
                 log.push(msg);
-                return Ok(json!({ "offset": log.len() - 1 }));
+                Ok(json!({ "offset": log.len() - 1 }))
             }
-            Request::CommitOffsets { offsets } => {
+            Command::CommitOffsets { offsets } => {
                 for (key, offset) in offsets {
                     let committed = self.committed.entry(key).or_default();
                     *committed = offset.max(*committed);
                 }
+                Ok(json!({}))
             }
-            // These are answered by `query`.
-            Request::Poll { .. } | Request::ListCommittedOffsets { .. } => {}
         }
-        Ok(json!({}))
     }
 
-    fn query(&self, request: &Request) -> Option<Self::Reply> {
-        match request {
-            Request::Poll { offsets } => {
-                let read = |(key, from): (&String, &usize)| (key.clone(), json!(self.read(key, *from)));
-                let messages: HashMap<_, _> = offsets.iter().map(read).collect();
-                Some(Ok(json!({ "msgs": messages })))
+    fn query(&self, query: Query) -> Self::Answer {
+        match query {
+            Query::Poll { offsets } => {
+                let messages: HashMap<_, _> =
+                    offsets.iter().map(|(key, from)| (key, self.read(key, *from))).collect();
+                Ok(json!({ "msgs": messages }))
             }
-            Request::ListCommittedOffsets { keys } => {
+            Query::ListCommittedOffsets { keys } => {
                 let offsets: HashMap<_, _> =
                     keys.iter().filter_map(|key| self.committed.get_key_value(key)).collect();
-                Some(Ok(json!({ "offsets": offsets })))
+                Ok(json!({ "offsets": offsets }))
             }
-            Request::Send { .. } | Request::CommitOffsets { .. } => None,
         }
     }
 }

@@ -20,14 +20,14 @@ use serde_json::{Value, json};
 
 #[derive(Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
-enum Request {
-    Txn { txn: Vec<Step> },
+enum Command {
+    Txn { txn: Vec<Step<Action>> },
 }
 
 /// The action, the list, and the element. For a read, the element is `null`, and the answer has the whole
 /// list instead.
 #[derive(Serialize, Deserialize)]
-struct Step(Action, Value, Value);
+struct Step<A>(A, Value, Value);
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -37,15 +37,30 @@ enum Action {
     Append,
 }
 
+/// A read-only transaction. One that writes does not parse as this type, so it becomes a [`Command`].
+#[derive(Serialize, Deserialize)]
+#[serde(tag = "type", rename_all = "snake_case")]
+enum Query {
+    Txn { txn: Vec<Step<ReadOnly>> },
+}
+
+#[derive(Serialize, Deserialize)]
+enum ReadOnly {
+    #[serde(rename = "r")]
+    Read,
+}
+
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Lists(HashMap<Value, Vec<Value>>);
 
 impl Replicated for Lists {
-    type Command = Request;
+    type Command = Command;
     type Reply = Result<Value>;
+    type Query = Query;
+    type Answer = Result<Value>;
 
-    fn apply(&mut self, request: Request) -> Self::Reply {
-        let Request::Txn { mut txn } = request;
+    fn apply(&mut self, command: Command) -> Self::Reply {
+        let Command::Txn { mut txn } = command;
         for Step(action, key, value) in &mut txn {
             match action {
                 Action::Read => *value = json!(self.0.get(key)),
@@ -55,14 +70,12 @@ impl Replicated for Lists {
         Ok(json!({ "txn": txn }))
     }
 
-    fn query(&self, request: &Request) -> Option<Self::Reply> {
-        let Request::Txn { txn } = request;
-        let read = |Step(action, key, _): &Step| match action {
-            Action::Read => Some(Step(*action, key.clone(), json!(self.0.get(key)))),
-            Action::Append => None,
-        };
-        let txn: Vec<Step> = txn.iter().map(read).collect::<Option<_>>()?;
-        Some(Ok(json!({ "txn": txn })))
+    fn query(&self, query: Query) -> Self::Answer {
+        let Query::Txn { mut txn } = query;
+        for Step(ReadOnly::Read, key, value) in &mut txn {
+            *value = json!(self.0.get(key));
+        }
+        Ok(json!({ "txn": txn }))
     }
 }
 

@@ -5,8 +5,8 @@
 //! the crate `quorate`: `cargo doc --open -p quorate`. `RawNode` is in [`quorate_consensus`], and the main
 //! loop in [`quorate_node`].
 //!
-//! A node of the library [`maelstrom`] answers each request from its own state. With this crate, the same
-//! request enum is applied to a state that is replicated on all nodes, with the consensus protocol Raft. So
+//! A node of the library [`maelstrom`] answers each request from its own state. With this crate,
+//! requests are applied to a state that is replicated on all nodes, with the consensus protocol Raft. So
 //! the nodes behave like a single one, and each request is a transaction.
 //!
 //! ```no_run
@@ -16,8 +16,13 @@
 //!
 //! #[derive(Serialize, Deserialize)]
 //! #[serde(crate = "maelstrom_adapter::serde", tag = "type", rename_all = "snake_case")]
-//! enum Request {
+//! enum Command {
 //!     Add { delta: i64 },
+//! }
+//!
+//! #[derive(Serialize, Deserialize)]
+//! #[serde(crate = "maelstrom_adapter::serde", tag = "type", rename_all = "snake_case")]
+//! enum Query {
 //!     Read {},
 //! }
 //!
@@ -26,20 +31,19 @@
 //! struct Counter(i64);
 //!
 //! impl Replicated for Counter {
-//!     type Command = Request;
+//!     type Command = Command;
 //!     type Reply = Result<Value>;
-//!     type Query = ();
-//!     type Answer = ();
+//!     type Query = Query;
+//!     type Answer = Result<Value>;
 //!
-//!     fn apply(&mut self, request: Request) -> Self::Reply {
-//!         match request {
-//!             Request::Add { delta } => self.0 += delta,
-//!             Request::Read {} => return Ok(json!({ "value": self.0 })),
-//!         }
+//!     fn apply(&mut self, Command::Add { delta }: Command) -> Self::Reply {
+//!         self.0 += delta;
 //!         Ok(json!({}))
 //!     }
 //!
-//!     fn query(&self, (): ()) {}
+//!     fn query(&self, Query::Read {}: Query) -> Self::Answer {
+//!         Ok(json!({ "value": self.0 }))
+//!     }
 //! }
 //!
 //! fn main() -> Result {
@@ -49,35 +53,16 @@
 //!
 //! If your package depends on `serde` itself, leave out `crate = …`.
 //!
-//! # Read-only requests
-//! By default, every request is written to the log of all nodes. If a request changes nothing, this is not
-//! necessary: let [`Replicated::query`] answer it. Then it is not passed to `apply`, and a majority only
-//! confirms that the state of this node is current. Whether `query` returns an answer must depend on the
-//! request, and not on the state.
+//! # Commands and queries
+//! A request that deserializes as [`Replicated::Query`] is a query. It is not written to the log: a majority only
+//! confirms that the state of this node is current. Any other request must deserialize as
+//! [`Replicated::Command`], and all nodes apply it.
 //!
-//! ```
-//! # use maelstrom_adapter::Replicated;
-//! # use serde::{Deserialize, Serialize};
-//! # use serde_json::{Value, json};
-//! # #[derive(Serialize, Deserialize)]
-//! # enum Request { Add { delta: i64 }, Read {} }
-//! # #[derive(Clone, Default, Serialize, Deserialize)]
-//! # struct Counter(i64);
-//! # impl Replicated for Counter {
-//! #     type Command = Request;
-//! #     type Reply = maelstrom_adapter::Result<Value>;
-//! #     fn apply(&mut self, _: Request) -> Self::Reply { Ok(json!({})) }
-//! fn query(&self, request: &Request) -> Option<Self::Reply> {
-//!     match request {
-//!         Request::Read {} => Some(Ok(json!({ "value": self.0 }))),
-//!         Request::Add { .. } => None,
-//!     }
-//! }
-//! # }
-//! ```
+//! Both enums may have a variant for the same request type. In the example `txn_list_append`, `Query` accepts only
+//! transactions without writes. A state machine without queries uses `type Query = ()` and `type Answer = Result`.
 //!
 //! # What clients can rely on
-//! An error of `apply` is passed on to the client unchanged. These errors come from the node itself:
+//! An error of `apply` or `query` is passed on to the client unchanged. These errors come from the node itself:
 //!
 //! | what has happened | answer |
 //! |---|---|
@@ -85,7 +70,7 @@
 //! | the request certainly has no effect: there is no leader, the cluster is busy, or a new leader has dropped it | error 11 |
 //! | fields are missing or invalid, or the request is larger than 16 MiB | error 12 |
 //! | the request may have an effect: its leader has failed, or the node has stopped | error 13 |
-//! | `apply` has panicked; the request has no effect on any node | error 13 |
+//! | `apply` or `query` has panicked; the request has no effect on any node | error 13 |
 //! | after `init`: the node's directory is in use, is damaged, or belongs to another cluster | error 13 |
 //!
 //! A node answers as soon as it knows the outcome. With the default options, a request waits 800 ms for a
@@ -145,10 +130,11 @@ struct CommandLine {
 ///
 /// # Errors
 /// Fails if the options contradict each other, if stdin or stdout fails, or if the node cannot continue.
-pub fn run<S, A>(state: S) -> Result
+pub fn run<S, A, B>(state: S) -> Result
 where
-    S: Replicated<Reply = Result<A>>,
+    S: Replicated<Reply = Result<A>, Answer = Result<B>>,
     A: Serialize + Send,
+    B: Serialize,
 {
     run_on(state, CommandLine::parse().options, io::stdin(), io::stdout())
 }
@@ -158,15 +144,16 @@ where
 ///
 /// # Errors
 /// Fails if the options contradict each other, if a stream fails, or if the node cannot continue.
-pub fn run_on<S, A>(
+pub fn run_on<S, A, B>(
     state: S,
     options: NodeOptions,
     input: impl Read + Send + 'static,
     output: impl Write + Send + 'static,
 ) -> Result
 where
-    S: Replicated<Reply = Result<A>>,
+    S: Replicated<Reply = Result<A>, Answer = Result<B>>,
     A: Serialize + Send,
+    B: Serialize,
 {
     options.validate()?;
     let logger = logging::non_blocking(logging::to_stderr(options.log_level.level()));

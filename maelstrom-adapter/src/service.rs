@@ -1,8 +1,8 @@
 //! A replicated node: it turns the requests of Maelstrom's clients into proposals and queries, and their
 //! outcomes into replies.
 //!
-//! [`Service::on_request`] parses a request. [`OpenRequest::propose`] passes it to the main loop, which
-//! replicates it. When the state has applied it, the same method's callback sends the reply.
+//! [`Service::on_request`] parses a request and passes it to the main loop. When the state machine has applied or
+//! answered it, [`OpenRequest::answer`] sends the reply.
 
 use std::{
     convert::Infallible,
@@ -19,6 +19,7 @@ use quorate_node::{
     Handle, Node, Outcome, RefusalReason, Replicated,
     consensus::{Envelope, MemStorage, SnapshotStatus, StorageWriter},
     transport::Inbox as _,
+    typed::encode,
 };
 use serde::Serialize;
 use slog::{Logger, info, o, warn};
@@ -28,11 +29,11 @@ use crate::{
     data_dir::{self, DataDir},
     log_names::with_names,
     options::NodeOptions,
-    state_machine::{PanicSafe, unless_it_panics},
+    state_machine::PanicSafe,
     transport::{Arrival, Links, PeerError, PeerTransport},
 };
 
-impl<S: Replicated<Reply = Result<A>>, A: Serialize> Service<S> {
+impl<S: Replicated<Reply = Result<A>, Answer = Result<B>>, A: Serialize, B: Serialize> Service<S> {
     /// Handles the request of a client.
     fn on_request(&self, message: &Message<'_>) {
         let Some(member) = &self.member else { return };
@@ -42,59 +43,60 @@ impl<S: Replicated<Reply = Result<A>>, A: Serialize> Service<S> {
             return;
         };
         let client = client.with_timeout(Duration::from_millis(self.options.client_timeout_ms));
-        let request: S::Command = match message.parse() {
+        let request = match Request::parse::<S>(message) {
             Ok(request) => request,
             // The clients of some workloads send it to every node, even if the node does not use it.
             Err(_) if message.kind() == "topology" => return client.answer(&Ok(())),
             Err(error) => return client.answer::<()>(&Err(error)),
         };
-        let command = match quorate_node::typed::encode(&request) {
-            Ok(command) => command,
-            Err(error) => return client.answer::<()>(&Err(crash(&error))),
-        };
-        let open =
-            OpenRequest { client, command, handle: member.handle.clone(), _guard: member.open_guard.clone() };
-        // The initial state is good enough for this, because it only matters whether there is an answer, and
-        // not which one.
-        let is_read = unless_it_panics(|| self.state.query(&request).is_some()).unwrap_or(false);
-        if is_read {
-            open.query();
-        } else {
-            open.propose();
+        let open = OpenRequest { client, _guard: member.open_guard.clone() };
+        match request {
+            Request::Command(command) => {
+                member.handle.propose(command).on_done(move |outcome| open.answer(outcome));
+            }
+            Request::Query(query) => {
+                member.handle.query(query).on_done(move |outcome| open.answer(outcome));
+            }
         }
     }
 }
 
+/// A client's request, encoded for the state machine.
+enum Request {
+    Command(Bytes),
+    Query(Bytes),
+}
+
+impl Request {
+    /// Parses a message as a query of `S` if possible, and otherwise as a command.
+    fn parse<S: Replicated>(message: &Message<'_>) -> Result<Self> {
+        let query_error = match message.parse::<S::Query>() {
+            Ok(query) => return encode(&query).map(Self::Query).map_err(|error| crash(&error)),
+            Err(error) => error,
+        };
+        let command_error = match message.parse::<S::Command>() {
+            Ok(command) => return encode(&command).map(Self::Command).map_err(|error| crash(&error)),
+            Err(error) => error,
+        };
+        // `Query = ()` would report every unknown request type as malformed.
+        let has_queries = serde_json::from_str::<S::Query>("null").is_err();
+        if has_queries && command_error.code() == ErrorCode::NotSupported {
+            return Err(query_error);
+        }
+        Err(command_error)
+    }
+}
+
 /// A request on its way through the main loop.
-struct OpenRequest<S: Replicated> {
+struct OpenRequest {
     client: ReturnAddress,
-    command: Bytes,
-    handle: Handle<PanicSafe<S>>,
     _guard: mpsc::Sender<Infallible>,
 }
 
-impl<S: Replicated<Reply = Result<A>>, A: Serialize> OpenRequest<S> {
-    /// Proposes the request as a command, which all nodes apply. Replies with what this node's state returns.
-    fn propose(self) {
-        let ticket = self.handle.propose(self.command.clone());
-        ticket.on_done(move |outcome| self.answer(&result(outcome).flatten()));
-    }
-
-    /// Answers it from the node's state, after a majority has confirmed that this is current.
-    fn query(self) {
-        self.handle.query(self.command.clone()).on_done(move |outcome| {
-            match result(outcome) {
-                Ok(Some(reply)) => self.answer(&reply),
-                // With the current state, the request is not read-only.
-                Ok(None) => self.propose(),
-                Err(error) => self.answer(&Err(error)),
-            }
-        });
-    }
-
+impl OpenRequest {
     /// Takes the whole request, so that a callback holds the guard until the answer is sent.
-    fn answer(self, answer: &Result<A>) {
-        self.client.answer(answer);
+    fn answer<T: Serialize>(self, outcome: Outcome<Result<Result<T>>>) {
+        self.client.answer(&result(outcome).flatten());
     }
 }
 
@@ -143,10 +145,11 @@ struct Member<S: Replicated> {
     all_answered: mpsc::Receiver<Infallible>,
 }
 
-impl<S, A> Handler for Service<S>
+impl<S, A, B> Handler for Service<S>
 where
-    S: Replicated<Reply = Result<A>>,
+    S: Replicated<Reply = Result<A>, Answer = Result<B>>,
     A: Serialize + Send,
+    B: Serialize,
 {
     fn init(&mut self, node: &maelstrom::Node, _init: &Message<'_>) -> Result {
         let cluster = Cluster::new(node.name(), node.names());

@@ -14,7 +14,7 @@ use quorate_node::{
     BoxError, Options, Replicated, StartError, StateMachine, UnknownCommand,
     consensus::{Entry, EntryId, WriteSnapshotFn},
     extension::{Extension, Report, Setup},
-    typed::{Typed, decode_command},
+    typed::{Typed, decode},
 };
 
 /// A replicated state that survives panics of its commands.
@@ -63,10 +63,10 @@ impl<S: Replicated> PanicSafe<S> {
 impl<S: Replicated> StateMachine for PanicSafe<S> {
     /// An error if the command has panicked.
     type Response = Result<S::Reply>;
-    /// A command that may be read-only.
+    /// An encoded `S::Query`, because that type may not be `Send`.
     type Query = Bytes;
-    /// `None` if the command is not read-only.
-    type Answer = Result<Option<S::Reply>>;
+    /// An error if the query has panicked.
+    type Answer = Result<S::Answer>;
 
     fn apply(&mut self, id: EntryId, command: &Bytes) -> Result<Self::Response, BoxError> {
         match unless_it_panics(|| self.state.apply(id, command)) {
@@ -85,9 +85,10 @@ impl<S: Replicated> StateMachine for PanicSafe<S> {
         Typed::<S>::check(command)
     }
 
-    fn query(&self, command: Bytes) -> Self::Answer {
-        let Ok(request) = decode_command(&command) else { return Ok(None) };
-        unless_it_panics(|| self.state.state().query(&request))
+    fn query(&self, query: Bytes) -> Self::Answer {
+        let query =
+            decode(&query).map_err(|error| Error::new(ErrorCode::MalformedRequest, error.to_string()))?;
+        unless_it_panics(|| self.state.state().query(query))
     }
 
     fn snapshot(&self) -> WriteSnapshotFn {
@@ -128,7 +129,7 @@ impl<S: Replicated> Extension for PanicSafe<S> {
 }
 
 /// Calls a method of the state. If it panics, the panic message is on stderr.
-pub(crate) fn unless_it_panics<T>(call: impl FnOnce() -> T) -> Result<T> {
+fn unless_it_panics<T>(call: impl FnOnce() -> T) -> Result<T> {
     catch_unwind(AssertUnwindSafe(call)).map_err(|_| {
         Error::new(ErrorCode::Crash, "the request made the node panic, and has no effect: see the node's log")
     })

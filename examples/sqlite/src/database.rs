@@ -28,7 +28,7 @@ use quorate::state::{
 use rusqlite::{Connection, ErrorCode, OpenFlags, OptionalExtension as _};
 
 use crate::{
-    Command, Reply, Sql, Value,
+    Answer, Command, Reply, Sql, Value,
     connection::{BUSY_BACKOFF, connect},
     sandbox::Sandbox,
 };
@@ -283,6 +283,8 @@ fn is_full(error: &rusqlite::Error) -> bool {
 impl OnDiskStateMachine for Database {
     type Command = Command;
     type Reply = Reply;
+    type Query = Sql;
+    type Answer = Answer;
     type View = View;
 
     const VERSION: u32 = 2;
@@ -387,9 +389,11 @@ impl OnDiskStateMachine for Database {
         Ok(View { reader: Some(reader), pool: self.readers.0.clone() })
     }
 
-    fn query(view: &View, command: &Command) -> Result<Option<Reply>, DatabaseError> {
-        let Command::Execute(sql) = command else { return Ok(None) };
-        Ok(view.reader()?.run(sql)?)
+    fn query(view: &View, sql: Sql) -> Result<Answer, DatabaseError> {
+        match view.reader()?.run(&sql)? {
+            Some(reply) => Ok(Answer::ReadOnly(reply)),
+            None => Ok(Answer::Writes),
+        }
     }
 
     /// The schema and all rows with their rowids, but not the layout of the file, which differs between

@@ -17,10 +17,10 @@ use serde::{Deserialize, Serialize};
 
 pub use self::database::{Database, View};
 
-/// What a client sends.
+/// A request that may write. A query is plain [`Sql`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Command {
-    /// Runs SQL. As a query, it may only read.
+    /// Runs SQL.
     Execute(Sql),
     /// Runs SQL unless a migration with this name has succeeded before. Exists since version 2.
     Migrate(String, Sql),
@@ -28,6 +28,15 @@ pub enum Command {
 
 /// The rows of the last statement, or the error that has rolled back the whole command.
 pub type Reply = Result<Vec<Vec<Value>>, String>;
+
+/// The result of a query. Only SQLite knows whether a statement writes, so a query is checked at run time.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum Answer {
+    /// The rows of the last statement, or an SQL error.
+    ReadOnly(Reply),
+    /// A statement writes. Nothing has changed; send the SQL as a [`Command`].
+    Writes,
+}
 
 /// Statements that are separated by semicolons, with everything that their result may depend on.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -5,8 +5,8 @@ use std::{
     io::{IsTerminal as _, stdin},
 };
 
-use quorate::{Client, client::CallError, state::OnDisk};
-use sqlite_example::{Command, Database, Value};
+use quorate::{CallError, Client, state::OnDisk};
+use sqlite_example::{Answer, Command, Database, Reply, Value};
 
 use crate::input::Input;
 
@@ -37,16 +37,21 @@ pub(crate) fn run(client: &Client<OnDisk<Database>>) -> Result<(), Box<dyn Error
 
 fn execute(client: &Client<OnDisk<Database>>, commands: &[Command]) -> Result<(), Box<dyn Error>> {
     for command in commands {
-        // Only SQLite knows whether a statement writes.
-        let reply = match client.query(command) {
-            Err(CallError::NotReadOnly) => client.call(command)?,
-            reply => reply?,
-        };
-        for row in reply? {
+        for row in send(client, command)?? {
             println!("{}", row.iter().map(text).collect::<Vec<_>>().join("|"));
         }
     }
     Ok(())
+}
+
+/// Tries SQL as a query first, because only SQLite knows whether a statement writes.
+fn send(client: &Client<OnDisk<Database>>, command: &Command) -> Result<Reply, CallError> {
+    if let Command::Execute(sql) = command
+        && let Answer::ReadOnly(reply) = client.query(sql)?
+    {
+        return Ok(reply);
+    }
+    client.call(command)
 }
 
 fn text(value: &Value) -> String {

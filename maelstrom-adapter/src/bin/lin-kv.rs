@@ -19,10 +19,7 @@ use serde_json::{Value, json};
 
 #[derive(Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
-enum Request {
-    Read {
-        key: Value,
-    },
+enum Command {
     Write {
         key: Value,
         value: Value,
@@ -34,6 +31,12 @@ enum Request {
         #[serde(default)]
         create_if_not_exists: bool,
     },
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(tag = "type", rename_all = "snake_case")]
+enum Query {
+    Read { key: Value },
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -49,17 +52,17 @@ impl Store {
 }
 
 impl Replicated for Store {
-    type Command = Request;
+    type Command = Command;
     type Reply = Result<Value>;
+    type Query = Query;
+    type Answer = Result<Value>;
 
-    fn apply(&mut self, request: Request) -> Self::Reply {
-        match request {
-            // This is answered by `query`.
-            Request::Read { .. } => {}
-            Request::Write { key, value } => {
+    fn apply(&mut self, command: Command) -> Self::Reply {
+        match command {
+            Command::Write { key, value } => {
                 self.values.insert(key, value);
             }
-            Request::Cas { key, from, to, create_if_not_exists } => {
+            Command::Cas { key, from, to, create_if_not_exists } => {
                 match self.read(&key) {
                     Ok(value) if *value != from => {
                         let text = format!("the key {key} has the value {value}, not {from}");
@@ -74,9 +77,9 @@ impl Replicated for Store {
         Ok(json!({}))
     }
 
-    fn query(&self, request: &Request) -> Option<Self::Reply> {
-        let Request::Read { key } = request else { return None };
-        Some(self.read(key).map(|value| json!({ "value": value })))
+    fn query(&self, query: Query) -> Self::Answer {
+        let Query::Read { key } = query;
+        Ok(json!({ "value": self.read(&key)? }))
     }
 }
 

@@ -18,7 +18,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
-enum Request {
+enum Command {
     Add {
         delta: i64,
     },
@@ -26,9 +26,15 @@ enum Request {
     DivideBy {
         divisor: i64,
     },
-    Read {},
     /// Takes longer than the clients of `lin-kv` wait. Those of all other workloads still wait.
     Sleep {},
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(tag = "type", rename_all = "snake_case")]
+enum Query {
+    Read {},
+    DividedBy { divisor: i64 },
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -38,24 +44,27 @@ struct Counter {
 }
 
 impl Replicated for Counter {
-    type Command = Request;
+    type Command = Command;
     type Reply = maelstrom::Result<Value>;
+    type Query = Query;
+    type Answer = maelstrom::Result<Value>;
 
-    fn apply(&mut self, request: Request) -> Self::Reply {
+    fn apply(&mut self, command: Command) -> Self::Reply {
         self.changes += 1;
-        match request {
-            Request::Add { delta: 0 } => return Err(Error::new(ErrorCode::Abort, "nothing to add")),
-            Request::Add { delta } => self.value += delta,
-            Request::DivideBy { divisor } => self.value /= divisor,
-            Request::Read {} => panic!("`query` answers it"),
-            Request::Sleep {} => thread::sleep(Duration::from_millis(1200)),
+        match command {
+            Command::Add { delta: 0 } => return Err(Error::new(ErrorCode::Abort, "nothing to add")),
+            Command::Add { delta } => self.value += delta,
+            Command::DivideBy { divisor } => self.value /= divisor,
+            Command::Sleep {} => thread::sleep(Duration::from_millis(1200)),
         }
         Ok(json!({}))
     }
 
-    fn query(&self, request: &Request) -> Option<Self::Reply> {
-        let Request::Read {} = request else { return None };
-        Some(Ok(json!({ "value": self.value, "changes": self.changes })))
+    fn query(&self, query: Query) -> Self::Answer {
+        match query {
+            Query::Read {} => Ok(json!({ "value": self.value, "changes": self.changes })),
+            Query::DividedBy { divisor } => Ok(json!({ "value": self.value / divisor })),
+        }
     }
 }
 
@@ -151,6 +160,18 @@ fn any_state_is_served_and_a_request_that_panics_changes_nothing() {
     assert_eq!(node.call(&json!({ "type": "topology", "topology": {} })), json!({ "type": "topology_ok" }));
     let read = json!({ "type": "read_ok", "value": 3, "changes": 3 });
     assert_eq!(node.call(&json!({ "type": "read" })), read);
+    node.end();
+}
+
+#[test]
+fn invalid_requests_get_the_matching_error_code() {
+    let mut node = Node::start(&["--client-timeout-ms", "30000"]);
+    node.init(&["n1"]);
+    assert_eq!(node.call(&json!({ "type": "multiply" }))["code"], 10);
+    assert_eq!(node.call(&json!({ "type": "add" }))["code"], 12);
+    assert_eq!(node.call(&json!({ "type": "divided_by" }))["code"], 12);
+    assert_eq!(node.call(&json!({ "type": "divided_by", "divisor": 0 }))["code"], 13);
+    assert_eq!(node.call(&json!({ "type": "read" }))["changes"], 0);
     node.end();
 }
 

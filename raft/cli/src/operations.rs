@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use quorate::{
-    NodeId,
+    LogIndex, NodeId,
     admin::{Admin, ClusterStatus, Health, ReplicaRole, ServerStatus},
 };
 
@@ -46,7 +46,7 @@ pub(crate) fn run(options: &Options, command: &OperationCommand) -> Result<(), F
             format!("rebuilt the replica of the group {group} on {server} from {from}"),
         ),
         OperationCommand::Skip { index, group } => (
-            admin.group(group).skip(*index),
+            admin.group(group).skip(LogIndex(*index)),
             format!(
                 "skipped index {index} of the group {group}. Check with `quorate status` that no later command fails"
             ),
@@ -100,7 +100,7 @@ fn consequences(admin: &Admin, command: &OperationCommand) -> Result<Option<Stri
         OperationCommand::Skip { index, group } => {
             let mut failures = admin.status()?.servers.into_values().flat_map(|server| server.failures);
             let command = failures
-                .find(|failure| failure.group == *group && failure.index == *index)
+                .find(|failure| failure.group == *group && failure.index == LogIndex(*index))
                 .and_then(|it| it.command);
             format!(
                 "The command at index {index} of the group {group} will never take effect, even with a corrected program: {}\n\

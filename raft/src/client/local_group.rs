@@ -69,7 +69,8 @@ impl<S: State> LocalGroup<S> {
     /// # use quorate::{Replicated, Server, client::CallError};
     /// # #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
     /// # struct Queue(VecDeque<String>);
-    /// # impl Replicated for Queue { type Command = (); type Reply = (); fn apply(&mut self, (): ()) {} }
+    /// # impl Replicated for Queue { type Command = (); type Reply = (); type Query = (); type Answer = ();
+    /// #     fn query(&self, (): ()) {} fn apply(&mut self, (): ()) {} }
     /// # fn example(server: &Server<Queue>) -> Result<(), CallError> {
     /// let job = server.wait_until(|queue| queue.0.front().cloned())?;
     /// # drop(job);

@@ -210,11 +210,12 @@ impl Verifier {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::consensus::LogIndex;
 
     fn at(index: u64, states: &[&[u64]], unchecked: &[u64]) -> Comparison {
         let states = states.iter().map(|servers| servers.iter().copied().map(NodeId).collect()).collect();
         let unchecked = unchecked.iter().map(|server| (NodeId(*server), String::new())).collect();
-        Comparison { index, states, unchecked, ..Comparison::default() }
+        Comparison { index: LogIndex(index), states, unchecked, ..Comparison::default() }
     }
 
     #[test]
@@ -222,7 +223,7 @@ mod tests {
         let mut results = CheckResults::default();
         let mut record = |comparison| {
             results.record(GroupId::MAIN, NodeId(1), &comparison);
-            results.differences.get(&GroupId::MAIN).map(|difference| difference.index)
+            results.differences.get(&GroupId::MAIN).map(|difference| difference.index.0)
         };
         assert_eq!(record(at(5, &[&[1, 2], &[3]], &[])), Some(5));
         assert_eq!(record(at(6, &[&[1, 2], &[3]], &[])), Some(5), "it is known");

@@ -215,7 +215,7 @@ fn group_responses() -> Vec<Response> {
         RefusalReason::ReadTimeout,
         RefusalReason::Stopped,
         RefusalReason::VersionPending,
-        RefusalReason::StateMachineFailed { index: 300 },
+        RefusalReason::StateMachineFailed { index: LogIndex(300) },
     ];
     let mut responses = vec![Response::Topology(Topology {
         members: vec![address(1), address(2)],
@@ -255,7 +255,7 @@ fn responses() -> Vec<Response> {
         Response::of(&member_info()),
         Response::of(&(ServerId(1), [None, Some(replica_summary())], [ServerId(3)])),
         Response::of(&[VersionSupport { known: 3, needed: 2 }]),
-        Response::of(&[None, Some(RefusalReason::StateMachineFailed { index: 300 })]),
+        Response::of(&[None, Some(RefusalReason::StateMachineFailed { index: LogIndex(300) })]),
     ];
     responses.extend(group_responses());
     responses.push(Response::OperationRefused(

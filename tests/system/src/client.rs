@@ -13,7 +13,7 @@ use rand_pcg::Pcg64;
 
 use crate::{
     history::{Action, Record},
-    registers::{Command, Registers},
+    registers::{Command, Query, Registers},
     server::group_name,
 };
 
@@ -91,7 +91,7 @@ impl Worker {
             let register = registers[self.random.random_range(0..registers.len())];
             let call = now();
             let operation = if self.random.random_ratio(1, 4) {
-                match outcome(self.groups.of(register).query(Command::Read { register }))? {
+                match outcome(self.groups.of(register).query(Query::Read { register }))? {
                     Outcome::Answered(seen) => Operation::answered(client, call, now(), Action::Read(seen)),
                     // A read without an answer is left out of the history.
                     Outcome::Refused | Outcome::Unknown => continue,

@@ -32,6 +32,11 @@ pub enum Command {
         /// The new number.
         value: u64,
     },
+}
+
+/// The queries of clients.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Query {
     /// Reads a register.
     Read {
         /// The register.
@@ -62,22 +67,18 @@ impl fmt::Display for Registers {
 impl Replicated for Registers {
     type Command = Command;
     type Reply = u64;
+    type Query = Query;
+    type Answer = u64;
 
     fn apply(&mut self, command: Command) -> u64 {
-        match command {
-            Command::Swap { register, value } => {
-                self.digest.add(register, value);
-                self.values.insert(register, value).unwrap_or_default()
-            }
-            Command::Read { register } => self.value(register),
-        }
+        let Command::Swap { register, value } = command;
+        self.digest.add(register, value);
+        self.values.insert(register, value).unwrap_or_default()
     }
 
-    fn query(&self, command: &Command) -> Option<u64> {
-        match command {
-            Command::Read { register } => Some(self.value(*register)),
-            Command::Swap { .. } => None,
-        }
+    fn query(&self, query: Query) -> u64 {
+        let Query::Read { register } = query;
+        self.value(register)
     }
 }
 

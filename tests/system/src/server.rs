@@ -17,7 +17,7 @@ use clap::Parser;
 use maelstrom_adapter::LossyFileSystem;
 use parking_lot::RwLock;
 use quorate::{
-    Consistency, Group, Server,
+    Consistency, LocalGroup, Server,
     logging::{self, Level},
     server::ServerError,
 };
@@ -127,7 +127,7 @@ pub(crate) fn group_name(group: u64) -> String {
 fn start_groups(
     server: &Server<Registers>,
     count: u64,
-    groups: &RwLock<Vec<Group<Registers>>>,
+    groups: &RwLock<Vec<LocalGroup<Registers>>>,
 ) -> Result<(), ServerError> {
     for group in 1..=count {
         let group = server.group(group_name(group)).start(Registers::default())?;
@@ -137,7 +137,7 @@ fn start_groups(
 }
 
 #[expect(clippy::print_stdout, reason = "the crash test reads it")]
-fn answer(server: &Server<Registers>, groups: &[Group<Registers>], request: &str) {
+fn answer(server: &Server<Registers>, groups: &[LocalGroup<Registers>], request: &str) {
     match request.split_once(' ') {
         Some(("transfer", address)) => println!("{}", transfer(server, address)),
         Some(("start", name)) => println!("{}", start_group(server, name)),
@@ -179,9 +179,9 @@ fn panic_in_read(server: &Server<Registers>, message: String) -> &'static str {
 }
 
 /// Returns what the replica on this server has applied, and how many voters its group has.
-fn state(server: &Server<Registers>, groups: &[Group<Registers>], group: usize) -> String {
+fn state(server: &Server<Registers>, groups: &[LocalGroup<Registers>], group: usize) -> String {
     let group = match group.checked_sub(1).map(|position| groups.get(position)) {
-        None => server.as_ref(),
+        None => &**server,
         Some(None) => return "not started".to_owned(),
         Some(Some(group)) => group,
     };

@@ -20,7 +20,7 @@ use clap::Parser;
 use quorate::{Client, admin::Admin};
 
 use crate::{
-    registers::{Command, Registers},
+    registers::{Command, Query, Registers},
     servers::Servers,
 };
 
@@ -118,8 +118,8 @@ fn replace_group(servers: &mut Servers, round: u64) -> Result<()> {
 
 /// Uses the main group and a named one, and leaves a watch behind.
 fn visit(client: &Client<Registers>, round: u64, number: u64) -> Result<()> {
-    let (write, read) =
-        (Command::Swap { register: number, value: round }, Command::Read { register: number });
+    let write = Command::Swap { register: number, value: round };
+    let read = Query::Read { register: number };
     // The newest group may still be electing its leader.
     let group = client.group::<Registers>(group_name(round.saturating_sub(2 + number)));
     for group in [client.as_ref(), &group] {
@@ -136,7 +136,7 @@ pub fn vanish(addresses: Vec<String>) -> ! {
     let write = Command::Swap { register: u64::MAX, value: 0 };
     // The servers are measured, and not this client.
     let _reply = client.call(write);
-    let _pending = (client.watch_async(Command::Read { register: u64::MAX }, &0), client.call_async(write));
+    let _pending = (client.watch_async(Query::Read { register: u64::MAX }, &0), client.call_async(write));
     process::exit(0)
 }
 

@@ -1,6 +1,6 @@
 //! The clients of all stores, with the same methods.
 
-use quorate_examples::kv_store::{Command, Reply, Store};
+use quorate_examples::kv_store::{Answer, Command, Query, Reply, Store};
 use tokio::task::JoinSet;
 
 use super::{etcd_api, failure::LoadError, hiqlite::HiqliteClient, quorate::Batches, sqlite::ExampleClient};
@@ -52,9 +52,11 @@ impl Client {
     /// Reads a key linearizably, and returns the size of its value.
     pub(super) async fn read(&mut self, key: String) -> Result<Option<usize>, LoadError> {
         match self {
-            Self::Quorate(_, client) => match client.query_async(Command::Get { key }).await? {
-                Reply::Value(value) => Ok(value.map(|value| value.len())),
-                other => Err(LoadError::Unserved(format!("it replies {other:?} to a read"))),
+            Self::Quorate(_, client) => match client.query_async(Query::Get { key }).await? {
+                Answer::Value(value) => Ok(value.map(|value| value.len())),
+                other @ Answer::Entries(_) => {
+                    Err(LoadError::Unserved(format!("it replies {other:?} to a read")))
+                }
             },
             Self::Etcd(client) => Ok(client.read(key).await?.map(|value| value.len())),
             Self::Sqlite(client) => Ok(client.read(key).await?.map(|value| value.len())),

@@ -81,6 +81,8 @@ struct Unverified(kv_store::Store);
 impl Replicated for Unverified {
     type Command = kv_store::Command;
     type Reply = kv_store::Reply;
+    type Query = kv_store::Query;
+    type Answer = kv_store::Answer;
 
     const VERIFY_SNAPSHOTS: bool = false;
 
@@ -88,8 +90,8 @@ impl Replicated for Unverified {
         self.0.apply(command)
     }
 
-    fn query(&self, command: &Self::Command) -> Option<Self::Reply> {
-        self.0.query(command)
+    fn query(&self, query: Self::Query) -> Self::Answer {
+        self.0.query(query)
     }
 }
 

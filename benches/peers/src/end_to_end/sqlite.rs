@@ -111,7 +111,7 @@ impl Store for Example {
 
     fn client(&self, _runtime: &Runtime, server: usize) -> Result<Client, LoadError> {
         let client = self.servers.connect::<RemoteDatabase>(server)?;
-        client.call(Command::new(CREATE, []))?.map_err(LoadError::Unserved)?;
+        client.call(Command::Execute(Sql::new(CREATE, [])))?.map_err(LoadError::Unserved)?;
         Ok(Client::Sqlite(ExampleClient(client)))
     }
 }
@@ -121,12 +121,16 @@ pub(super) struct ExampleClient(quorate::Client<RemoteDatabase>);
 
 impl ExampleClient {
     pub(super) async fn put(&self, key: String, value: String) -> Result<(), LoadError> {
-        self.0.call_async(Command::new(PUT, [key, value])).await?.map_err(LoadError::Unserved)?;
+        self.0
+            .call_async(Command::Execute(Sql::new(PUT, [key, value])))
+            .await?
+            .map_err(LoadError::Unserved)?;
         Ok(())
     }
 
     pub(super) async fn read(&self, key: String) -> Result<Option<String>, LoadError> {
-        let rows = self.0.query_async(Command::new(READ, [key])).await?.map_err(LoadError::Unserved)?;
+        let Answer::ReadOnly(reply) = self.0.query_async(Sql::new(READ, [key])).await?;
+        let rows = reply.map_err(LoadError::Unserved)?;
         Ok(rows.into_iter().flatten().next().map(|Value::Text(text)| text))
     }
 }
@@ -138,19 +142,34 @@ struct RemoteDatabase;
 impl Replicated for RemoteDatabase {
     type Command = Command;
     type Reply = Result<Vec<Vec<Value>>, String>;
-    type Query = ();
-    type Answer = ();
+    type Query = Sql;
+    type Answer = Answer;
 
     fn apply(&mut self, _command: Command) -> Self::Reply {
         Err("only the servers of the example run SQL".to_owned())
     }
 
-    fn query(&self, (): ()) {}
+    fn query(&self, _sql: Sql) -> Answer {
+        Answer::ReadOnly(Err("only the servers of the example run SQL".to_owned()))
+    }
 }
 
 #[derive(Clone, Serialize, Deserialize)]
 enum Command {
-    Execute { text: String, parameters: Vec<Value>, now_ms: u64, seed: u64 },
+    Execute(Sql),
+}
+
+#[derive(Serialize, Deserialize)]
+enum Answer {
+    ReadOnly(Result<Vec<Vec<Value>>, String>),
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+struct Sql {
+    text: String,
+    parameters: Vec<Value>,
+    now_ms: u64,
+    seed: u64,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -158,10 +177,10 @@ enum Value {
     Text(String),
 }
 
-impl Command {
+impl Sql {
     fn new(text: &str, parameters: impl IntoIterator<Item = String>) -> Self {
         let parameters = parameters.into_iter().map(Value::Text).collect();
         // No statement uses the time or the seed. These values take as many bytes as real ones.
-        Self::Execute { text: text.to_owned(), parameters, now_ms: 1 << 40, seed: u64::MAX }
+        Self { text: text.to_owned(), parameters, now_ms: 1 << 40, seed: u64::MAX }
     }
 }

@@ -14,7 +14,7 @@ use quorate::{
     tcp::TcpOptions,
 };
 
-use crate::cluster::{Command, Store, VALUE_BYTES};
+use crate::cluster::{Command, Query, Store, VALUE_BYTES};
 
 /// The pause of the modest client between its requests.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -114,7 +114,7 @@ impl Clients<'_> {
             let result = if service.times.len().is_multiple_of(2) {
                 client.call(Command::Put(0, "y".repeat(VALUE_BYTES)))
             } else {
-                client.query(Command::Get(0))
+                client.query(Query::Get(0))
             };
             service.times.push(begin.elapsed());
             service.failures += usize::from(result.is_err());

@@ -30,31 +30,38 @@ pub(crate) struct Store(BTreeMap<u32, String>);
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Command {
     Put(u32, String),
-    Get(u32),
-    /// Replies with all values.
-    List,
+    /// Replies with all values, to measure commands with large replies.
+    Export,
     /// Takes this number of milliseconds.
     Sleep(u64),
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Query {
+    Get(u32),
+    /// Returns all values.
+    List,
 }
 
 impl Replicated for Store {
     type Command = Command;
     type Reply = Vec<String>;
+    type Query = Query;
+    type Answer = Vec<String>;
 
     fn apply(&mut self, command: Command) -> Vec<String> {
         match command {
             Command::Put(key, value) => drop(self.0.insert(key, value)),
             Command::Sleep(millis) => thread::sleep(Duration::from_millis(millis)),
-            Command::Get(_) | Command::List => return self.query(&command).unwrap_or_default(),
+            Command::Export => return self.0.values().cloned().collect(),
         }
         Vec::new()
     }
 
-    fn query(&self, command: &Command) -> Option<Vec<String>> {
-        match command {
-            Command::Put(..) | Command::Sleep(_) => None,
-            Command::Get(key) => Some(self.0.get(key).cloned().into_iter().collect()),
-            Command::List => Some(self.0.values().cloned().collect()),
+    fn query(&self, query: Query) -> Vec<String> {
+        match query {
+            Query::Get(key) => self.0.get(&key).cloned().into_iter().collect(),
+            Query::List => self.0.values().cloned().collect(),
         }
     }
 }

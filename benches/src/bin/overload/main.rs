@@ -27,7 +27,7 @@ use quorate_benches::Failure;
 
 use self::{
     clients::{Clients, Service},
-    cluster::{Cluster, Command, KEYS, VALUE_BYTES},
+    cluster::{Cluster, Command, KEYS, Query, VALUE_BYTES},
 };
 
 const MIB: usize = 1 << 20;
@@ -190,24 +190,23 @@ fn measure(
     best: Option<f64>,
 ) -> Result<Measurement, Failure> {
     let (load, command) = match case {
-        Case::LargeQueries => (Load::Query, Command::List),
-        Case::LargeReplies => (Load::Command, Command::List),
-        Case::Writes => (Load::Command, Command::Put(1, "z".repeat(VALUE_BYTES))),
-        Case::Bursts | Case::CappedBursts => (Load::Command, Command::Sleep(20)),
+        Case::LargeQueries => (Load::Query, quorate::state::encode(&Query::List)?),
+        Case::LargeReplies => (Load::Command, quorate::state::encode(&Command::Export)?),
+        Case::Writes => (Load::Command, quorate::state::encode(&Command::Put(1, "z".repeat(VALUE_BYTES)))?),
+        Case::Bursts | Case::CappedBursts => (Load::Command, quorate::state::encode(&Command::Sleep(20))?),
     };
     let (is_bursts, cheap) =
         (matches!(case, Case::Bursts | Case::CappedBursts), quorate::state::encode(&Command::Sleep(0))?);
     // The call returns when the requests of the previous measurement are done. It also opens the session
     // of the modest client.
     let client = cluster.client().with_timeout(BURST_TIME);
-    client.call(Command::Get(0))?;
-    let command = &quorate::state::encode(&command)?;
+    client.call(Command::Sleep(0))?;
     let before = cluster.leader()?;
     let begin = Instant::now();
     let clients = Clients {
         address: before.address.as_deref().ok_or("the leader does not listen")?,
         load,
-        command,
+        command: &command,
         depth,
         end: begin + time,
         replies: AtomicU64::new(0),

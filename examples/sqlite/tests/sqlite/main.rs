@@ -10,7 +10,8 @@ mod prompt;
 mod simulation;
 mod sql;
 
-use sqlite_example::{Command, Reply, Sql, Value};
+use quorate::state::OnDiskStateMachine as _;
+use sqlite_example::{Answer, Command, Database, Reply, Sql, Value, View};
 
 /// Returns a command whose time is noon on 3 February 2001.
 fn sql(text: &str, seed: u64) -> Sql {
@@ -32,4 +33,16 @@ fn text(reply: Reply) -> String {
         |error| format!("error: {error}"),
         |rows| rows.into_iter().flatten().map(text).collect::<Vec<_>>().join(" "),
     )
+}
+
+/// Like [`text`], for the answer to a query.
+fn answer_text(answer: Answer) -> String {
+    match answer {
+        Answer::ReadOnly(reply) => text(reply),
+        Answer::Writes => "(writes)".to_owned(),
+    }
+}
+
+fn query(view: &View, text: &str) -> String {
+    answer_text(Database::query(view, sql(text, 1)).unwrap())
 }

@@ -21,7 +21,7 @@ use quorate::{
 use quorate_simulator::Random;
 use sqlite_example::{Command, Database, Sql, Value};
 
-use crate::{execute, text};
+use crate::{execute, query, text};
 
 pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
 
@@ -142,9 +142,12 @@ fn check_databases(data: &Path, acknowledged: &BTreeSet<i64>) {
         let mut states =
             std::fs::read_dir(data.join(format!("{at}/states"))).unwrap().map(|entry| entry.unwrap().path());
         let view = Database::open(&states.find(|path| path.is_dir()).unwrap()).unwrap().view().unwrap();
-        let query = |sql: &str| text(Database::query(&view, &execute(sql)).unwrap().unwrap());
-        assert_eq!(query("PRAGMA integrity_check"), "ok");
-        assert_eq!(query("SELECT count(*) FROM rows"), expected.len().to_string(), "rows of server {at}");
+        assert_eq!(query(&view, "PRAGMA integrity_check"), "ok");
+        assert_eq!(
+            query(&view, "SELECT count(*) FROM rows"),
+            expected.len().to_string(),
+            "rows of server {at}"
+        );
         // All rows at once could exceed the size limit of a result.
         for page in expected.chunks(50_000) {
             let select = format!(
@@ -152,7 +155,7 @@ fn check_databases(data: &Path, acknowledged: &BTreeSet<i64>) {
                 page[0],
                 page.len()
             );
-            assert!(query(&select) == page.join(" "), "server {at} has other rows");
+            assert!(query(&view, &select) == page.join(" "), "server {at} has other rows");
         }
         Database::digest(&view).unwrap()
     });

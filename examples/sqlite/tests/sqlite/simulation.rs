@@ -7,18 +7,15 @@ use std::{
     time::Duration,
 };
 
-use quorate::{
-    client::CallError,
-    state::{Commit, DatabaseError, DatabaseSnapshot, Digest, OnDisk, OnDiskStateMachine},
-};
+use quorate::state::{Commit, DatabaseError, DatabaseSnapshot, Digest, OnDisk, OnDiskStateMachine};
 use quorate_simulator::{
     Random, Simulation,
-    typed::{SimulatedClient, TypedWorkload, on_disk},
+    typed::{SimulatedClient, TaskResult, TypedWorkload, on_disk},
 };
 use serde::{Deserialize, Serialize};
-use sqlite_example::{Command, Database, Reply, Sql, Value, View};
+use sqlite_example::{Answer, Command, Database, Reply, Sql, Value, View};
 
-use crate::{execute, sql, text};
+use crate::{answer_text, execute, query, sql, text};
 
 const SCHEMA: &str = "
     CREATE TABLE IF NOT EXISTS accounts (id INTEGER PRIMARY KEY, balance CHECK (balance >= 0));
@@ -42,10 +39,6 @@ struct Transfers {
     failed: RefCell<BTreeSet<i64>>,
 }
 
-fn query(view: &View, sql: &str) -> String {
-    text(Database::query(view, &execute(sql)).unwrap().unwrap())
-}
-
 impl TypedWorkload for Transfers {
     type State = OnDisk<Database>;
 
@@ -53,11 +46,7 @@ impl TypedWorkload for Transfers {
         OnDisk::new(Database::open)
     }
 
-    fn run_client(
-        &self,
-        client: &SimulatedClient<OnDisk<Database>>,
-        random: &mut Random,
-    ) -> Result<(), CallError> {
+    fn run_client(&self, client: &SimulatedClient<OnDisk<Database>>, random: &mut Random) -> TaskResult {
         if !self.has_schema.get() {
             assert_eq!(text(client.call(execute(SCHEMA))?), "");
             self.has_schema.set(true);
@@ -67,7 +56,9 @@ impl TypedWorkload for Transfers {
                 let migrate = Command::Migrate("notes".to_owned(), sql("ALTER TABLE transfers ADD note", 0));
                 assert_eq!(text(client.call(migrate)?), "");
             }
-            1..5 => assert_eq!(text(client.query(execute("SELECT sum(balance) FROM accounts"))?), "300"),
+            1..5 => {
+                assert_eq!(answer_text(client.query(sql("SELECT sum(balance) FROM accounts", 1))?), "300")
+            }
             5..15 => {
                 let number = self.sent.get() + 1;
                 self.sent.set(number);
@@ -115,6 +106,8 @@ enum FirstCommand {
 impl OnDiskStateMachine for First {
     type Command = FirstCommand;
     type Reply = Reply;
+    type Query = Sql;
+    type Answer = Answer;
     type View = View;
 
     fn apply(&mut self, FirstCommand::Execute(sql): FirstCommand) -> Result<Reply, DatabaseError> {
@@ -137,8 +130,8 @@ impl OnDiskStateMachine for First {
         self.0.view()
     }
 
-    fn query(view: &View, FirstCommand::Execute(sql): &FirstCommand) -> Result<Option<Reply>, DatabaseError> {
-        Database::query(view, &Command::Execute(sql.clone()))
+    fn query(view: &View, sql: Sql) -> Result<Answer, DatabaseError> {
+        Database::query(view, sql)
     }
 
     fn digest(view: &View) -> Result<Option<Digest>, DatabaseError> {

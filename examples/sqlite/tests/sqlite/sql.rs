@@ -9,7 +9,7 @@ use quorate::{
 use sqlite_example::{Command, Database};
 use tempfile::TempDir;
 
-use crate::{execute, sql, text};
+use crate::{answer_text, execute, query, sql, text};
 
 pub(crate) struct Replica {
     pub(crate) database: Database,
@@ -44,8 +44,8 @@ impl Replica {
         self.apply(execute(text))
     }
 
-    fn query(&self, sql: &str) -> Option<String> {
-        Database::query(&self.database.view().unwrap(), &execute(sql)).unwrap().map(text)
+    fn query(&self, sql: &str) -> String {
+        query(&self.database.view().unwrap(), sql)
     }
 
     pub(crate) fn digest(&self) -> Digest {
@@ -73,7 +73,7 @@ fn check(commands: &[(&str, &str)]) -> Replica {
             None => assert_eq!(reply, *expected, "{command}"),
         }
     }
-    assert_eq!(running.query("PRAGMA integrity_check").unwrap(), "ok");
+    assert_eq!(running.query("PRAGMA integrity_check"), "ok");
     running
 }
 
@@ -233,17 +233,17 @@ fn a_migration_runs_once_unless_it_fails() {
     assert!(migrate("CREATE TABLE t (x); nonsense").starts_with("error"));
     assert_eq!(migrate("CREATE TABLE t (x); SELECT 'done'"), "done");
     assert_eq!(migrate("CREATE TABLE t (x); SELECT 'done'"), "");
-    assert_eq!(replica.query("SELECT * FROM quorate_migrations").unwrap(), "first");
+    assert_eq!(replica.query("SELECT * FROM quorate_migrations"), "first");
 }
 
 #[test]
 fn a_query_changes_nothing_and_a_view_sees_no_later_commit() {
     let mut replica = check(&[("CREATE TABLE t (x); INSERT INTO t VALUES (1)", "")]);
     let (view, digest) = (replica.database.view().unwrap(), replica.digest());
-    assert_eq!(replica.query("SELECT 1; DELETE FROM t"), None);
-    assert!(replica.query("COMMIT").unwrap().starts_with("error"));
+    assert_eq!(replica.query("SELECT 1; DELETE FROM t"), "(writes)");
+    assert!(replica.query("COMMIT").starts_with("error"));
     replica.run("UPDATE t SET x = 2");
-    assert_eq!(text(Database::query(&view, &execute("SELECT * FROM t")).unwrap().unwrap()), "1");
+    assert_eq!(query(&view, "SELECT * FROM t"), "1");
     assert_ne!(replica.digest(), digest);
     replica.run("UPDATE t SET x = 1");
     assert_eq!(replica.digest(), digest);
@@ -274,8 +274,8 @@ fn a_backup_contains_what_a_slow_reader_has_kept_in_the_wal() {
         .restore(data.path().join("second"), |_| {})
         .unwrap();
     let restored = start("second");
-    assert_eq!(text(restored.query(execute("SELECT * FROM t")).unwrap()), "1 2");
-    assert_eq!(text(restored.query(execute("PRAGMA integrity_check")).unwrap()), "ok");
+    assert_eq!(answer_text(restored.query(sql("SELECT * FROM t", 1)).unwrap()), "1 2");
+    assert_eq!(answer_text(restored.query(sql("PRAGMA integrity_check", 1)).unwrap()), "ok");
 }
 
 #[test]

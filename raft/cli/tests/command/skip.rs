@@ -33,7 +33,7 @@ fn status_shows_a_command_that_has_failed_and_skip_ends_the_problem() {
     let group = cluster.servers[0].group("shares").start(Shares(100)).unwrap().with_timeout(PATIENCE);
     group.call(Divide { among: 0 }).unwrap_err();
     wait_until("the status has the failure", || group.status().unwrap().failure.is_some());
-    let index = group.status().unwrap().failure.unwrap().index;
+    let index = group.status().unwrap().failure.unwrap().index.0;
 
     let status = cluster.run(&["status"]);
     assert_eq!(status.code, 5, "{status:?}");

@@ -1,7 +1,10 @@
 //! Judges clusters whose statuses are made up.
 
 use super::*;
-use crate::admin::{Failure, FailureCause, MemberStatus, Method, ReplicaRole, ReplicaStatus};
+use crate::{
+    admin::{Failure, FailureCause, MemberStatus, Method, ReplicaRole, ReplicaStatus},
+    consensus::LogIndex,
+};
 
 fn ids(servers: &[u64]) -> Vec<NodeId> {
     servers.iter().copied().map(NodeId).collect()
@@ -95,7 +98,7 @@ fn server_lag_is_computed_from_the_reported_indexes() {
         servers[0].main.applied,
         servers[1].main.committed,
         servers[1].main.applied,
-    ) = [563, 563, 515, 515].map(crate::consensus::LogIndex).into();
+    ) = [563, 563, 515, 515].map(LogIndex).into();
     assert_eq!(
         health(&servers).behind,
         [(1, 0), (2, 48), (3, 63)].map(|(id, behind)| (NodeId(id), behind)).into(),
@@ -126,7 +129,8 @@ fn halted_replicas_are_accepted_only_in_a_group_without_a_healthy_one() {
         let mut servers = cluster(3, 3);
         servers[0].quorums.push(quorum("a", &[1, 2, 3], unhealthy));
         let (method, cause, message) = (Method::Apply, FailureCause::Panic, String::new());
-        let failure = Failure { group: "a".to_owned(), index: 7, method, cause, message, command: None };
+        let failure =
+            Failure { group: "a".to_owned(), index: LogIndex(7), method, cause, message, command: None };
         servers[..halted].iter_mut().for_each(|report| report.failures.push(failure.clone()));
         VoterHealth::new(&status(&servers).servers)
             .accepting_failed_groups()

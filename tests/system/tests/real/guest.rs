@@ -14,21 +14,25 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::support::*;
 
-/// Runs the calling test again, alone in a process, because it changes or counts what all threads share.
-fn in_own_process(test: impl FnOnce()) {
+/// Runs the calling test again, alone in a process, because it changes or counts what all threads share. The
+/// process has its own temporary directory.
+pub(super) fn in_own_process(test: impl FnOnce()) {
     const CHILD: &str = "QUORATE_TEST_IN_OWN_PROCESS";
     if env::var_os(CHILD).is_some() {
         return test();
     }
     let name = thread::current().name().unwrap().to_owned();
     let mut child = Process::new(env::current_exe().unwrap());
+    let temporary = tempfile::tempdir().unwrap();
+    child.env("TMPDIR", temporary.path());
     let output = child.args([&name, "--exact", "--nocapture"]).env(CHILD, "1").output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    eprint!("{}", String::from_utf8_lossy(&output.stderr));
+    assert!(output.status.success());
     assert!(String::from_utf8_lossy(&output.stdout).contains("1 passed"), "no test is called {name}");
 }
 
 /// Sets the soft limit on open files, like `ulimit -Sn`.
-fn limit_descriptors(limit: u64) {
+pub(super) fn limit_descriptors(limit: u64) {
     setrlimit(Resource::Nofile, Rlimit { current: Some(limit), ..getrlimit(Resource::Nofile) }).unwrap();
 }
 

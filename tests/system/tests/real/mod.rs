@@ -14,6 +14,7 @@ mod raw_node;
 mod roles;
 #[cfg(target_os = "linux")]
 mod signals;
+mod test_cluster;
 mod threads;
 #[cfg(feature = "tls")]
 mod tls;

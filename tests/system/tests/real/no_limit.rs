@@ -28,7 +28,9 @@ fn servers_groups_clients_and_admins_work_without_limits() {
         let group = group.with_timeout(MAX);
         let added = group.call(add("a"));
         assert_eq!([group.query(count("a")), group.watch(count("a"), &0)], [added.clone(), added]);
-        assert_eq!((group.read(|_| 1), group.wait_until(|_| Some(1))), (Ok(1), Ok(1)));
+        assert_eq!(group.read(|_| 1), Ok(1));
+        let has_replica = server.id() == one.id();
+        assert_eq!(group.wait_until(|_| Some(1)).is_ok(), has_replica);
     }
 
     let client = client::<Words>(&[&first]).with_timeout(MAX);

@@ -4,12 +4,12 @@
 
 use std::time::Duration;
 
-use quorate::{Replicated, client::CallError};
+use quorate::Replicated;
 use quorate_simulator::{
     Faults, Random, Simulation,
     plan::{Fault, Planned, PowerLoss, Target},
     run, trace,
-    typed::{SimulatedClient, TypedWorkload, typed},
+    typed::{SimulatedClient, TaskResult, TypedWorkload, typed},
 };
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -53,10 +53,11 @@ impl TypedWorkload for Buyers {
         Hall::default()
     }
 
-    fn run_client(&self, hall: &SimulatedClient<Hall>, _random: &mut Random) -> Result<(), CallError> {
+    fn run_client(&self, hall: &SimulatedClient<Hall>, _random: &mut Random) -> TaskResult {
         let seat = hall.call(Command::FirstFree)?;
         hall.sleep(Duration::from_millis([150, 1_500][hall.number()]));
-        hall.call(Command::Sell(seat)).map(drop)
+        hall.call(Command::Sell(seat))?;
+        Ok(())
     }
 
     fn check(&self, hall: &Hall) -> Result<(), String> {

@@ -38,7 +38,7 @@ fn a_new_cluster_continues_from_a_backup() {
         for count in 1..=3 {
             assert_eq!((servers[2].call(add("main")), orders[1].call(add("order"))), (Ok(count), Ok(count)));
         }
-        let payment = Repeated::send(&old, Some(secret()), payments[1].id().unwrap(), &add("payment"));
+        let payment = Repeated::send(&old, Some(secret()), payments[1].group_id().unwrap(), &add("payment"));
 
         servers[0].admin().backup(FILE).wait(TIMEOUT).unwrap();
         servers[1].call(add("too late")).unwrap();
@@ -63,7 +63,7 @@ fn a_new_cluster_continues_from_a_backup() {
         for server in &restored {
             assert_counts(&start_on(server, "orders"), &[("order", 3)]);
             let payments = start_on(server, "payments");
-            payment.expect_first_reply(&new, payments.id().unwrap());
+            payment.expect_first_reply(&new, payments.group_id().unwrap());
             assert_counts(&payments, &[("payment", 1)]);
         }
         assert_eq!(restored[0].call(add("main")).unwrap(), 4);

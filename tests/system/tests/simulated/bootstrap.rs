@@ -3,7 +3,7 @@
 use std::{cell::Cell, collections::BTreeSet, time::Duration};
 
 use quorate::{
-    Consistency, Group, NodeId, Server,
+    Consistency, LocalGroup, NodeId, Server,
     server::{JoinError, ServerError},
     tcp::Secret,
 };
@@ -50,7 +50,7 @@ fn a_server_alone_is_a_cluster_and_keeps_its_state() {
 fn a_server_stops_with_its_last_clone_and_keeps_its_status() {
     simulate(|| {
         let [one, _two] = cluster(&addresses());
-        let (clone, group) = (one.with_timeout(TIMEOUT), Group::clone(&one));
+        let (clone, group) = (one.with_timeout(TIMEOUT), LocalGroup::clone(&one));
         drop(one);
         clone.call(add("a")).unwrap();
         assert_contains(&clone.status().unwrap(), "\n  n2: ");

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use quorate::{Group, Replicated, Server, ServerBuilder, recovery::RecoveryPlan};
+use quorate::{LocalGroup, Replicated, Server, ServerBuilder, recovery::RecoveryPlan};
 use quorate_simulator::os::Process;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -173,7 +173,7 @@ impl Replicated for Documents {
     fn query(&self, (): ()) {}
 }
 
-fn start_with_documents(address: &str) -> (Server<Words>, Group<Documents>) {
+fn start_with_documents(address: &str) -> (Server<Words>, LocalGroup<Documents>) {
     let server = compacting(server(address), 30_000).start(Words::default()).unwrap();
     let group = server.group("documents").start(Documents::default()).unwrap();
     (server, group)

@@ -10,7 +10,7 @@ use std::{
 };
 
 use quorate::{
-    Group, NodeId, Replicated, Server,
+    LocalGroup, NodeId, Replicated, Server,
     admin::{Admin, Comparison},
     state::Digest,
 };
@@ -137,7 +137,7 @@ fn restart<R: Replicated + Default>(
     server(address).configure(|config| config.verify_interval = interval).start(R::default()).unwrap()
 }
 
-fn groups<R: Replicated>(servers: &[Server<Jobs>], name: &str, state: &R) -> Vec<Group<R>> {
+fn groups<R: Replicated>(servers: &[Server<Jobs>], name: &str, state: &R) -> Vec<LocalGroup<R>> {
     servers.iter().map(|server| server.group(name).start(state.clone()).unwrap()).collect()
 }
 
@@ -145,7 +145,7 @@ fn verify(admin: &Admin, group: &str) -> Comparison {
     admin.verify().unwrap().into_iter().find(|comparison| comparison.group == group).unwrap()
 }
 
-fn state(replica: &Group<Jobs>) -> Jobs {
+fn state(replica: &LocalGroup<Jobs>) -> Jobs {
     replica.read(Jobs::clone).unwrap()
 }
 
@@ -186,7 +186,7 @@ fn a_dependence_on_hash_map_order_is_found_without_an_operator() {
         let report = servers[1].server_status();
         let Comparison { equal_at, index, .. } = report.differences[0];
         assert!(before.index <= equal_at && equal_at < index, "{before:?}, then {report:?}");
-        let entries = format!("{} to {index}", equal_at + 1);
+        let entries = format!("{} to {index}", equal_at.next());
         let text = format!("the main group differ (n1 | n2 | n3) since an entry from {entries}");
         assert!(report.conditions.iter().any(|it| it.message.contains(&text)), "{:?}", report.conditions);
         assert!(report.events.iter().any(|it| it.kind == "warning" && it.text.contains("since an entry")));

@@ -1,7 +1,7 @@
 //! Groups: further replicated states on the same servers, each with its own leader.
 
 use quorate::{
-    Group, GroupId, LeadershipChange, NodeId, Server,
+    GroupId, LeadershipChange, LocalGroup, NodeId, Server,
     admin::{AdminError, RefusalCause},
     client::CallError,
     consensus::Membership,
@@ -12,7 +12,7 @@ use quorate::{
 use crate::support::*;
 
 /// Starts a group on all of these servers, as their programs do.
-fn start_group(servers: &[Server<Words>], name: &str) -> Vec<Group<Words>> {
+fn start_group(servers: &[Server<Words>], name: &str) -> Vec<LocalGroup<Words>> {
     servers.iter().map(|server| start_on(server, name)).collect()
 }
 
@@ -28,7 +28,11 @@ fn each_group_has_its_own_state_and_leader_and_survives_restarts() {
         for round in 1..=2 {
             for name in ["orders", "payments", "orders"] {
                 let groups = start_group(&servers, name);
-                assert!(groups.iter().all(|group| group.id() == groups[0].id() && group.name() == name));
+                assert!(
+                    groups
+                        .iter()
+                        .all(|group| group.group_id() == groups[0].group_id() && group.group_name() == name)
+                );
             }
             let (orders, payments) = (start_group(&servers, "orders"), start_group(&servers, "payments"));
             assert_eq!(orders[0].call(add("a")).unwrap(), 3 * round - 2);
@@ -62,7 +66,6 @@ fn a_group_is_usable_from_clients_and_servers_without_a_replica() {
         assert_eq!((elsewhere.call(add("a")), groups[1].call(add("a"))), (Ok(1), Ok(2)));
         assert_eq!((elsewhere.query(count("a")), elsewhere.read(count_of_a)), (Ok(2), Ok(2)));
         assert_eq!(elsewhere.read_async(count_of_a).wait(TIMEOUT).unwrap(), 2);
-        assert_eq!(elsewhere.query(add("a")), Err(CallError::NotReadOnly));
 
         let main = client::<Words>(&addresses[..1]);
         let orders = main.group::<Words>("orders");
@@ -105,18 +108,21 @@ fn a_recreated_group_has_nothing_of_the_removed_one() {
             })
         );
         let new = start_group(&servers[..2], "orders");
-        assert_ne!(new[0].id(), old[0].id());
+        assert_ne!(new[0].group_id(), old[0].group_id());
         assert_eq!(new[0].call(add("a")).unwrap(), 1);
 
         let back = start_one(server(&addresses[2]));
         let group = start_on(&back, "orders");
-        assert_eq!((group.id(), group.call(add("a")).unwrap()), (new[0].id(), 2));
+        assert_eq!((group.group_id(), group.call(add("a")).unwrap()), (new[0].group_id(), 2));
         // The server deletes its data of the old group as soon as it learns that the group was removed.
         sleep(300 * MILLISECOND);
         back.stop().unwrap();
         let log =
             DiskLog::open(directory(&addresses[2]).join("log"), DiskOptions::default(), log::to_trace());
-        assert_eq!(log.unwrap().groups().unwrap(), [GroupId::METADATA, GroupId::MAIN, new[0].id().unwrap()]);
+        assert_eq!(
+            log.unwrap().groups().unwrap(),
+            [GroupId::METADATA, GroupId::MAIN, new[0].group_id().unwrap()]
+        );
     });
 }
 
@@ -306,7 +312,7 @@ fn many_groups_are_created_at_once() {
             .map(|join| join());
         for number in 0..100 {
             let shard = &shards[number % 3][number];
-            assert_eq!((shard.name(), shard.call(add(&name(number)))), (&name(number)[..], Ok(8)));
+            assert_eq!((shard.group_name(), shard.call(add(&name(number)))), (&name(number)[..], Ok(8)));
         }
     });
 }

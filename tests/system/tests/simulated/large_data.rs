@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate::{Group, Server, ServerBuilder, client::CallError};
+use quorate::{LocalGroup, Server, ServerBuilder, client::CallError};
 use quorate_simulator::os::Link;
 
 use crate::support::*;
@@ -64,12 +64,12 @@ mod backlog {
         })
     }
 
-    fn start_groups(server: &Server<Words>) -> Vec<Group<Words>> {
+    fn start_groups(server: &Server<Words>) -> Vec<LocalGroup<Words>> {
         (0..GROUPS).map(|number| place_on(server, &format!("g{number}"), &ON_MACHINES)).collect()
     }
 
     /// Returns the servers, and the groups of the first one.
-    fn start() -> ([ServerProcess<Words>; 3], Vec<Group<Words>>) {
+    fn start() -> ([ServerProcess<Words>; 3], Vec<LocalGroup<Words>>) {
         let servers = cluster_on_machines(configure);
         let [groups, ..] = servers.each_ref().map(|server| server.run(start_groups));
         for number in 0..GROUPS {
@@ -82,7 +82,7 @@ mod backlog {
         "x".repeat(COMMAND_BYTES)
     }
 
-    fn write(groups: &[Group<Words>]) {
+    fn write(groups: &[LocalGroup<Words>]) {
         for group in groups {
             for _ in 0..COMMANDS {
                 group.call(add(&word())).unwrap();

@@ -3,7 +3,7 @@
 use std::{cell::Cell, path::Path, time::Duration};
 
 use quorate::{
-    Group, Server,
+    LocalGroup, Server,
     admin::{Condition, ConditionKind, Operation},
     consensus::Membership,
     logging::Level,
@@ -67,8 +67,8 @@ const MARKER: &str = "marker";
 struct Cluster {
     addresses: [String; 4],
     servers: [Server<Words>; 4],
-    books: [Group<OnDisk<Book>>; 4],
-    other: [Group<Words>; 4],
+    books: [LocalGroup<OnDisk<Book>>; 4],
+    other: [LocalGroup<Words>; 4],
 }
 
 impl Cluster {
@@ -300,7 +300,7 @@ fn add_latency(latency: Duration) {
 }
 
 /// Stops the server as soon as its membership of the group is the awaited one.
-fn stop_when(server: &Server<Words>, group: &Group<Words>, is_awaited: fn(&Membership) -> bool) {
+fn stop_when(server: &Server<Words>, group: &LocalGroup<Words>, is_awaited: fn(&Membership) -> bool) {
     wait_until("the membership changes", || is_awaited(&group.status().unwrap().core.membership));
     takes(Duration::ZERO..5 * SECOND, || server.stop()).unwrap();
 }

@@ -34,11 +34,15 @@ where
 {
     type Command = C;
     type Reply = u64;
+    type Query = ();
+    type Answer = ();
     const VERSION: u32 = VERSION;
 
     fn introduced_in(command: &C) -> u32 {
         if *command == C::default() { 1 } else { VERSION }
     }
+
+    fn query(&self, (): ()) {}
 
     fn apply(&mut self, _command: C) -> u64 {
         self.count += 1;

@@ -8,7 +8,7 @@ use std::{
 };
 
 use quorate::{
-    Consistency, Group, GroupId, Replicated, Server,
+    Consistency, GroupId, LocalGroup, Replicated, Server,
     internals::sessions::SessionCommand,
     state::{self, Commit, DatabaseError, DatabaseSnapshot, OnDisk, OnDiskStateMachine, State},
     tcp::TcpOptions,
@@ -61,7 +61,7 @@ const LIFETIME: Duration = Duration::from_secs(4);
 const DELAY: Duration = Duration::from_millis(75);
 
 /// Returns the number of tokens of a replica. This does not wake a sleeping group.
-fn held<S: State<View = Tokens>>(replica: &Group<S>) -> usize {
+fn held<S: State<View = Tokens>>(replica: &LocalGroup<S>) -> usize {
     replica.with_consistency(Consistency::Local).read(|tokens| tokens.ends.len()).unwrap()
 }
 
@@ -73,7 +73,7 @@ fn assert_expires(begin: Instant, held: impl Fn() -> usize, delay: Duration) {
 }
 
 /// Adds a token, and returns the instant before that.
-fn add_token<S: State<Command = Duration>>(group: &Group<S>) -> Instant {
+fn add_token<S: State<Command = Duration>>(group: &LocalGroup<S>) -> Instant {
     let begin = Instant::now();
     group.call(LIFETIME).unwrap();
     begin

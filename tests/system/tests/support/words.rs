@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
-use quorate::{Group, Replicated, Server};
+use quorate::{LocalGroup, Replicated, Server};
 use serde::{Deserialize, Serialize};
 
 use super::{MILLISECOND, sleep, timeout};
@@ -30,13 +30,19 @@ impl Clone for Words {
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) enum Command {
     Add(String),
-    Count(String),
     Panic,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) enum Query {
+    Count(String),
 }
 
 impl Replicated for Words {
     type Command = Command;
     type Reply = u64;
+    type Query = Query;
+    type Answer = u64;
 
     fn apply(&mut self, command: Command) -> u64 {
         match command {
@@ -49,19 +55,13 @@ impl Replicated for Words {
                 *count += 1;
                 *count
             }
-            Command::Count(_) => self.query(&command).unwrap_or_default(),
             Command::Panic => panic!("no more words"),
         }
     }
 
-    fn query(&self, command: &Command) -> Option<u64> {
-        match command {
-            Command::Count(word) => {
-                Hold::wait(word);
-                Some(self.counts.get(word).copied().unwrap_or_default())
-            }
-            Command::Add(_) | Command::Panic => None,
-        }
+    fn query(&self, Query::Count(word): Query) -> u64 {
+        Hold::wait(&word);
+        self.counts.get(&word).copied().unwrap_or_default()
     }
 }
 
@@ -69,12 +69,12 @@ pub(crate) fn add(word: &str) -> Command {
     Command::Add(word.to_owned())
 }
 
-pub(crate) fn count(word: &str) -> Command {
-    Command::Count(word.to_owned())
+pub(crate) fn count(word: &str) -> Query {
+    Query::Count(word.to_owned())
 }
 
 /// Starts the replica of a named group.
-pub(crate) fn start_on(server: &Server<Words>, name: &str) -> Group<Words> {
+pub(crate) fn start_on(server: &Server<Words>, name: &str) -> LocalGroup<Words> {
     server.group(name).timeout(timeout()).start(Words::default()).unwrap().with_timeout(timeout())
 }
 
@@ -115,7 +115,11 @@ impl Drop for Hold {
 }
 
 /// Like [`start_on`], for a group that has its replicas on these servers.
-pub(crate) fn place_on(server: &Server<Words>, name: &str, replicas: &[impl AsRef<str>]) -> Group<Words> {
+pub(crate) fn place_on(
+    server: &Server<Words>,
+    name: &str,
+    replicas: &[impl AsRef<str>],
+) -> LocalGroup<Words> {
     let builder = server.group(name).on(replicas.iter().map(AsRef::as_ref)).timeout(timeout());
     builder.start(Words::default()).unwrap().with_timeout(timeout())
 }

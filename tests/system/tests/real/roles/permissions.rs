@@ -191,7 +191,7 @@ fn k1_a_forwarded_request_gains_no_rights() {
     orders.with_timeout(REAL_TIMEOUT).call(add("a")).unwrap();
     wait_until("the other server knows the group", || !servers[1].groups().is_empty());
     let mut begin_epoch = propose(GROUP, &SessionCommand::Plain([0xd1, 1, 0, 0][..].into()).encode());
-    begin_epoch[2] = orders.id().unwrap().0.try_into().unwrap();
+    begin_epoch[2] = orders.group_id().unwrap().0.try_into().unwrap();
     let send = |role| {
         let mut connection = connect(&addresses[1], derived(&secret(), role)).unwrap();
         connection.send(0, &begin_epoch).unwrap();

@@ -12,7 +12,7 @@ const ENTRY_BYTES: usize = 10_000;
 
 /// Starts four servers, and tests the handle that `choose` returns. It gets the main group and the group `named` of each
 /// server, and a client. The first server has no replica of `named`.
-fn run_suite(choose: impl Fn(&[[Group<Words>; 2]; 4], &Client<Words>) -> Group<Words>) {
+fn run_suite(choose: impl Fn(&[[LocalGroup<Words>; 2]; 4], &Client<Words>) -> Group<Words>) {
     simulate(|| {
         let addresses = addresses::<4>();
         let builders = addresses.each_ref().map(|address| {
@@ -21,7 +21,7 @@ fn run_suite(choose: impl Fn(&[[Group<Words>; 2]; 4], &Client<Words>) -> Group<W
         let servers = start::<Words, 4>(builders).map(Result::unwrap);
         let groups = servers.each_ref().map(|server| {
             let named = server.group("named").on(&addresses[1..]).timeout(TIMEOUT);
-            [Group::clone(server), named.start(Words::default()).unwrap()]
+            [LocalGroup::clone(server), named.start(Words::default()).unwrap()]
         });
         // The client is given only the address of the server that stops in the end.
         let client = client(&addresses[3..]);
@@ -34,9 +34,9 @@ fn run_suite(choose: impl Fn(&[[Group<Words>; 2]; 4], &Client<Words>) -> Group<W
         let epoch = group.begin_epoch(u64::MAX / 2).unwrap();
         assert!(epoch >= u64::MAX / 2 && group.begin_epoch(0).unwrap() > epoch, "epochs increase");
 
-        let admin = admin(&addresses[3..]).group(group.name());
+        let admin = admin(&addresses[3..]).group(group.group_name());
         admin.transfer(&addresses[3]).wait(TIMEOUT).unwrap();
-        let core = || groups[3][usize::from(group.name() == "named")].status().unwrap().core;
+        let core = || groups[3][usize::from(group.group_name() == "named")].status().unwrap().core;
         wait_until("the last server leads", || core().leader == Some(core().id));
         assert!(matches!(
             admin.transfer("nobody:1").wait(TIMEOUT),
@@ -44,7 +44,7 @@ fn run_suite(choose: impl Fn(&[[Group<Words>; 2]; 4], &Client<Words>) -> Group<W
         ));
         servers[3].stop().unwrap();
         every_method_outlives_a_server(group);
-        if group.name() == "named" && client.cluster_id().is_some() {
+        if group.group_name() == "named" && client.cluster_id().is_some() {
             // A new handle finds the group too.
             assert_eq!(client.group::<Words>("named").query(count("after")), Ok(1));
         }
@@ -84,26 +84,24 @@ fn each_consistency_keeps_its_promise(group: &Group<Words>) {
         assert_eq!(group.read(count_in("level")), Ok(Some(written)), "{consistency:?}");
     }
     let stale = group.with_consistency(Consistency::Local);
-    assert!(stale.query(count("level")).unwrap() <= 3);
-    assert_eq!(stale.wait_until(|words| count_in("level")(words).filter(|count| *count == 3)), Ok(3));
+    let mut seen = stale.query(count("level")).unwrap();
+    while seen < 3 {
+        seen = stale.watch(count("level"), &seen).unwrap();
+    }
+    assert_eq!(seen, 3);
 }
 
 fn a_wait_ends_when_the_state_changes(group: &Group<Words>) {
-    let (mut watch, mut wait) =
-        (group.watch_async(count("wait"), &0), group.wait_until_async(count_in("wait")));
-    let ends = [&mut watch, &mut wait].map(|read| takes_ms(200..201, || read.wait(200 * MILLISECOND)));
-    assert_eq!(ends, [const { Err(CallError::WaitTimedOut) }; 2]);
+    let mut watch = group.watch_async(count("wait"), &0);
+    assert_eq!(takes_ms(200..201, || watch.wait(200 * MILLISECOND)), Err(CallError::WaitTimedOut));
     let impatient = group.with_timeout(SECOND / 5);
     assert_eq!(takes_ms(200..201, || impatient.watch(count("wait"), &0)), Err(CallError::WaitTimedOut));
-    assert_eq!(takes_ms(200..201, || impatient.wait_until(count_in("wait"))), Err(CallError::WaitTimedOut));
     group.call(add("wait")).unwrap();
-    assert_eq!((watch.wait(TIMEOUT), block_on(wait)), (Ok(1), Ok(1)));
-    assert_eq!((group.watch(count("wait"), &0), group.wait_until(count_in("wait"))), (Ok(1), Ok(1)));
+    assert_eq!(block_on(watch), Ok(1));
+    assert_eq!(group.watch(count("wait"), &0), Ok(1));
 }
 
 fn errors_say_that_nothing_happened(group: &Group<Words>) {
-    assert_eq!(group.query(add("error")), Err(CallError::NotReadOnly));
-    assert_eq!(group.watch(add("error"), &0), Err(CallError::NotReadOnly));
     let error = group.call(add(&"x".repeat(ENTRY_BYTES))).unwrap_err();
     assert!(matches!(refusal_reason(&error), Some(RefusalReason::TooLarge { .. })), "{error}");
     assert!(!error.may_have_taken_effect());
@@ -115,22 +113,22 @@ fn every_method_outlives_a_server(group: &Group<Words>) {
     assert!(group.with_consistency(Consistency::Sequential).query(count("after")).is_ok());
     assert_eq!(group.call(add("after")), Ok(1));
     assert_eq!((group.query(count("after")), group.watch(count("after"), &0)), (Ok(1), Ok(1)));
-    assert_eq!((group.read(count_in("after")), group.wait_until(count_in("after"))), (Ok(Some(1)), Ok(1)));
+    assert_eq!(group.read(count_in("after")), Ok(Some(1)));
 }
 
 #[test]
 fn on_a_server_for_the_main_group() {
-    run_suite(|groups, _| groups[1][0].clone());
+    run_suite(|groups, _| Group::clone(&groups[1][0]));
 }
 
 #[test]
 fn on_a_server_for_a_named_group() {
-    run_suite(|groups, _| groups[1][1].clone());
+    run_suite(|groups, _| Group::clone(&groups[1][1]));
 }
 
 #[test]
 fn on_a_server_without_a_replica_of_the_group() {
-    run_suite(|groups, _| groups[0][1].clone());
+    run_suite(|groups, _| Group::clone(&groups[0][1]));
 }
 
 #[test]

@@ -24,7 +24,6 @@ fn a_sequential_read_never_goes_back() {
             assert_eq!(read(&writer, Sequential), Ok(written));
         }
         assert!(read(&reader, Sequential).unwrap() <= 20);
-        assert_eq!(reader.with_consistency(Local).query(add("a")), Err(CallError::NotReadOnly));
 
         first.stop().unwrap();
         assert_eq!((writer.call(add("a")), read(&reader, Linearizable)), (Ok(21), Ok(21)));

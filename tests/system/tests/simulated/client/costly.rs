@@ -41,21 +41,23 @@ pub(super) struct Receipt {
 impl Replicated for Costly {
     type Command = Cost;
     type Reply = Receipt;
+    type Query = Cost;
+    type Answer = Receipt;
 
     fn apply(&mut self, cost: Cost) -> Receipt {
         self.commands += 1;
-        self.query(&cost).unwrap()
+        self.query(cost)
     }
 
-    fn query(&self, cost: &Cost) -> Option<Receipt> {
+    fn query(&self, cost: Cost) -> Receipt {
         self.runs.fetch_add((!matches!(cost, Cost::Free)).into(), Ordering::Relaxed);
         let mut padding = Bytes::new();
-        match *cost {
+        match cost {
             Cost::Free => {}
             Cost::ReplyBytes(bytes) => padding = vec![0; bytes].into(),
             Cost::Millis(millis) => sleep(millis * MILLISECOND),
         }
-        Some(Receipt { commands: self.commands, runs: self.runs(), padding })
+        Receipt { commands: self.commands, runs: self.runs(), padding }
     }
 }
 
@@ -84,7 +86,7 @@ impl Costly {
     }
 
     /// Starts a group on a server. Its only replica is at `address`.
-    pub(super) fn group(&self, server: &Server<Self>, name: &str, address: &str) -> Group<Self> {
+    pub(super) fn group(&self, server: &Server<Self>, name: &str, address: &str) -> LocalGroup<Self> {
         server.group(name).on([address]).timeout(TIMEOUT).start(self.clone()).unwrap()
     }
 }
@@ -130,7 +132,7 @@ fn dropped_reads_free_the_window() {
     simulate(|| {
         let server = server(ADDRESS).start(Costly::default()).unwrap();
         let client = client::<Costly>(&[ADDRESS]);
-        for group in [&*server, &*client].map(Group::with_background_reads) {
+        for group in [server.as_ref(), client.as_ref()].map(Group::with_background_reads) {
             drop((0..2_000).map(|_| group.query_async(Cost::Millis(1))).collect::<Vec<_>>());
             group.query(Cost::Free).unwrap();
         }

@@ -8,6 +8,7 @@ mod costly;
 mod failover;
 mod fairness;
 mod liveness;
+mod local_group;
 mod overload;
 mod raw;
 mod reads;
@@ -18,7 +19,7 @@ mod waiting;
 
 use std::{ops::Range, time::Duration};
 
-use quorate::{Client, Group, Server, ServerBuilder, client::CallError, node::RefusalReason};
+use quorate::{Client, Group, LocalGroup, Server, ServerBuilder, client::CallError, node::RefusalReason};
 
 use crate::support::*;
 

@@ -254,7 +254,7 @@ fn a_read_that_times_out_while_all_servers_run_says_so() {
         assert_eq!(watch.wait(SECOND), Err(CallError::WaitTimedOut));
         let _hold = Hold::new("hangs");
         assert_speaks_of_a_read(watch.wait(TIMEOUT));
-        for group in [&*client, &*servers[0]] {
+        for group in [client.as_ref(), servers[0].as_ref()] {
             let group = group.with_background_reads();
             assert_speaks_of_a_read(group.with_timeout(100 * MILLISECOND).query(count("hangs")));
             assert_speaks_of_a_read(group.query(count("hangs")));

@@ -66,7 +66,7 @@ fn a_dropped_client_closes_its_sessions_and_waits_a_second_at_most() {
     simulate(|| {
         let server = single_server();
         let group = start_on(&server, "words");
-        let open = |group: &Group<Words>| group.session_usage().unwrap().sessions;
+        let open = |group: &LocalGroup<Words>| group.session_usage().unwrap().sessions;
         let [leaving, staying] = [(); 2].map(|()| client::<Words>(&[ADDRESS]));
         let named = leaving.group::<Words>("words");
         assert!([&*leaving, &named, &*staying].iter().all(|group| group.call(add("a")).is_ok()));

@@ -68,6 +68,8 @@ enum Number {
 impl Replicated for Bank {
     type Command = Order;
     type Reply = Reply;
+    type Query = ();
+    type Answer = Number;
 
     fn apply(&mut self, order: Order) -> Reply {
         match order {
@@ -84,8 +86,8 @@ impl Replicated for Bank {
         Reply::Done
     }
 
-    fn query(&self, order: &Order) -> Option<Reply> {
-        matches!(order, Order::Tip).then_some(Reply::Ambiguous(Number::Long(1)))
+    fn query(&self, (): ()) -> Number {
+        Number::Long(1)
     }
 }
 
@@ -205,7 +207,7 @@ fn a_command_that_is_nested_too_deeply_is_refused() {
         let mut connection = costly::connect(ADDRESS);
         connection.send_load(GroupId::MAIN, Load::Command, &command.into(), 1).unwrap();
         let (_, verdict) = connection.receive().unwrap();
-        assert!(format!("{verdict:?}").contains("does not know such a command"), "{verdict:?}");
+        assert!(format!("{verdict:?}").contains("does not know this command"), "{verdict:?}");
 
         let error = client.call(nested(1_000)).unwrap_err();
         assert!(error.to_string().contains("nested") && !error.may_have_taken_effect(), "{error}");
@@ -263,7 +265,7 @@ fn a_reply_that_cannot_be_encoded_is_an_error_and_stops_nothing() {
         let error = client.call(Order::Tip).unwrap_err();
         assert!(error.to_string().contains("was applied") && error.may_have_taken_effect(), "{error}");
         let second = send(&Order::Tip);
-        let looked = client.query(Order::Tip);
+        let looked = client.query(());
         assert!(matches!(looked, Err(CallError::ReadFailed(_))), "{looked:?}");
 
         wait_for_snapshots(&server);

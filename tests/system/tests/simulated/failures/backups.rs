@@ -16,7 +16,7 @@ fn back_up_and_restore(site: &Site, server: &Server<List>) -> (Vec<String>, Serv
     (manifest.missing().map(|group| group.name.clone()).collect(), site.start(3, BUGGY))
 }
 
-fn group(server: &Server<List>, name: &str) -> Group<List> {
+fn group(server: &Server<List>, name: &str) -> LocalGroup<List> {
     server.group(name).start(BUGGY).unwrap()
 }
 

@@ -19,11 +19,11 @@ fn skip_holds_for_a_fixed_program_and_a_new_server() {
             let Failure { group, method, cause, message, command, .. } = failure_of(server);
             assert_eq!((&group[..], method, cause), ("main", Method::Apply, FailureCause::Panic));
             assert_eq!((&message[..], command.as_deref()), ("an unlucky number", Some(r#"{"Push":666}"#)));
-            assert_eq!(server.server_status().main.applied.0, index - 1);
+            assert_eq!(server.server_status().main.applied, index.previous());
             assert!(server.stop_reason().is_none());
             let is_one = |line: &str| line.starts_with("quorate_groups_failed") && line.ends_with(" 1");
             assert!(server.metrics().render().lines().any(is_one));
-            let local = Group::with_consistency(server, Consistency::Local);
+            let local = server.with_consistency(Consistency::Local);
             assert!(is_refused_as_failed(&local.read(|list| list.numbers.clone()).unwrap_err()));
         }
         let client = client::<List>(&site.0[..3]);
@@ -48,8 +48,8 @@ fn only_the_failed_index_can_be_skipped_and_later_commands_survive() {
         let calls = [POISON, 2, POISON, 3].map(|number| server.call_async(Push(number)));
         let are_logged = calls.map(|mut call| call.wait(TIMEOUT).unwrap_err().may_have_taken_effect());
         let index = failure_of(&server).index;
-        assert_refused(skip(&server, index - 1), "has applied index");
-        assert_refused(skip(&server, index + 1_000), "no replica has failed at");
+        assert_refused(skip(&server, index.previous()), "has applied index");
+        assert_refused(skip(&server, LogIndex(index.0 + 1_000)), "no replica has failed at");
         skip(&server, index).wait(TIMEOUT).unwrap();
         if are_logged[2] {
             let next =

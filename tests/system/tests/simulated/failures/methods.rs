@@ -66,12 +66,12 @@ fn a_migration_cannot_be_skipped_and_a_corrected_program_continues() {
     simulate_with_panics(|| {
         let server = start::<2>(false);
         let failure = failure_of(&server);
-        assert_eq!((failure.method, server.state_version()), (Method::BeginVersion, 1));
+        assert_eq!((failure.method, server.state_version()), (Method::BeginVersion, Some(1)));
         assert_refused(skip(&server, failure.index), "correct the program");
         drop(server);
         let server = start::<2>(true);
         server.call(false).unwrap();
-        assert_eq!((server.read(|alarm| alarm.migrations), server.state_version()), (Ok(1), 2));
+        assert_eq!((server.read(|alarm| alarm.migrations), server.state_version()), (Ok(1), Some(2)));
     });
 }
 

@@ -8,7 +8,7 @@ mod on_disk;
 use std::path::Path;
 
 use quorate::{
-    Group, Replicated, Server, ServerBuilder,
+    LocalGroup, LogIndex, Replicated, Server, ServerBuilder,
     admin::{AdminError, FailureCause, Method, Operation},
     client::CallError,
     node::{Failure, RefusalReason, UnknownReason},
@@ -82,30 +82,30 @@ impl Site {
             .map(Result::unwrap)
     }
 
-    fn skip(&self, group: &str, index: u64) -> Operation {
+    fn skip(&self, group: &str, index: LogIndex) -> Operation {
         admin(&self.0[..3]).group(group).skip(index)
     }
 }
 
 /// Skips a command of the main group.
-fn skip<S: State>(server: &Server<S>, index: u64) -> Operation {
+fn skip<S: State>(server: &Server<S>, index: LogIndex) -> Operation {
     server.admin().group("main").skip(index)
 }
 
 /// Waits until the replica has failed.
-fn failure_of<S: State>(group: &Group<S>) -> Failure {
+fn failure_of<S: State>(group: &LocalGroup<S>) -> Failure {
     Failure::clone(&eventually("the replica has failed", || group.status()?.failure))
 }
 
 /// Waits until the replica works, and returns the result of a linearizable read.
-fn read_when_healed<S: State, T: Send + 'static>(group: &Group<S>, read: fn(&S::View) -> T) -> T {
+fn read_when_healed<S: State, T: Send + 'static>(group: &LocalGroup<S>, read: fn(&S::View) -> T) -> T {
     eventually("the replica works", || match group.read(read) {
         Err(error) if is_refused_as_failed(&error) => None,
         result => Some(result.unwrap_or_else(|error| panic!("{error}\n{}", group.status().unwrap()))),
     })
 }
 
-fn numbers(group: &Group<List>) -> Vec<u64> {
+fn numbers(group: &LocalGroup<List>) -> Vec<u64> {
     read_when_healed(group, |list| list.numbers.clone())
 }
 
@@ -114,7 +114,7 @@ fn is_refused_as_failed(error: &CallError) -> bool {
 }
 
 /// Pushes 1, 2 and the poison. Returns the index of the poison.
-fn poison(group: &Group<List>) -> u64 {
+fn poison(group: &LocalGroup<List>) -> LogIndex {
     assert_eq!([1, 2].map(|number| group.call(Push(number))), [Ok(1), Ok(2)]);
     let error = group.call(Push(POISON)).unwrap_err();
     let index = failure_of(group).index;

@@ -102,7 +102,7 @@ fn rows_survive<const BATCHES: bool>(failing: &[(u64, &str)]) {
         drop((calls, server));
         server = start();
         assert_eq!(failure_of(&server).index, failure.index);
-        assert_refused(skip(&server, failure.index - 1), "has applied index");
+        assert_refused(skip(&server, failure.index.previous()), "has applied index");
         skip(&server, failure.index).wait(TIMEOUT).unwrap();
         assert_eq!(read_when_healed(&server, Vec::clone), rows);
         wait_until("the status shows that too", || server.status().unwrap().failure.is_none());
@@ -157,7 +157,7 @@ fn command_that_fails_a_batch_commit_is_named_and_can_be_skipped() {
         drop((calls, servers));
         let servers = start_all();
         assert_eq!(servers.each_ref().map(culprit), indexes);
-        assert_refused(skip(&servers[0], indexes[0] - 1), "has applied index");
+        assert_refused(skip(&servers[0], indexes[0].previous()), "has applied index");
         skip(&servers[0], indexes[0]).wait(TIMEOUT).unwrap();
         for server in &servers {
             assert_eq!(read_when_healed(server, Vec::clone), [0, 1, 2, 3, 4]);

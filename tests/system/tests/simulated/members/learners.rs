@@ -1,7 +1,7 @@
 //! Read replicas: servers that stay learners, and their promotion and demotion.
 
 use quorate::{
-    Consistency, Group, NodeId, admin::ReplicaRole, node::StopReason, recovery::RecoveryPlan,
+    Consistency, LocalGroup, NodeId, admin::ReplicaRole, node::StopReason, recovery::RecoveryPlan,
     server::ServerError,
 };
 
@@ -14,7 +14,8 @@ fn a_read_replica_serves_all_groups_and_the_voters_do_not_need_it() {
         let voter = start_one(server(&first));
         let (admin, earlier) = (voter.admin(), start_on(&voter, "earlier"));
         let replica = start_one(server(&second).join(&first).learner());
-        let groups = [Group::clone(&replica), start_on(&replica, "earlier"), start_on(&replica, "later")];
+        let groups =
+            [LocalGroup::clone(&replica), start_on(&replica, "earlier"), start_on(&replica, "later")];
         start_on(&voter, "later");
         wait_for_read_replica(&voter, &second);
         for group in &groups {

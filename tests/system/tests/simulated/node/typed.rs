@@ -16,7 +16,6 @@ struct NewWords(Words);
 #[derive(Serialize, Deserialize)]
 enum NewCommand {
     Add(String),
-    Count(String),
     Panic,
     Clear,
 }
@@ -30,7 +29,6 @@ impl Replicated for NewWords {
     fn apply(&mut self, command: NewCommand) -> u64 {
         match command {
             NewCommand::Add(word) => self.0.apply(add(&word)),
-            NewCommand::Count(word) => self.0.apply(count(&word)),
             NewCommand::Panic => self.0.apply(Command::Panic),
             NewCommand::Clear => {
                 self.0.counts.clear();
@@ -185,6 +183,8 @@ struct Lease<const VERSION: u32 = 1> {
 impl<const VERSION: u32> Replicated for Lease<VERSION> {
     type Command = ();
     type Reply = bool;
+    type Query = ();
+    type Answer = bool;
     const VERSION: u32 = VERSION;
 
     fn apply(&mut self, (): ()) -> bool {
@@ -192,8 +192,8 @@ impl<const VERSION: u32> Replicated for Lease<VERSION> {
         true
     }
 
-    fn query(&self, (): &()) -> Option<bool> {
-        Some(self.now < self.end)
+    fn query(&self, (): ()) -> bool {
+        self.now < self.end
     }
 
     fn advance_time(&mut self, passed: Duration) {

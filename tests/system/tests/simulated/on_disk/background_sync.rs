@@ -13,8 +13,8 @@ struct Background(Book);
 impl OnDiskStateMachine for Background {
     type Command = Command;
     type Reply = u64;
-    type Query = ();
-    type Answer = ();
+    type Query = Query;
+    type Answer = u64;
     type View = Words;
 
     fn apply(&mut self, command: Command) -> Result<u64, DatabaseError> {
@@ -59,8 +59,8 @@ impl OnDiskStateMachine for Background {
         self.0.restore(snapshot)
     }
 
-    fn query(_: &Self::View, (): ()) -> Result<(), DatabaseError> {
-        Ok(())
+    fn query(words: &Words, query: Query) -> Result<u64, DatabaseError> {
+        Book::query(words, query)
     }
 }
 

@@ -11,7 +11,7 @@ use std::{
 };
 
 use quorate::{
-    Group, GroupId, Replicated as _, Server, ServerBuilder,
+    GroupId, LocalGroup, Replicated as _, Server, ServerBuilder,
     recovery::{Backup, RecoveryPlan},
     state::{self, Commit, DatabaseError, DatabaseSnapshot, OnDisk, OnDiskStateMachine},
 };
@@ -41,6 +41,8 @@ impl Book {
 impl OnDiskStateMachine for Book {
     type Command = Command;
     type Reply = u64;
+    type Query = Query;
+    type Answer = u64;
     type View = Words;
 
     fn apply(&mut self, command: Command) -> Result<u64, DatabaseError> {
@@ -67,8 +69,8 @@ impl OnDiskStateMachine for Book {
         Ok(self.words.clone())
     }
 
-    fn query(words: &Words, command: &Command) -> Result<Option<u64>, DatabaseError> {
-        Ok(words.query(command))
+    fn query(words: &Words, query: Query) -> Result<u64, DatabaseError> {
+        Ok(words.query(query))
     }
 
     fn snapshot(&self) -> Result<DatabaseSnapshot, DatabaseError> {
@@ -139,7 +141,7 @@ fn cluster(addresses: &[String; 3]) -> [Server<OnDisk<Book>>; 3] {
     start_with(servers).map(Result::unwrap)
 }
 
-fn group(server: &Server<OnDisk<Book>>, name: &str) -> Group<OnDisk<Book>> {
+fn group(server: &Server<OnDisk<Book>>, name: &str) -> LocalGroup<OnDisk<Book>> {
     server.group(name).start(OnDisk::new(Book::open)).unwrap()
 }
 
@@ -193,8 +195,8 @@ fn cluster_recovers_from_a_lost_majority() {
         for server in [&first, &joined] {
             assert_eq!(server.read(written).unwrap(), 100);
             // The server that has joined may have no replica of them yet.
-            assert_eq!(group(server, "early").call(count("word")).unwrap(), 100);
-            assert_eq!(group(server, "late").call(count("word")).unwrap(), 1);
+            assert_eq!(group(server, "early").query(count("word")).unwrap(), 100);
+            assert_eq!(group(server, "late").query(count("word")).unwrap(), 1);
         }
         wait_until("both vote", || first.status().unwrap().core.membership.voters.nodes().count() == 2);
         first.stop().unwrap();

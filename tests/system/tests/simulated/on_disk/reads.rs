@@ -1,20 +1,20 @@
 //! Slow reads run in the background, for states on disk and in memory.
 
-use quorate::state::State;
+use quorate::{Group, state::State};
 use quorate_simulator::os;
 
 use super::*;
 
 /// Like [`written`], but waits while the word `slow` is held.
 fn written_slowly(words: &Words) -> u64 {
-    words.query(&count("slow"));
+    words.query(count("slow"));
     written(words)
 }
 
 /// Blocks a closure on the server and a query of a client, and writes meanwhile.
 fn writes_do_not_wait_for_reads<S>(local: &Group<S>, remote: &Group<S>)
 where
-    S: State<Command = Command, Reply = u64, View = Words>,
+    S: State<Command = Command, Reply = u64, Query = Query, Answer = u64, View = Words>,
 {
     assert_eq!(remote.call(add("word")), Ok(1));
     let hold = Hold::new("slow");

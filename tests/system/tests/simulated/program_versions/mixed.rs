@@ -15,14 +15,16 @@ struct Counter<C>(u64, PhantomData<fn(C)>);
 impl<C: Clone + Serialize + DeserializeOwned + 'static> Replicated for Counter<C> {
     type Command = C;
     type Reply = u64;
+    type Query = C;
+    type Answer = u64;
 
     fn apply(&mut self, _command: C) -> u64 {
         self.0 += 1;
         self.0
     }
 
-    fn query(&self, _command: &C) -> Option<u64> {
-        Some(self.0)
+    fn query(&self, _query: C) -> u64 {
+        self.0
     }
 }
 
@@ -50,7 +52,7 @@ fn a_client_that_is_updated_first_waits_for_the_servers() {
         for request in [Group::call, Group::query] {
             let error = takes(SECOND..SECOND + MILLISECOND, || request(&impatient, New::Erase)).unwrap_err();
             assert!(matches!(error, CallError::Refused(it) if it.reason == UnknownCommand));
-            assert!(error.to_string().contains("update the program on all"), "{error}");
+            assert!(error.to_string().contains("upgrade all servers"), "{error}");
         }
 
         let (mut call, mut query) = (client.call_async(New::Erase), client.query_async(New::Erase));
@@ -58,6 +60,28 @@ fn a_client_that_is_updated_first_waits_for_the_servers() {
         old.stop().unwrap();
         let _new = server(&addresses[0]).start(Counter::<New>::default()).unwrap();
         assert_eq!((call.wait(TIMEOUT), query.wait(TIMEOUT)), (Ok(2), Ok(2)));
+    });
+}
+
+#[test]
+fn query_unknown_to_an_older_server_fails_and_halts_nothing() {
+    simulate(|| {
+        let addresses = addresses::<1>();
+        let old = server(&addresses[0]).start(Counter::<Old>::default()).unwrap();
+        let client = client::<Counter<New>>(&addresses).with_timeout(SECOND);
+        let results = [
+            client.query(New::Erase),
+            client.with_background_reads().query(New::Erase),
+            client.watch(New::Erase, &0),
+        ];
+        for result in results {
+            let error = result.unwrap_err();
+            assert!(matches!(error, CallError::Refused(it) if it.reason == UnknownCommand), "{error}");
+            assert!(!error.may_have_taken_effect());
+        }
+        assert_eq!(client.call(New::Count), Ok(1));
+        assert_eq!(client.query(New::Count), Ok(1));
+        assert!(old.server_status().failures.is_empty());
     });
 }
 
@@ -81,7 +105,7 @@ fn old_program_stops_at_the_version_switch_and_loses_nothing() {
         let new = || lone_server().start(version_2::Points::default()).unwrap();
         assert_eq!(old().call(version_1::Command::Buy { cents: 150 }), Ok(1));
         let server = new();
-        wait_until("version 2 has begun", || server.state_version() == 2);
+        wait_until("version 2 has begun", || server.state_version() == Some(2));
         assert_eq!(server.call(version_2::Command::Buy { cents: 150 }), Ok(3));
         drop(server);
 
@@ -100,7 +124,7 @@ fn an_old_program_does_not_start_with_a_snapshot_of_a_later_version() {
     simulate(|| {
         let builder = lone_server().configure(|config| config.node.compact_after_bytes = 1_000);
         let server = builder.start(version_2::Points::default()).unwrap();
-        wait_until("version 2 has begun", || server.state_version() == 2);
+        wait_until("version 2 has begun", || server.state_version() == Some(2));
         // The next snapshot may have begun before the switch.
         let enough = server.status().unwrap().counters.snapshots_made + 2;
         wait_until("a snapshot has version 2", || {

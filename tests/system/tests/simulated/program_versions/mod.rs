@@ -30,7 +30,7 @@ trait Program {
 
 impl<Points: Replicated + Debug> Program for Server<Points> {
     fn version(&self) -> u32 {
-        self.state_version()
+        self.state_version().unwrap()
     }
 
     fn state(&self) -> String {
@@ -125,7 +125,7 @@ fn replica_does_not_move_to_a_server_whose_program_is_too_old() {
         };
         let groups = [0, 1, 2].map(|at| points(&servers[at]));
         let outdated = servers[3].group("points").start(version_1::Points::default()).unwrap();
-        wait_until("version 2 has begun", || groups.iter().all(|group| group.state_version() == 2));
+        wait_until("version 2 has begun", || groups.iter().all(|group| group.state_version() == Some(2)));
         assert_eq!(groups[0].call(version_2::Command::Buy { cents: 150 }).unwrap(), 2);
 
         let mut moving = servers[0].admin().group("points").replica(&addresses[2]).move_to(&addresses[3]);

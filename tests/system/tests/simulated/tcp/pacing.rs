@@ -2,7 +2,7 @@
 
 use std::{array, io};
 
-use quorate::Group;
+use quorate::LocalGroup;
 
 use super::*;
 
@@ -21,7 +21,7 @@ fn fast() -> Link {
 struct Cluster {
     servers: [ServerProcess<Words>; 3],
     /// The group, as the first server sees it.
-    orders: Group<Words>,
+    orders: LocalGroup<Words>,
 }
 
 impl Cluster {
