@@ -38,7 +38,11 @@ const LAST_TASKS_COMMANDS: u64 = 200;
 /// Returns the group whose workload has the client with this number. The clients of the main group come first,
 /// and then those of each named one. Returns `None` without a workload.
 pub(super) fn group_of(plan: &Plan, number: usize) -> Option<usize> {
-    workload::exists().then(|| number / plan.clients.count)
+    if !workload::exists() {
+        return None;
+    }
+    // Shrinking may remove all clients of the plan, but auxiliary clients remain.
+    number.checked_div(plan.clients.count)
 }
 
 /// Describes a request for the trace, with its reply if there is one.
