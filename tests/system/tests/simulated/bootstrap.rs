@@ -98,7 +98,7 @@ fn a_server_waits_a_moment_for_an_address_that_is_being_closed() {
         let started = spawn(move || start_one(server(&address)));
         sleep(900 * MILLISECOND);
         drop(taken);
-        started();
+        drop(started());
     });
 }
 

@@ -110,7 +110,7 @@ fn failed_start_frees_the_port_and_the_directory() {
         assert_contains(&start(Brittle(true)).unwrap_err(), "a bug");
         let error = server(&address).advertise("localhost").start(Brittle(false)).unwrap_err();
         assert!(error.to_string().contains("write it as host:port"), "{error}");
-        start(Brittle(false)).unwrap();
+        drop(start(Brittle(false)).unwrap());
     });
 }
 
