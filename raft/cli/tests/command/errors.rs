@@ -19,7 +19,7 @@ fn errors_say_what_to_do() {
         (&["status", "--timeout", "5s"], 2, "only for changes and backups"),
         (&["remove", "n1", "--json"], 2, "leave out --json"),
         (&["status"], 2, "name a server of the cluster with --server"),
-        (&["status", "--server", "10.0.0.1"], 2, "write it as host:port"),
+        (&["status", "--server", "10.0.0.1"], 2, "expected a single host:port"),
         (&["status", "--server", nobody], 3, "nobody answers there"),
         (&["transfer", "n1", "--server", nobody], 3, "nobody answers there"),
         (&["status", "--server", address], 3, "set `secret_file`"),

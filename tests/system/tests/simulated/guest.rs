@@ -109,7 +109,7 @@ fn failed_start_frees_the_port_and_the_directory() {
         let start = |state| server(&address).start(state);
         assert_contains(&start(Brittle(true)).unwrap_err(), "a bug");
         let error = server(&address).advertise("localhost").start(Brittle(false)).unwrap_err();
-        assert!(error.to_string().contains("write it as host:port"), "{error}");
+        assert!(error.to_string().contains("expected a single host:port"), "{error}");
         drop(start(Brittle(false)).unwrap());
     });
 }

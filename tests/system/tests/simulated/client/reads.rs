@@ -253,6 +253,8 @@ fn a_read_that_times_out_while_all_servers_run_says_so() {
         let mut watch = client.with_background_reads().watch_async(count("hangs"), &0);
         assert_eq!(watch.wait(SECOND), Err(CallError::WaitTimedOut));
         let _hold = Hold::new("hangs");
+        // The attempt in flight still reports no change, so only the following timeout passes without an answer.
+        assert_eq!(watch.wait(TIMEOUT), Err(CallError::WaitTimedOut));
         assert_speaks_of_a_read(watch.wait(TIMEOUT));
         for group in [client.as_ref(), servers[0].as_ref()] {
             let group = group.with_background_reads();
