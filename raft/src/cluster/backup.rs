@@ -363,8 +363,7 @@ impl Backups {
             blockers.push(match until(&mut end, barrier).await {
                 Some(Outcome::Applied(())) => self
                     .replicas
-                    .failures
-                    .of(*group)
+                    .failure_of(*group)
                     .map(|it| RefusalReason::StateMachineFailed { index: it.index }),
                 Some(Outcome::Refused(refusal)) => Some(refusal.reason),
                 Some(Outcome::Unknown(_)) | None => Some(RefusalReason::ReadTimeout),
@@ -402,7 +401,7 @@ impl Backups {
                 Some(Outcome::Applied(Export { last, write, .. })) => {
                     let index = last.index.0;
                     let term = last.term.0;
-                    let state_version = self.replicas.versions.active(group);
+                    let state_version = self.replicas.state_version(group);
                     let manifest = GroupManifest { index, term, state_version, ..self.empty_manifest(group) };
                     exports.push((manifest, write));
                     continue;

@@ -16,6 +16,7 @@ use crate::{
         rpc::{self, Rpc as _},
     },
     consensus::{LogIndex, NodeId},
+    data_dir::Skips,
     env,
     group::GroupId,
     metadata::{GroupChange, MetadataCommand, Placement, ServerId, Skip},
@@ -35,11 +36,17 @@ pub(crate) struct Skipper {
     metadata: Arc<MetadataStore>,
     replicas: Arc<Replicas>,
     peers: Arc<Peers>,
+    skips: Arc<Skips>,
 }
 
 impl Skipper {
     pub(crate) fn new(metadata: &Arc<MetadataStore>, replicas: &Arc<Replicas>, peers: &Arc<Peers>) -> Self {
-        Self { metadata: Arc::clone(metadata), replicas: Arc::clone(replicas), peers: Arc::clone(peers) }
+        Self {
+            metadata: Arc::clone(metadata),
+            replicas: Arc::clone(replicas),
+            peers: Arc::clone(peers),
+            skips: replicas.skips(),
+        }
     }
 
     /// Skips the command at `index` of a group's log, and waits until the replica on this server has passed
@@ -64,7 +71,7 @@ impl Skipper {
         })?;
         // The command is skipped even if this server cannot restart its replica.
         if let Some(slot) = self.replicas.slot(group)
-            && self.replicas.failures.of(group).is_some()
+            && self.replicas.failure_of(group).is_some()
         {
             slot.wait_for_replica(GRACE_PERIOD, |replica| replica.failed_at() != Some(LogIndex(index)));
         }
@@ -123,7 +130,7 @@ impl Skipper {
     ) -> Result<Vec<NodeId>, Rejection> {
         let members = self.check_not_applied(group, index)?;
         let Some(round) = round else { return Ok(members) };
-        if let Err(error) = self.replicas.failures.skips.promise(group, index, round) {
+        if let Err(error) = self.skips.promise(group, index, round) {
             let server = self.metadata.server;
             return Err(Rejection::InProgress(format!("{server} cannot write to its directory ({error})")));
         }
@@ -140,7 +147,7 @@ impl Skipper {
                 "{server} has applied index {index}, so it cannot be skipped: {advice}"
             )))
         };
-        if self.replicas.failures.applying.applied_before(group) >= index {
+        if self.replicas.applied_before_stop(group) >= index {
             return Err(Rejection::Failed(format!(
                 "{server} has applied index {index} before it was restarted, so it cannot be skipped: go back to the earlier program"
             )));
@@ -150,7 +157,7 @@ impl Skipper {
             return Ok(Vec::new());
         }
         let Some(replica) = replica else { return waits("runs no replica of the group") };
-        let Some(failure) = self.replicas.failures.of(group) else {
+        let Some(failure) = self.replicas.failure_of(group) else {
             return match replica.node.last_applied().0 {
                 applied if applied < index => {
                     waits(&format!("has applied the log only up to index {applied}"))
@@ -182,9 +189,9 @@ impl Skipper {
     pub(crate) async fn restart_unblocked(&self) {
         let mut running = BTreeMap::new();
         loop {
-            for (group, failure) in self.replicas.failures.halted() {
+            for (group, failure) in self.replicas.halted() {
                 self.replicas.learn_skips(group);
-                let may_restart = match self.replicas.failures.skips.is_skipped(group, failure.index.0) {
+                let may_restart = match self.skips.is_skipped(group, failure.index.0) {
                     Some(true) => failure.method == Method::Apply,
                     Some(false) => failure.cause == FailureCause::Promise,
                     None => false,
@@ -201,7 +208,7 @@ impl Skipper {
     pub(crate) async fn unblock_halted(&self) {
         loop {
             let mut pauses = Backoff::new(PAUSE.0, PAUSE.1, env::random_u64());
-            while !self.replicas.failures.halted().is_empty() {
+            while !self.replicas.halted().is_empty() {
                 self.try_to_unblock().await;
                 pause(pauses.next()).await;
             }
@@ -212,8 +219,8 @@ impl Skipper {
     /// Ends the rounds that halted replicas wait for, and transfers their leadership. What fails is repeated
     /// by the next call.
     async fn try_to_unblock(&self) {
-        for (group, failure) in self.replicas.failures.halted() {
-            let promised = self.replicas.failures.skips.of(group).promises.remove(&failure.index.0);
+        for (group, failure) in self.replicas.halted() {
+            let promised = self.skips.of(group).promises.remove(&failure.index.0);
             if let Some(round) = promised
                 && failure.cause == FailureCause::Promise
             {

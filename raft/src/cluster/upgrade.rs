@@ -29,7 +29,7 @@ use crate::{
     health::{Conditions, Kind},
     metadata::{MemberChange, MetadataCommand, ServerId},
     protocol::VersionSupport,
-    replica::Replicas,
+    replica::{Replicas, Versions},
     sessions::SystemCommand,
     task::timeout,
     util::backoff::Backoff,
@@ -43,6 +43,7 @@ pub(crate) struct Upgrader {
     metadata: Arc<MetadataStore>,
     replicas: Arc<Replicas>,
     peers: Arc<Peers>,
+    versions: Arc<Versions>,
     conditions: Conditions,
 }
 
@@ -57,6 +58,7 @@ impl Upgrader {
             metadata: Arc::clone(metadata),
             replicas: Arc::clone(replicas),
             peers: Arc::clone(peers),
+            versions: replicas.versions(),
             conditions: conditions.clone(),
         }
     }
@@ -83,7 +85,7 @@ impl Upgrader {
     /// Returns the groups that this server leads, and whose state its program supports in a later version
     /// than the active one. Leaves out those that cannot begin a version because of a failure.
     fn outdated_groups(&self) -> Vec<GroupId> {
-        let mut outdated = self.replicas.versions.outdated();
+        let mut outdated = self.versions.outdated();
         outdated.retain(|group| {
             self.replicas.get(*group).is_some_and(|replica| replica.leads() && replica.failed_at().is_none())
         });
@@ -98,7 +100,7 @@ impl Upgrader {
         if !self.metadata.sync().await {
             return Some("the metadata have no leader".to_owned());
         }
-        let versions = &self.replicas.versions;
+        let versions = &self.versions;
         let groups = self.outdated_groups();
         let known = versions.support(&groups).into_iter().map(|support| support.known);
         let mut agreed: BTreeMap<GroupId, u32> = groups.iter().copied().zip(known).collect();
@@ -140,7 +142,7 @@ impl Upgrader {
         let priority = self.metadata.priority;
         let node = self.metadata.server;
         loop {
-            let versions = self.replicas.versions.of_types();
+            let versions = self.versions.of_types();
             let is_new = self
                 .metadata
                 .snapshot()

@@ -20,8 +20,8 @@ use crate::{
     group::{GroupId, server_of},
     metadata::ServerId,
     metrics::Encoder,
-    protocol::Rejection,
-    replica::Replicas,
+    protocol::{Rejection, ReplicaDigest},
+    replica::{Digests, Replicas},
     sessions::SystemCommand,
     task::timeout,
 };
@@ -53,11 +53,12 @@ impl CheckResults {
     /// Records a comparison on the server `own`.
     fn record(&mut self, group: GroupId, own: NodeId, comparison: &Comparison) {
         let is_compared = comparison.states.iter().flatten().any(|server| *server == own);
-        *match (is_compared, comparison.differs()) {
+        let counter = match (is_compared, comparison.differs()) {
             (false, _) => &mut self.unchecked,
             (true, false) => &mut self.equal,
             (true, true) => &mut self.different,
-        } += 1;
+        };
+        *counter += 1;
         let known = self.differences.get(&group);
         // A replica that was left out may be the one that differs.
         let is_complete = known
@@ -81,6 +82,7 @@ pub(crate) struct Verifier {
     metadata: Arc<MetadataStore>,
     replicas: Arc<Replicas>,
     peers: Arc<Peers>,
+    digests: Arc<Digests>,
     results: Mutex<CheckResults>,
 }
 
@@ -90,8 +92,17 @@ impl Verifier {
             metadata: Arc::clone(metadata),
             replicas: Arc::clone(replicas),
             peers: Arc::clone(peers),
+            digests: replicas.digests(),
             results: Mutex::default(),
         }
+    }
+
+    pub(super) fn digests_of(&self, group: GroupId) -> Vec<ReplicaDigest> {
+        self.digests.of(group)
+    }
+
+    pub(super) fn replicas_without_digest(&self) -> u64 {
+        self.digests.without_digest()
     }
 
     /// Has a replica on this server add a `Digest` entry to the log, and returns its index or that of a later
@@ -101,7 +112,7 @@ impl Verifier {
         let replica = replica.ok_or_else(|| self.metadata.no_replica(group))?;
         let outcome = timeout(PROBE_TIMEOUT, replica.submit(SystemCommand::Digest.encode_plain())).await;
         let _response = self.metadata.result_of(outcome.ok_or(Rejection::Unknown)?)?;
-        Ok(self.replicas.digests.of(group).last().ok_or(Rejection::Unknown)?.index)
+        Ok(self.digests.of(group).last().ok_or(Rejection::Unknown)?.index)
     }
 
     /// Compares the new digests of this server with those of the others. A digest that never ends delays only
@@ -110,7 +121,7 @@ impl Verifier {
         let mut fresh = BTreeSet::new();
         let mut running = BTreeMap::new();
         loop {
-            fresh.extend(self.replicas.digests.take_fresh());
+            fresh.extend(self.digests.take_fresh());
             fresh.retain(|group| {
                 let must_wait = running.len() >= RUNNING_MAX || running.contains_key(group);
                 if !must_wait {
@@ -131,7 +142,7 @@ impl Verifier {
     }
 
     async fn begin_if_due(&self) {
-        let digests = &self.replicas.digests;
+        let digests = &self.digests;
         let due = digests.take_due(|group| self.replicas.get(group).is_some_and(|replica| replica.leads()));
         let Some(replica) =
             due.and_then(|group| self.replicas.running(group)).filter(|it| it.failed_at().is_none())
@@ -150,7 +161,7 @@ impl Verifier {
     /// Compares the replicas of a group at the latest digest of this server, and records the result.
     async fn compare(&self, group: GroupId) {
         let Some(replica) = self.replicas.running(group) else { return };
-        let index = self.replicas.digests.of(group).last().map_or(0, |digest| digest.index);
+        let index = self.digests.of(group).last().map_or(0, |digest| digest.index);
         let Some(admin) = self.peers.admin(PROBE_TIMEOUT) else { return };
         let address = |node| (server_of(node), self.metadata.address_of(ServerId::of(node)));
         let addresses = BTreeMap::from_iter(replica.node.status().core.membership.members().map(address));
@@ -166,7 +177,7 @@ impl Verifier {
         if results.differences.contains_key(&group)
             || (!comparison.is_alone() && comparison.unchecked.contains_key(&own))
         {
-            self.replicas.digests.repeat_later(group);
+            self.digests.repeat_later(group);
         }
     }
 
@@ -197,7 +208,7 @@ impl Verifier {
         let help = "Groups with a replica on this server whose replicas have different states";
         out.gauge("quorate_groups_differing", help, differing as u64);
         let help = "Replicas on this server that are never compared, because their states supply no digest";
-        out.gauge("quorate_replicas_without_digest", help, self.replicas.digests.without_digest());
+        out.gauge("quorate_replicas_without_digest", help, self.digests.without_digest());
         let labels = |it: Comparison| {
             vec![("group", it.group.clone()), ("servers", it.servers()), ("entries", it.suspects())]
         };

@@ -27,7 +27,7 @@ pub(crate) struct GroupSkips {
 
 /// The file `skips` and its content.
 pub(crate) struct Skips {
-    pub(crate) file: MetaFile,
+    file: MetaFile,
     groups: Mutex<BTreeMap<GroupId, GroupSkips>>,
     /// Whether `groups` has any entry, so that the usual command needs no lock.
     is_used: AtomicBool,
@@ -41,6 +41,11 @@ impl Skips {
         let groups: BTreeMap<_, _> = file.read()?.unwrap_or_default();
         let is_used = AtomicBool::new(!groups.is_empty());
         Ok(Self { file, groups: Mutex::new(groups), is_used, writing: Mutex::new(()) })
+    }
+
+    /// Rewrites the file if it is corrupt. Returns a problem that remains.
+    pub(crate) fn repair(&self, logger: &slog::Logger) -> Option<String> {
+        self.file.repair(logger)
     }
 
     pub(crate) fn of(&self, group: GroupId) -> GroupSkips {

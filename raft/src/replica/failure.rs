@@ -79,8 +79,8 @@ pub(super) const TEXT_BYTES: usize = 1_000;
 /// What the replicas on a server share to handle failures.
 pub(crate) struct Failures {
     /// The commands that are skipped on this server, and its promises.
-    pub(crate) skips: Skips,
-    pub(crate) applying: Arc<ApplyingFile>,
+    skips: Arc<Skips>,
+    applying: Arc<ApplyingFile>,
     /// The replicas that are halted.
     halted: Mutex<BTreeMap<GroupId, Arc<Failure>>>,
     /// Whether `halted` has any entry, so that the usual request needs no lock.
@@ -115,15 +115,27 @@ pub(super) struct ApplyGuard {
 impl Failures {
     pub(crate) fn open(directory: &DataDir, logger: &Logger) -> Result<Self, ServerError> {
         let skips = Skips::open(directory.shared_files(), directory.join("skips"))?;
-        skips.file.repair(logger);
+        skips.repair(logger);
         Ok(Self {
-            skips,
+            skips: Arc::new(skips),
             applying: Arc::new(ApplyingFile::open(directory.shared_files(), directory.join("applying"))?),
             halted: Mutex::default(),
             is_any_halted: AtomicBool::new(false),
             failed_batches: Mutex::default(),
             logger: logger.clone(),
         })
+    }
+
+    pub(super) fn skips(&self) -> Arc<Skips> {
+        Arc::clone(&self.skips)
+    }
+
+    pub(super) fn applied_before_stop(&self, group: GroupId) -> u64 {
+        self.applying.applied_before(group)
+    }
+
+    pub(super) fn forget_groups(&self, was_removed: impl Fn(GroupId) -> bool) {
+        self.applying.forget(was_removed);
     }
 
     /// Returns why the group's replica is halted, if it is.

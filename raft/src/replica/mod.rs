@@ -21,18 +21,19 @@ use bytes::Bytes;
 pub use self::config::GroupConfig;
 #[cfg(test)]
 pub(crate) use self::machine::tests as test_support;
-use self::{
-    failure::Failures,
-    machine::{ReplicaMachine, ReplicaQuery},
-    state_type::{StateType, user_command},
-    versions::Versions,
-};
 pub(crate) use self::{
+    digests::Digests,
     metadata_cache::MetadataCache,
     reads::{ReadFailure, ReadOptions},
     replicas::{Replicas, Runtime, Suspended},
     slot::{CloseReason, ReplicaSlot},
+    versions::Versions,
     watchers::NextChange,
+};
+use self::{
+    failure::Failures,
+    machine::{ReplicaMachine, ReplicaQuery},
+    state_type::{StateType, user_command},
 };
 use crate::{
     consensus::{LogIndex, NodeId, StateRole},

@@ -235,7 +235,7 @@ impl Dispatcher {
                 rpc::Join::encode(self.registrar.serve_join(new_member, clock_ms).await)
             }
             PeerRequest::Versions(groups) => {
-                rpc::GetVersions::encode(Ok(self.replicas.versions.support(&groups)))
+                rpc::GetVersions::encode(Ok(self.replicas.version_support(&groups)))
             }
             PeerRequest::Progress(groups) => rpc::GetProgress::encode(Ok(self.reporter.progress(&groups))),
             PeerRequest::TransferLeader { group, to } => done(self.operations.transfer_from(group, to).await),

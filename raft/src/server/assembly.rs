@@ -273,7 +273,7 @@ impl StartingServer {
             config.verify_interval,
             conditions,
         )?;
-        replicas.failures.skips.learn(GroupId::MAIN, 0, &self.info.skipped);
+        replicas.skips().learn(GroupId::MAIN, 0, &self.info.skipped);
         Ok(Threads {
             #[cfg(feature = "dashboard")]
             dashboard: None,

@@ -347,7 +347,9 @@ impl Driver {
 
     /// Returns whether there is something to do although nothing else arrives.
     pub(crate) fn has_work(&self) -> bool {
-        self.raw.has_ready() || self.reads.is_time_to_ask || self.proposals.has_next(&self.raw, &self.context)
+        self.raw.has_ready()
+            || self.reads.is_time_to_ask()
+            || self.proposals.has_next(&self.raw, &self.context)
     }
 
     /// Returns whether the node may be quiesced: it has no work, and no client or operator waits for it.

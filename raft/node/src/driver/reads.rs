@@ -42,7 +42,7 @@ struct WaitingRead {
 pub(crate) struct Reads {
     stages: BTreeMap<Stage, Vec<WaitingRead>>,
     /// Whether to ask for a read index now.
-    pub(super) is_time_to_ask: bool,
+    is_time_to_ask: bool,
     /// The number of queries and exports in all stages.
     waiting: usize,
     /// The number of those whose clients the applier has.
@@ -100,6 +100,10 @@ impl Reads {
     /// Asks for a read index again, because something has changed since the last attempt.
     pub(super) fn ask_again(&mut self) {
         self.is_time_to_ask = matches!(self.stages.last_key_value(), Some((Stage::NeedsIndex { .. }, _)));
+    }
+
+    pub(super) const fn is_time_to_ask(&self) -> bool {
+        self.is_time_to_ask
     }
 
     /// Asks for read indexes. All reads of the same kind share one, because they have arrived before it was

@@ -50,7 +50,7 @@ impl Reporter {
         let help = "Log entries that the replicas of groups on this server have applied";
         out.counter("quorate_group_entries_applied", help, main.node.group_entries_applied());
         let help = "Replicas on this server, including that of the main group, that no longer apply commands because their states have failed";
-        out.gauge("quorate_groups_failed", help, self.replicas.failures.halted().len() as u64);
+        out.gauge("quorate_groups_failed", help, self.replicas.halted().len() as u64);
         let converging = self.metadata.snapshot().groups.converging().count();
         let help = "Groups of the cluster whose replicas are being moved, added or removed";
         out.gauge("quorate_groups_converging", help, converging as u64);

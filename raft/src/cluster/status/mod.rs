@@ -133,10 +133,9 @@ impl Reporter {
             totals: main.node.totals(),
             conditions: self.conditions.list(),
             differences: self.verifier.differences(),
-            replicas_without_digest: self.replicas.digests.without_digest(),
+            replicas_without_digest: self.verifier.replicas_without_digest(),
             failures: self
                 .replicas
-                .failures
                 .halted()
                 .into_values()
                 .take(FAILURES_MAX)
@@ -175,7 +174,7 @@ impl Reporter {
             members,
             failure: node.failure.as_deref().cloned(),
             // These are read after `applied`, so that none is missing up to there.
-            digests: self.replicas.digests.of(replica.group),
+            digests: self.verifier.digests_of(replica.group),
             equal_at: self.verifier.equal_at(replica.group),
         }
     }

@@ -113,7 +113,7 @@ impl DiskProbe {
     fn repair_files(&self) -> Option<String> {
         // While the log is open, no other server can run in this directory.
         let _log = self.replicas.log()?;
-        self.identity.repair(&self.logger).or(self.replicas.failures.skips.file.repair(&self.logger))
+        self.identity.repair(&self.logger).or(self.replicas.repair_skips(&self.logger))
     }
 
     /// Describes a directory in which no file can be created. Files that are open can still be written after

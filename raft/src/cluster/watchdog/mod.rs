@@ -274,9 +274,9 @@ impl Check<'_> {
     /// Checks that reads in the background end. They do not hold up a replica, so nothing else shows that
     /// they hang.
     fn background_reads(&mut self, timer: &mut StallTimer) {
-        let threads = &self.watchdog.replicas.read_threads;
-        if let Some(lasted) = timer.observe(threads.progress(), self.time) {
-            let count = threads.tasks();
+        let replicas = &self.watchdog.replicas;
+        if let Some(lasted) = timer.observe(replicas.background_read_progress(), self.time) {
+            let count = replicas.background_reads();
             let message = format!(
                 "no read in the background has ended for {lasted:.0?}, and {count} are in progress: unless they are meant to \
                  take this long, look for an endless loop, a lock or a slow disk. Only a restart ends a read that hangs"

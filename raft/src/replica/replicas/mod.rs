@@ -7,7 +7,7 @@ mod start;
 
 use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
-use slog::error;
+use slog::{Logger, error};
 
 use super::{
     CloseReason, Failures, GroupConfig, MetadataCache, Replica, ReplicaSlot, digests::Digests,
@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     consensus::{NodeId, StorageError},
-    data_dir::DataDir,
+    data_dir::{DataDir, Skips},
     env::sync::RwLock,
     error::ServerError,
     group::GroupId,
@@ -23,10 +23,10 @@ use crate::{
     log::DiskLog,
     metadata::ServerId,
     node::{
-        Completion, Host, NodeStatus, Outcome, StartError, StateError, StopReason, Ticket,
+        Completion, Failure, Host, NodeStatus, Outcome, StartError, StateError, StopReason, Ticket,
         internals::check_settings,
     },
-    protocol::Topology,
+    protocol::{Topology, VersionSupport},
     state::StateDirs,
     tcp::TcpTransport,
     transport::Transport as _,
@@ -46,9 +46,9 @@ pub(crate) struct Runtime {
 pub(crate) struct Replicas {
     /// Says which replicas must run.
     pub(crate) metadata: Arc<MetadataCache>,
-    pub(crate) versions: Arc<Versions>,
-    pub(crate) digests: Arc<Digests>,
-    pub(crate) failures: Arc<Failures>,
+    versions: Arc<Versions>,
+    digests: Arc<Digests>,
+    failures: Arc<Failures>,
     /// The groups that the program has started, the main group, and that of the metadata.
     slots: RwLock<BTreeMap<GroupId, Arc<ReplicaSlot>>>,
     main: Arc<ReplicaSlot>,
@@ -58,7 +58,7 @@ pub(crate) struct Replicas {
     transport: Option<TcpTransport>,
     states: StateDirs,
     /// The threads for reads in the background.
-    pub(crate) read_threads: Arc<BlockingPool>,
+    read_threads: Arc<BlockingPool>,
     /// The threads that start and stop replicas.
     threads: Arc<BlockingPool>,
     conditions: Conditions,
@@ -102,10 +102,63 @@ impl Replicas {
         })
     }
 
+    /// Returns the versions of the state machines, for the controller that upgrades them.
+    pub(crate) fn versions(&self) -> Arc<Versions> {
+        Arc::clone(&self.versions)
+    }
+
+    /// Returns the digests of the replicas, for the controller that compares them.
+    pub(crate) fn digests(&self) -> Arc<Digests> {
+        Arc::clone(&self.digests)
+    }
+
+    /// Returns the skip decisions and promises, for the controller that skips commands.
+    pub(crate) fn skips(&self) -> Arc<Skips> {
+        self.failures.skips()
+    }
+
+    /// Returns the active version of the group's state machine.
+    pub(crate) fn state_version(&self, group: GroupId) -> u32 {
+        self.versions.active(group)
+    }
+
+    pub(crate) fn version_support(&self, groups: &[GroupId]) -> Vec<VersionSupport> {
+        self.versions.support(groups)
+    }
+
+    /// Returns why the group's replica is halted, if it is.
+    pub(crate) fn failure_of(&self, group: GroupId) -> Option<Arc<Failure>> {
+        self.failures.of(group)
+    }
+
+    pub(crate) fn halted(&self) -> BTreeMap<GroupId, Arc<Failure>> {
+        self.failures.halted()
+    }
+
+    /// Returns the last index that the group's replica had applied when it was last stopped, or 0.
+    pub(crate) fn applied_before_stop(&self, group: GroupId) -> u64 {
+        self.failures.applied_before_stop(group)
+    }
+
+    /// Rewrites the file `skips` if it is corrupt. Returns a problem that remains.
+    pub(crate) fn repair_skips(&self, logger: &Logger) -> Option<String> {
+        self.skips().repair(logger)
+    }
+
+    /// Returns the number of background reads that are running or queued.
+    pub(crate) fn background_reads(&self) -> usize {
+        self.read_threads.tasks()
+    }
+
+    /// Returns a counter that grows while background reads complete, or `None` if there are none.
+    pub(crate) fn background_read_progress(&self) -> Option<u64> {
+        self.read_threads.progress()
+    }
+
     /// Forgets which commands the replicas of removed groups were applying.
     pub(crate) fn forget_removed_groups(&self) {
         let groups = &self.metadata.snapshot().groups;
-        self.failures.applying.forget(|group| groups.was_removed(group));
+        self.failures.forget_groups(|group| groups.was_removed(group));
     }
 
     /// Returns the settings of the main group.
@@ -215,7 +268,7 @@ impl Replicas {
     pub(crate) fn learn_skips(&self, group: GroupId) {
         let placement = self.metadata.snapshot().groups.group(group).filter(|it| it.skip_round > 0).cloned();
         if let Some(placement) = placement.filter(|it| it.replica_on(self.metadata.server).is_some()) {
-            self.failures.skips.learn(group, placement.skip_round, &placement.skipped);
+            self.skips().learn(group, placement.skip_round, &placement.skipped);
         }
     }
 
