@@ -476,7 +476,7 @@ impl HeartbeatTransport for TcpTransport {
     }
 
     fn send_server_heartbeat(&self, to: NodeId, heartbeat: ServerHeartbeat) {
-        // Without a connection or room, the heartbeat is dropped. The receiver notices that one is missing.
+        // Without a connection, the heartbeat is dropped. The receiver notices that one is missing.
         if let Some(peer) = self.running.0.peer(to).filter(|peer| peer.is_connected()) {
             peer.enqueue(Queued::ServerHeartbeat(codec::encode(&heartbeat)));
             self.running.0.send_queued(&peer);

@@ -37,6 +37,7 @@ pub(crate) struct GroupMessage {
 /// What waits in a queue.
 pub(crate) enum Queued {
     Message(GroupMessage),
+    /// Queued even if the queue is full. A lost one would wake up all quiesced groups that the two servers share.
     ServerHeartbeat(Bytes),
 }
 
@@ -81,7 +82,7 @@ impl Queue {
         let bytes = queued.bytes();
         // A large message may exceed the limit. Otherwise, smaller ones could always take its room.
         let needed = bytes.min(max_bytes / 32);
-        if lane.bytes + needed > max_bytes {
+        if lane.bytes + needed > max_bytes && message.is_some() {
             return Some(queued);
         }
         lane.bytes += bytes;
@@ -169,5 +170,19 @@ fn weight(message: &Message) -> usize {
         | Message::CommitNotice { .. }
         | Message::TransferRequest
         | Message::TimeoutNow => 0,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn full_queue_accepts_server_heartbeats() {
+        let mut queue = Queue::default();
+        for _ in 0..3 {
+            let rejected = queue.push(Queued::ServerHeartbeat(vec![0; 64].into()), 64);
+            assert!(rejected.is_none());
+        }
     }
 }
