@@ -32,7 +32,7 @@ use crate::{
     protocol::{Read, ReadResult},
     replica::{ReadFailure, ReadOptions, Replica},
     state::{self, State},
-    task::{BoxFuture, Task, block_on_timeout},
+    task::{BoxFuture, InlineTask, block_on_timeout},
 };
 
 /// The interval at which a read that waits for a change in this process asks the leader again. This server
@@ -59,7 +59,7 @@ pub(super) struct Reader {
     /// How its first attempt is sent.
     pub(super) mode: Mode,
     /// Its latest attempt with a replica in this process.
-    pub(super) task: Mutex<Option<Arc<Task>>>,
+    pub(super) task: Mutex<Option<Arc<InlineTask>>>,
     /// Why the last attempt that has ended has brought no result, and when it has ended.
     last_error: Mutex<Option<(CallError, Instant)>>,
     /// Whether a replica has found no change since the caller's last timeout.

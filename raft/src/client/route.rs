@@ -20,7 +20,7 @@ use crate::{
     node::{Completion, Refusal, RefusalReason, StopReason, Ticket},
     protocol::{Batch, GroupRequest, ReadResult, Replies, Response},
     replica::{CloseReason, ReadOptions, Replica, ReplicaSlot},
-    task::spawn,
+    task::spawn_inline,
     util::is_address,
 };
 
@@ -216,7 +216,7 @@ impl Route for GroupRoute {
             Ok(Destination::Local(_)) if batch.mode != Mode::Alone => on_outcomes(Vec::new()),
             Ok(Destination::Local(replica)) => {
                 let reader = Arc::clone(reader);
-                let task = spawn(async move {
+                let task = spawn_inline(async move {
                     let outcome = match CallError::check(reader.run_on(&replica, options).await) {
                         Ok(answer) => {
                             route.watermark.end(&open, replica.node.last_applied().0);
@@ -253,7 +253,7 @@ impl Route for GroupRoute {
         match self.destination(Preference::Leader) {
             Ok(Destination::Local(replica)) => {
                 let (completion, ticket) = Completion::ticket();
-                spawn(async move { completion.complete(replica.await_leader().await) });
+                spawn_inline(async move { completion.complete(replica.await_leader().await) });
                 ticket
             }
             Ok(Destination::Remote(router)) => router.await_leader(),

@@ -10,10 +10,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use super::{
-    MetadataStore, PROBE_TIMEOUT, Peers,
-    reconciler::{pause, tick},
-};
+use super::{MetadataStore, PROBE_TIMEOUT, Peers, reconciler::tick};
 use crate::{
     admin::rpc::{self, Rpc as _},
     client::{ConnectionPool, expand_seeds},
@@ -21,7 +18,7 @@ use crate::{
     metadata::{OptionalAddress, ServerId},
     protocol::{AnnounceReply, Rejection, Response},
     replica::MetadataCache,
-    task::any,
+    task::{any, sleep},
     util::backoff::Backoff,
 };
 
@@ -57,7 +54,7 @@ impl Discovery {
                 pauses.reset();
             }
             hints = found;
-            pause(pauses.next()).await;
+            sleep(pauses.next()).await;
         }
     }
 

@@ -7,7 +7,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use super::{MetadataStore, PROBE_TIMEOUT, Peers, membership::desired_members, reconciler::pause};
+use super::{MetadataStore, PROBE_TIMEOUT, Peers, membership::desired_members};
 use crate::{
     admin::{VoterHealth, rpc},
     consensus::NodeId,
@@ -67,7 +67,7 @@ impl PriorityController {
         let mut histories = BTreeMap::new();
         loop {
             let candidates = self.candidates(self.metadata.priority);
-            pause(INTERVAL).await;
+            sleep(INTERVAL).await;
             let mut candidates = self.check(candidates).await;
             let now = Instant::now();
             candidates.retain(|candidate| {

@@ -4,11 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use slog::info;
 
-use super::{
-    MetadataStore, Peers, RESPONSE_TIMEOUT,
-    reconciler::{pause, when},
-    startup::check_clocks,
-};
+use super::{MetadataStore, Peers, RESPONSE_TIMEOUT, reconciler::when, startup::check_clocks};
 use crate::{
     env,
     group::GroupId,
@@ -19,7 +15,7 @@ use crate::{
     },
     node::RefusalReason,
     protocol::Rejection,
-    task::timeout,
+    task::{sleep, timeout},
     util::backoff::Backoff,
 };
 
@@ -68,7 +64,7 @@ impl Registrar {
                 }
                 _ => {}
             }
-            pause(pauses.next()).await;
+            sleep(pauses.next()).await;
         }
     }
 

@@ -11,13 +11,13 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use super::{MetadataStore, PROBE_TIMEOUT, Peers, reconciler::pause};
+use super::{MetadataStore, PROBE_TIMEOUT, Peers};
 use crate::{
     client::{ConnectionPool, RpcError, expand_seeds},
     group::GroupId,
     health::{Conditions, Kind},
     protocol::GroupRequest,
-    task::join_all,
+    task::{join_all, sleep},
     tcp::internals::ConnectError,
 };
 
@@ -51,7 +51,7 @@ impl RivalDetector {
                 )
             });
             self.conditions.set(Kind::RivalCluster, message);
-            pause(CHECK_INTERVAL).await;
+            sleep(CHECK_INTERVAL).await;
         }
     }
 

@@ -4,11 +4,11 @@
 //! A halted replica is restarted when it may pass its command. A leader that is halted hands its leadership
 //! to a replica that has got further.
 
-use std::{cmp::Ordering, collections::BTreeMap, sync::Arc, time::Duration};
+use std::{cmp::Ordering, sync::Arc, time::Duration};
 
 use super::{
     GRACE_PERIOD, MetadataStore, PROBE_TIMEOUT, Peers, RESPONSE_TIMEOUT,
-    reconciler::{pause, tick, tick_with},
+    reconciler::{tick, tick_with},
 };
 use crate::{
     admin::{
@@ -23,7 +23,7 @@ use crate::{
     node::{FailureCause, Method},
     protocol::{Rejection, Response},
     replica::Replicas,
-    task::{block_on, join_all, timeout},
+    task::{TaskSet, block_on, join_all, sleep, timeout},
     util::backoff::Backoff,
 };
 
@@ -187,7 +187,7 @@ impl Skipper {
     /// Restarts the replicas that are halted at a command that was skipped, or that they have promised to
     /// await, and those that must retry a batch.
     pub(crate) async fn restart_unblocked(&self) {
-        let mut running = BTreeMap::new();
+        let mut running = TaskSet::new();
         loop {
             for (group, failure) in self.replicas.halted() {
                 self.replicas.learn_skips(group);
@@ -196,9 +196,10 @@ impl Skipper {
                     Some(false) => failure.cause == FailureCause::Promise,
                     None => false,
                 };
-                if may_restart || failure.cause == FailureCause::BatchCommit {
+                let retries_batch = failure.cause == FailureCause::BatchCommit;
+                if (may_restart || retries_batch) && !running.contains(group) {
                     let restart = move |replicas: &Replicas| replicas.restart(group);
-                    running.entry(group).or_insert_with(|| self.replicas.spawn(restart));
+                    running.spawn(group, self.replicas.spawn(restart));
                 }
             }
             tick_with(&mut running).await;
@@ -210,7 +211,7 @@ impl Skipper {
             let mut pauses = Backoff::new(PAUSE.0, PAUSE.1, env::random_u64());
             while !self.replicas.halted().is_empty() {
                 self.try_to_unblock().await;
-                pause(pauses.next()).await;
+                sleep(pauses.next()).await;
             }
             tick().await;
         }

@@ -17,9 +17,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use super::{
-    MetadataStore, PROBE_TIMEOUT, Peers, RESPONSE_TIMEOUT,
-    membership::desired_members,
-    reconciler::{pause, tick},
+    MetadataStore, PROBE_TIMEOUT, Peers, RESPONSE_TIMEOUT, membership::desired_members, reconciler::tick,
 };
 use crate::{
     admin::rpc,
@@ -31,7 +29,7 @@ use crate::{
     protocol::VersionSupport,
     replica::{Replicas, Versions},
     sessions::SystemCommand,
-    task::timeout,
+    task::{sleep, timeout},
     util::backoff::Backoff,
 };
 
@@ -78,7 +76,7 @@ impl Upgrader {
                 pauses.reset();
             }
             self.conditions.set(Kind::UpgradeDelayed, blocked);
-            pause(pauses.next()).await;
+            sleep(pauses.next()).await;
         }
     }
 

@@ -23,7 +23,7 @@ use crate::{
     protocol::{Rejection, ReplicaDigest},
     replica::{Digests, Replicas},
     sessions::SystemCommand,
-    task::timeout,
+    task::{TaskSet, timeout},
 };
 
 /// The maximum number of differences in a status and in the metrics.
@@ -119,13 +119,13 @@ impl Verifier {
     /// its own group.
     pub(crate) async fn compare_fresh(&self) {
         let mut fresh = BTreeSet::new();
-        let mut running = BTreeMap::new();
+        let mut running = TaskSet::new();
         loop {
             fresh.extend(self.digests.take_fresh());
             fresh.retain(|group| {
-                let must_wait = running.len() >= RUNNING_MAX || running.contains_key(group);
+                let must_wait = running.len() >= RUNNING_MAX || running.contains(*group);
                 if !must_wait {
-                    running.insert(*group, Box::pin(self.compare(*group)));
+                    running.spawn(*group, Box::pin(self.compare(*group)));
                 }
                 must_wait
             });

@@ -96,7 +96,6 @@ impl IoThread {
     /// Serves clients until the queue is closed.
     pub(super) fn run(mut self) {
         let mut events = Vec::new();
-        let mut woken = Vec::new();
         let mut buffer = vec![0; READ_BYTES];
         let mut ready = Vec::new();
         let mut yielded = Vec::new();
@@ -121,13 +120,7 @@ impl IoThread {
                 return;
             }
             flush = flush.or_else(|| self.queue.flush.lock().take());
-            self.queue.wakeups.take(&mut woken);
-            for (number, request) in woken.drain(..) {
-                if let Some(connection) = self.connections.get_mut(&number) {
-                    connection.requests.wake(request);
-                    ready.push(number);
-                }
-            }
+            self.queue.wakeups.take(&mut ready);
             ready.append(&mut yielded);
             ready.sort_unstable();
             ready.dedup();
@@ -177,8 +170,7 @@ impl IoThread {
             match self.poll.register(client.reading.socket(), number) {
                 Ok(()) => {
                     let requests = Requests::new(
-                        number,
-                        Arc::clone(&self.queue.wakeups),
+                        self.queue.wakeups.waker(number),
                         &self.shared.control,
                         self.shared.max_bytes,
                     );

@@ -5,8 +5,8 @@
 //! other one.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
     mem,
+    pin::Pin,
     sync::Arc,
     task::{Context, Poll, Waker},
 };
@@ -16,12 +16,11 @@ use bytes::Bytes;
 use super::{
     admission::{Account, AdmissionControl, Charge, LaneId, Lanes, Permit, RequestKind},
     group_service::HEAD_BYTES,
-    wakeups::Wakeups,
 };
 use crate::{
     group::GroupId,
     protocol::{self, BATCH_BYTES, Request, Response, batch_len, reply_size},
-    task::BoxFuture,
+    task::{BoxFuture, TaskSet},
     tcp::internals::frame::{self, Kind},
 };
 
@@ -112,50 +111,46 @@ struct Task {
     charge: Arc<Charge>,
     permit: Option<Arc<Permit>>,
     future: BoxFuture<NextStep>,
-    waker: Waker,
+}
+
+impl Future for Task {
+    type Output = NextStep;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<NextStep> {
+        self.future.as_mut().poll(context)
+    }
 }
 
 /// The requests of one connection.
 pub(super) struct Requests {
-    connection: usize,
-    wakeups: Arc<Wakeups>,
+    /// Has the I/O thread serve this connection again.
+    waker: Waker,
     /// The size of the largest response.
     max_bytes: usize,
     pub(super) account: Arc<Account>,
     pub(super) lanes: Lanes<(Caller, Work)>,
     /// By their numbers. A client may use an id twice, so that cannot identify them.
-    tasks: BTreeMap<u64, Task>,
+    tasks: TaskSet<u64, Task>,
     next_number: u64,
     /// The number of requests without a response.
     unanswered: usize,
     /// How many of these are watches.
     watches: usize,
-
-    /// The numbers of the tasks that must be polled.
-    woken: VecDeque<u64>,
     /// The frames with the responses that are ready, and their charge.
     output: (Vec<u8>, Charge),
 }
 
 impl Requests {
-    pub(super) fn new(
-        connection: usize,
-        wakeups: Arc<Wakeups>,
-        control: &Arc<AdmissionControl>,
-        max_bytes: usize,
-    ) -> Self {
+    pub(super) fn new(waker: Waker, control: &Arc<AdmissionControl>, max_bytes: usize) -> Self {
         let account = control.account();
         Self {
-            connection,
-            wakeups,
+            waker,
             max_bytes,
             lanes: Lanes::new(Arc::clone(control)),
-            tasks: BTreeMap::new(),
+            tasks: TaskSet::new(),
             next_number: 0,
             unanswered: 0,
             watches: 0,
-
-            woken: VecDeque::new(),
             output: (Vec::new(), account.charge(0)),
             account,
         }
@@ -196,24 +191,16 @@ impl Requests {
         frame::end(&mut self.output.0, start, Kind::Response);
     }
 
-    /// Returns a waker that has the connection run again. No task has its number.
+    /// Returns a waker that has the connection run again.
     pub(super) fn connection_waker(&self) -> Waker {
-        self.wakeups.waker(self.connection, 0)
-    }
-
-    pub(super) fn wake(&mut self, number: u64) {
-        self.woken.push_back(number);
+        self.waker.clone()
     }
 
     /// Has the requests in flight polled again, so that reads can check their timeouts without a timer.
     /// Returns whether there is anything to [poll](Self::poll).
     pub(super) fn tick(&mut self) -> bool {
         self.lanes.tick();
-        if self.woken.is_empty() {
-            self.woken.extend(
-                self.tasks.iter().filter(|(_, task)| task.permit.is_some()).map(|(number, _)| *number),
-            );
-        }
+        self.tasks.wake_matching(|task| task.permit.is_some());
         !self.is_empty() || !self.output.0.is_empty()
     }
 
@@ -222,7 +209,9 @@ impl Requests {
     pub(super) fn poll(&mut self) -> bool {
         // One large reply fills the output. If replies came first, the replica would get no work until all of
         // them are sent.
-        self.poll_tasks(Self::begin_next) | self.poll_tasks(|requests| requests.woken.pop_front())
+        let has_begun = self.poll_tasks(Self::begin_next);
+        let has_continued = self.poll_tasks(|requests| requests.tasks.next_due(&requests.waker));
+        has_begun || has_continued
     }
 
     /// Polls some of the tasks whose numbers `next` returns. Returns whether there were any.
@@ -233,10 +222,7 @@ impl Requests {
             && let Some(number) = next(self)
         {
             polls += 1;
-            let Some(task) = self.tasks.get_mut(&number) else { continue };
-            if let Poll::Ready(step) = task.future.as_mut().poll(&mut Context::from_waker(&task.waker))
-                && let Some(Task { caller, charge, permit, .. }) = self.tasks.remove(&number)
-            {
+            if let Some((Task { caller, charge, permit, .. }, step)) = self.tasks.poll_task(number) {
                 if let Some(permit) = &permit {
                     permit.window.on_served(step.served());
                 }
@@ -264,8 +250,8 @@ impl Requests {
             NextStep::Ready(response) => self.respond(caller, response),
             NextStep::Queued(lane, count, work) => self.lanes.push(lane, count, (caller, work), charge),
             NextStep::Waiting(future) => {
-                let number = self.spawn(caller, charge, None, future);
-                self.woken.push_back(number);
+                self.next_number += 1;
+                self.tasks.spawn(self.next_number, Task { caller, charge, permit: None, future });
             }
             NextStep::Chunk(response, next) => {
                 self.put(caller.id, &response);
@@ -279,20 +265,10 @@ impl Requests {
     fn begin_next(&mut self) -> Option<u64> {
         let ((caller, work), permit) = self.lanes.begin()?;
         let future = work(Arc::clone(&permit));
-        Some(self.spawn(caller, Arc::clone(&permit.request), Some(permit), future))
-    }
-
-    fn spawn(
-        &mut self,
-        caller: Caller,
-        charge: Arc<Charge>,
-        permit: Option<Arc<Permit>>,
-        future: BoxFuture<NextStep>,
-    ) -> u64 {
+        let charge = Arc::clone(&permit.request);
         self.next_number += 1;
-        let waker = self.wakeups.waker(self.connection, self.next_number);
-        self.tasks.insert(self.next_number, Task { caller, charge, permit, future, waker });
-        self.next_number
+        self.tasks.insert(self.next_number, Task { caller, charge, permit: Some(permit), future });
+        Some(self.next_number)
     }
 
     fn respond(&mut self, caller: Caller, mut response: Response) {

@@ -7,38 +7,33 @@ use crate::{
     task::waker_of,
 };
 
-/// The requests of one I/O thread that were woken.
-///
-/// The thread polls the node's tickets as futures. Their waker adds the request to this list, and wakes the
-/// thread. The node calls the wakers of a batch one after the other. So usually the first of them wakes the
-/// thread, which then finds all others in the list.
+/// The connections of one I/O thread that were woken.
 pub(super) struct Wakeups {
-    /// The number of each request's connection, and its own number there.
-    requests: Mutex<Vec<(usize, u64)>>,
+    connections: Mutex<Vec<usize>>,
     thread: PollWaker,
 }
 
 impl Wakeups {
     pub(super) fn new(thread: PollWaker) -> Self {
-        Self { requests: Mutex::default(), thread }
+        Self { connections: Mutex::default(), thread }
     }
 
-    pub(super) fn waker(self: &Arc<Self>, connection: usize, request: u64) -> Waker {
+    pub(super) fn waker(self: &Arc<Self>, connection: usize) -> Waker {
         let wakeups = Arc::clone(self);
         waker_of(move || {
-            let mut requests = wakeups.requests.lock();
-            requests.push((connection, request));
+            let mut connections = wakeups.connections.lock();
+            connections.push(connection);
             // Only the first one must wake the thread, which then takes all.
-            if requests.len() == 1 {
-                drop(requests);
+            if connections.len() == 1 {
+                drop(connections);
                 wakeups.wake_thread();
             }
         })
     }
 
-    /// Moves the requests that were woken since the last call to `requests`.
-    pub(super) fn take(&self, requests: &mut Vec<(usize, u64)>) {
-        requests.append(&mut self.requests.lock());
+    /// Moves the connections that were woken since the last call to `connections`.
+    pub(super) fn take(&self, connections: &mut Vec<usize>) {
+        connections.append(&mut self.connections.lock());
     }
 
     pub(super) fn wake_thread(&self) {

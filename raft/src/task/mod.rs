@@ -1,7 +1,10 @@
-//! What the library needs to use futures without an async runtime: timers, a way for a thread to wait for
-//! a future, and one to run a future without a thread.
+//! Futures without an async runtime.
+//!
+//! A thread runs one future with [`block_on`], and many with a [`TaskSet`]. Both poll a future only on that thread,
+//! and only when it is woken. Periodic work waits for a [timer](sleep). The one exception is in [`inline`].
 
-mod spawn;
+mod inline;
+mod set;
 mod timer;
 
 use std::{
@@ -13,7 +16,8 @@ use std::{
 };
 
 pub(crate) use self::{
-    spawn::{Task, spawn},
+    inline::{InlineTask, spawn_inline},
+    set::TaskSet,
     timer::{Sleep, sleep, wake_after},
 };
 use crate::env::{Instant, thread};
@@ -42,19 +46,17 @@ pub(crate) async fn any<T>(
     futures: impl IntoIterator<Item = impl Future<Output = T>>,
     mut on_output: impl FnMut(T) -> bool,
 ) -> bool {
-    let mut running: Vec<_> = futures.into_iter().map(Box::pin).collect();
-    poll_fn(|context| {
-        let mut is_decided = false;
-        running.retain_mut(|future| match future.as_mut().poll(context) {
-            Poll::Ready(output) => {
-                is_decided |= on_output(output);
-                false
-            }
-            Poll::Pending => true,
-        });
-        if is_decided || running.is_empty() { Poll::Ready(is_decided) } else { Poll::Pending }
-    })
-    .await
+    let mut tasks = TaskSet::new();
+    for (key, future) in futures.into_iter().enumerate() {
+        tasks.spawn(key, Box::pin(future));
+    }
+    for _ in 0..tasks.len() {
+        let (_, output) = tasks.next().await;
+        if on_output(output) {
+            return true;
+        }
+    }
+    false
 }
 
 /// Runs a future on this thread, which is parked while the future is pending.

@@ -11,11 +11,11 @@ use slog::warn;
 
 use super::{MembershipController, catch_up::CatchUp};
 use crate::{
-    cluster::reconciler::{pause, tick},
+    cluster::reconciler::tick,
     env::Instant,
     group::GroupId,
     metadata::{MemberChange, MemberState, MetadataCommand, ServerId},
-    task::join_all,
+    task::{join_all, sleep},
 };
 
 /// The pause between two checks of the servers that are joining.
@@ -43,7 +43,7 @@ impl MembershipController {
                     .or_insert(Joiner { last_seen: Instant::now(), catch_up: CatchUp::default() });
             }
             join_all(joiners.iter_mut().map(|(node, joiner)| self.check_join(*node, joiner, timeout))).await;
-            if joiners.is_empty() { tick().await } else { pause(PAUSE).await }
+            if joiners.is_empty() { tick().await } else { sleep(PAUSE).await }
         }
     }
 

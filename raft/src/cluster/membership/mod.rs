@@ -15,6 +15,7 @@ use crate::{
     group::GroupId,
     health::{Conditions, Kind, raise},
     replica::Replicas,
+    task::TaskSet,
     util::backoff::Backoff,
 };
 
@@ -50,7 +51,7 @@ impl MembershipController {
 
     /// Changes the members of the groups that this server leads, and that do not have the desired ones.
     pub(crate) async fn run(&self) {
-        let mut changes = BTreeMap::new();
+        let mut changes = TaskSet::new();
         // When to repeat the changes that have failed.
         let mut retries = BTreeMap::<GroupId, (Instant, Backoff)>::new();
         loop {
@@ -65,10 +66,10 @@ impl MembershipController {
                 if group.is_named() && changes.len() >= CHANGES_MAX {
                     break;
                 }
-                let is_due = !changes.contains_key(&group)
+                let is_due = !changes.contains(group)
                     && retries.get(&group).is_none_or(|(due, _)| *due <= Instant::now());
                 if let Some(replica) = self.replicas.get(group).filter(|replica| is_due && replica.leads()) {
-                    changes.insert(group, Box::pin(MembershipTask::new(self, replica).run()));
+                    changes.spawn(group, Box::pin(MembershipTask::new(self, replica).run()));
                 }
             }
             for (group, end) in tick_with(&mut changes).await {

@@ -1,4 +1,7 @@
-//! Runs a future for which no thread waits.
+//! Polls a future on whichever thread wakes it. Only the requests of a [`LocalGroup`](crate::LocalGroup) do this.
+//!
+//! They must make progress while their caller does not wait. A task set would need a thread of its own, and add
+//! two hand-offs to the three of a local read (caller, main loop, applier, caller).
 
 use std::{
     sync::Arc,
@@ -9,7 +12,7 @@ use super::BoxFuture;
 use crate::env::sync::{Mutex, unlocked};
 
 /// A future that runs by itself, until it ends or is cancelled.
-pub(crate) struct Task(Mutex<TaskState>);
+pub(crate) struct InlineTask(Mutex<TaskState>);
 
 struct TaskState {
     /// `None` while a thread polls it, and after its end.
@@ -20,14 +23,14 @@ struct TaskState {
 
 /// Starts a future, which has no thread of its own: the thread that wakes it also polls it. That may be a
 /// main loop or an applier, so each poll must be short, and must not block.
-pub(crate) fn spawn(future: impl Future<Output = ()> + Send + 'static) -> Arc<Task> {
+pub(crate) fn spawn_inline(future: impl Future<Output = ()> + Send + 'static) -> Arc<InlineTask> {
     let state = TaskState { future: Some(Box::pin(future)), is_woken: false, has_ended: false };
-    let task = Arc::new(Task(Mutex::new(state)));
+    let task = Arc::new(InlineTask(Mutex::new(state)));
     task.wake_by_ref();
     task
 }
 
-impl Wake for Task {
+impl Wake for InlineTask {
     fn wake(self: Arc<Self>) {
         let waker = Waker::from(Arc::clone(&self));
         let mut state = self.0.lock();
@@ -47,7 +50,7 @@ impl Wake for Task {
     }
 }
 
-impl Task {
+impl InlineTask {
     /// Drops the future, at once or after the poll that is in progress.
     pub(crate) fn cancel(&self) {
         let mut state = self.0.lock();
@@ -70,7 +73,7 @@ mod tests {
         for is_cancelled in [false, true] {
             let (input, start) = Completion::ticket();
             let (output, mut result) = Completion::ticket();
-            let task = spawn(async move { output.complete(start.await) });
+            let task = spawn_inline(async move { output.complete(start.await) });
             if is_cancelled {
                 task.cancel();
             }
@@ -83,7 +86,7 @@ mod tests {
     fn a_task_that_is_woken_while_it_is_polled_is_polled_again() {
         let polls = Arc::new(Mutex::new(0));
         let own = Arc::clone(&polls);
-        spawn(poll_fn(move |context| {
+        spawn_inline(poll_fn(move |context| {
             *own.lock() += 1;
             context.waker().wake_by_ref();
             if *own.lock() == 3 { Poll::Ready(()) } else { Poll::Pending }
