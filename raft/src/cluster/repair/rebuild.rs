@@ -4,6 +4,10 @@
 //! [repair](crate::repair) does, and starts it again. The log and the membership stay as they are. If the
 //! copy fails, the replica starts from its own snapshot and log.
 //!
+//! **Precondition: without the stopped replica, the source can still learn of every commit that this has applied.**
+//! The copy must not be older than the state that it replaces. This holds by itself if the other voters are a
+//! majority. Otherwise the replica first stops committing, and waits until the source has its commit index.
+//!
 //! The entries that have caused the difference could cause another one if they were applied again. So the
 //! source of the copy also makes a snapshot, and both discard these entries.
 
@@ -15,7 +19,7 @@ use super::state_copy;
 use crate::{
     admin::{AdminError, BlockedOn, RefusalCause, refused, rpc},
     cluster::{MetadataStore, OPERATION_TIMEOUT, PROBE_TIMEOUT, Peers, RESPONSE_TIMEOUT, Verifier, retry},
-    consensus::{LogIndex, NodeId},
+    consensus::LogIndex,
     env::Instant,
     group::GroupId,
     health::Conditions,
@@ -42,6 +46,10 @@ pub(super) enum RebuildError {
     NoMajority,
     #[error("the group has no leader, or this replica does not apply its log")]
     Behind,
+    #[error("the group has no leader, or cannot transfer its leadership; check its other voter")]
+    CannotStepDown,
+    #[error("{0} has not caught up with this replica; retry when it has")]
+    SourceBehind(ServerId),
     #[error("it cannot make a snapshot: see its log")]
     NoSnapshot,
 }
@@ -49,7 +57,11 @@ pub(super) enum RebuildError {
 impl RebuildError {
     const fn cause(&self) -> RefusalCause {
         match self {
-            Self::NotRunning(_) | Self::NoMajority | Self::Behind => RefusalCause::Unhealthy,
+            Self::NotRunning(_)
+            | Self::NoMajority
+            | Self::Behind
+            | Self::CannotStepDown
+            | Self::SourceBehind(_) => RefusalCause::Unhealthy,
             Self::NoReplica(_) | Self::StateFailed(_) | Self::NoSnapshot => RefusalCause::NotPossible,
         }
     }
@@ -137,10 +149,8 @@ impl Rebuilder {
         let failed = |reason: &str| refusal(RefusalCause::NotPossible, reason);
         let replica = if group == GroupId::METADATA { None } else { self.replicas.running(group) };
         let replica = replica.ok_or_else(|| failed("it does not run there"))?;
-        let source =
-            self.check_rebuild(&replica, from).map_err(|error| refusal(error.cause(), &error.to_string()))?;
+        self.prepare(&replica, from).map_err(|error| refusal(error.cause(), &error.to_string()))?;
         blocked_on.set(format!("{server} receives the state of {from}"));
-        block_on(timeout(RESPONSE_TIMEOUT, self.hand_over(&replica, source)));
         let not_running = || failed("it does not run there, or does not start again: see the log");
         let suspended = self.replicas.suspend(group).ok_or_else(not_running)?;
         self.replace_state(&suspended, &replica, from).map_err(|error| failed(&error.to_string()))?;
@@ -153,13 +163,12 @@ impl Rebuilder {
         Ok(())
     }
 
-    /// Checks that the source runs, and that the group keeps its majority while `replica` does not vote. A
-    /// group with only two voters has to wait in any case. Returns the id of the source's replica.
-    fn check_rebuild(&self, replica: &Replica, from: ServerId) -> Result<NodeId, RebuildError> {
+    /// Checks the source, and establishes the [precondition](self).
+    fn prepare(&self, replica: &Replica, from: ServerId) -> Result<(), RebuildError> {
         let membership = replica.node.status().core.membership;
-        let Some(source) = membership.members().find(|node| ServerId::of(*node) == from) else {
+        if !membership.members().any(|node| ServerId::of(node) == from) {
             return Err(RebuildError::NoReplica(from));
-        };
+        }
         let request = rpc::GetReplicaStatus(replica.group);
         let running =
             block_on(self.peers.call_all(membership.members().map(ServerId::of), request, PROBE_TIMEOUT));
@@ -168,25 +177,34 @@ impl Rebuilder {
             return Err(RebuildError::StateFailed(from));
         }
         let is_running = |node| node != replica.id() && running.contains_key(&ServerId::of(node));
-        let voters = &membership.voters;
-        let is_needed = voters.nodes().count() > 2 && !voters.is_quorum(is_running);
-        if is_needed { Err(RebuildError::NoMajority) } else { Ok(source) }
+        if membership.voters.is_quorum(is_running) {
+            return Ok(());
+        }
+        // Only a group with one or two voters cannot avoid being unavailable during a rebuild.
+        if membership.voters.nodes().count() > 2 {
+            return Err(RebuildError::NoMajority);
+        }
+        let prepared =
+            stop_committing(replica).and_then(|commit| self.wait_for_source(replica, from, commit));
+        if prepared.is_err() {
+            let _resumed = replica.node.pause_commands(Duration::ZERO);
+        }
+        prepared
     }
 
-    /// Brings `source` up to date before `replica` stops. If the group needs the vote of `replica`, the source
-    /// learns of no commit afterwards, and so would have no copy that is new enough. A step that fails only
-    /// makes that more likely.
-    async fn hand_over(&self, replica: &Replica, source: NodeId) {
-        let _has_leader = replica.read_barrier().await;
-        // A replica that follows never applies more than its leader.
-        let _transferred = replica.node.transfer_leader(source).await;
-        // A sole voter still leads, and would go on committing.
-        let _paused = replica.node.pause_commands(RESPONSE_TIMEOUT).await;
-        // The source answers this when it has applied all that is committed.
-        let _is_current = self
-            .peers
-            .call(ServerId::of(source), rpc::CanExport(vec![replica.group]), RESPONSE_TIMEOUT)
-            .await;
+    /// Waits until the server `from` knows that the log is committed up to `commit`.
+    fn wait_for_source(
+        &self,
+        replica: &Replica,
+        from: ServerId,
+        commit: LogIndex,
+    ) -> Result<(), RebuildError> {
+        let caught_up = retry(replica, CATCH_UP_TIMEOUT, |_| {
+            let status =
+                block_on(self.peers.call(from, rpc::GetReplicaStatus(replica.group), PROBE_TIMEOUT)).ok()?;
+            if status.committed >= commit { Some(Ok(())) } else { None }
+        });
+        caught_up.map_err(|_| RebuildError::SourceBehind(from))
     }
 
     /// Stores the state of the server `from` as the snapshot of a replica that has stopped.
@@ -208,6 +226,25 @@ impl Rebuilder {
         // again.
         suspended.discard_state(stopped.id())
     }
+}
+
+/// Makes sure that `replica` commits nothing by itself any more, and returns its commit index. A leader becomes a
+/// follower. A sole voter cannot, so it pauses commands instead.
+fn stop_committing(replica: &Replica) -> Result<LogIndex, RebuildError> {
+    let node = &replica.node;
+    let commit = retry(replica, CATCH_UP_TIMEOUT, |rest| {
+        let core = node.status().core;
+        if core.leader? != core.id {
+            return Some(Ok(core.hard_state.commit));
+        }
+        let Some(successor) = core.membership.voters.nodes().find(|voter| *voter != core.id) else {
+            return block_on(timeout(rest, node.pause_commands(CATCH_UP_TIMEOUT)))?.applied().map(Ok);
+        };
+        // The next attempt checks who leads.
+        block_on(timeout(rest, node.transfer_leader(successor)));
+        None
+    });
+    commit.map_err(|_| RebuildError::CannotStepDown)
 }
 
 /// Has a replica that was chosen as the right one store its state, when that contains the entries up to

@@ -1,5 +1,7 @@
 //! A replica is rebuilt from another one while its server runs.
 
+use std::time::Duration;
+
 use quorate::admin::{Operation, ReplicaRole};
 use quorate_simulator::{
     disk::{self, Fault},
@@ -101,4 +103,41 @@ fn the_leader_of_two_voters_is_rebuilt_under_load() {
 #[test]
 fn the_only_voter_is_rebuilt_from_a_read_replica_under_load() {
     simulate(|| rebuild_the_leader_of_two(true));
+}
+
+#[test]
+fn rebuilding_a_follower_of_three_voters_pauses_no_command() {
+    simulate(|| {
+        let servers = cluster_on_machines::<Words>(|builder| builder);
+        servers[0].run(|server| server.call(add("a"))).unwrap();
+        let follower = servers.iter().position(|server| !server.run(leads)).unwrap();
+        let writer = servers[follower].spawn(|server| {
+            let start = Instant::now();
+            while start.elapsed() < 2 * SECOND {
+                takes(Duration::ZERO..300 * MILLISECOND, || server.call(add("a")).unwrap());
+            }
+        });
+        rebuild(&ON_MACHINES, follower).wait(SECOND).unwrap();
+        writer.join().unwrap();
+    });
+}
+
+#[test]
+fn source_that_cannot_catch_up_is_reported_and_commands_resume() {
+    simulate(|| {
+        let two = [ON_MACHINES[0], ON_MACHINES[1]];
+        let starts =
+            [1, 2].map(|number| start_on_machine::<Words>(&machine(number), move |it| it.cluster(two)));
+        let [voter, learner] = starts.map(|start| start.join().unwrap().unwrap());
+        admin(&two).demote(two[1]).wait(TIMEOUT).unwrap();
+        learner.process.machine().stall_disk(true);
+        // Without acknowledgements, the leader soon stops sending entries.
+        for _ in 0..2_000 {
+            voter.run(|server| server.call(add("a"))).unwrap();
+        }
+        let error = rebuild(&ON_MACHINES, 0).wait(6 * TIMEOUT).unwrap_err();
+        assert_contains(&error, "n2 has not caught up");
+        voter.run(|server| server.with_timeout(SECOND).call(add("a"))).unwrap();
+        learner.process.machine().stall_disk(false);
+    });
 }
