@@ -63,7 +63,7 @@ pub use self::{
     },
     interface::{Descriptor, Env, Local, Network},
     local::{PerProcess, PerThread},
-    time::{Instant, monotonic_time, unix_millis},
+    time::{Instant, WAIT_MAX, monotonic_time, unix_millis},
 };
 
 thread_local! {

@@ -8,6 +8,9 @@ use std::{
 
 use super::simulated;
 
+/// Longer timeouts are cut to this, because an [`Instant`] cannot be arbitrarily late.
+pub const WAIT_MAX: Duration = Duration::from_secs(100 * 365 * 86_400);
+
 /// A reading of the monotonic clock, like [`std::time::Instant`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Instant(pub(super) time::Instant);

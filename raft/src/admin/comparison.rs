@@ -19,7 +19,7 @@ use crate::{
     group::{GroupId, describe_group},
     protocol::StateHash,
     task::sleep,
-    util::backoff::Backoff,
+    util::backoff::BackoffRange,
 };
 
 /// A replica is left out if it has not begun its digest after this time.
@@ -27,9 +27,6 @@ const BEGIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A replica is left out if it has not finished its digest after this time.
 const COMPUTE_TIMEOUT: Duration = Duration::from_secs(3600);
-
-/// The shortest and the longest pause before the replicas are asked again.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(500));
 
 const OTHER_PROGRAM: &str = "it runs another program, which may show the same state in another way";
 const ALONE: &str = "there is no other replica to compare it with";
@@ -106,7 +103,7 @@ impl Admin {
         status: &ClusterStatus,
     ) -> Comparison {
         let begin = Instant::now();
-        let mut pauses = Backoff::new(PAUSE.0, PAUSE.1, 0);
+        let mut backoff = BackoffRange::OPERATION.start();
         // The end of the log before the first request, and after the latest one that has failed.
         let mut before = None;
         let mut after = Some(LogIndex::ZERO);
@@ -142,7 +139,7 @@ impl Admin {
                 }
                 after = None;
             }
-            sleep(pauses.next()).await;
+            sleep(backoff.next()).await;
         }
     }
 
@@ -157,7 +154,7 @@ impl Admin {
         addresses: &BTreeMap<NodeId, Option<String>>,
     ) -> Comparison {
         let begin = Instant::now();
-        let mut pauses = Backoff::new(PAUSE.0, PAUSE.1, index);
+        let mut backoff = BackoffRange::OPERATION.start();
         loop {
             let is_awaited =
                 |it: &ReplicaStatus| it.hash_at(index).is_err_and(|(_, limit)| begin.elapsed() < limit);
@@ -167,7 +164,7 @@ impl Admin {
             if awaited.is_empty() {
                 return Comparison::of(name, index, &replicas);
             }
-            sleep(pauses.next()).await;
+            sleep(backoff.next()).await;
             replicas.extend(self.replicas(awaited, group).await);
         }
     }

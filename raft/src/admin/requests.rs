@@ -24,16 +24,13 @@ use crate::{
     protocol::{AdminCommand, AdminRequest, Request, Response},
     recovery::RecoveryError,
     task::{BoxFuture, block_on, block_on_timeout, join_all, timeout},
-    util::{backoff::Backoff, tap::Tap},
+    util::{backoff::BackoffRange, tap::Tap},
 };
 
 /// An operation that a server has begun fails if for this time no server that knows a leader has responded.
 /// This is longer than the usual timeout, because a new leader may have to be elected during the operation,
 /// and a user who repeats it waits from the beginning.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The shortest and the longest pause before a request is repeated.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(200));
 
 /// The server in this process. It may have no address.
 pub(crate) trait LocalServer: Send + Sync {
@@ -162,7 +159,7 @@ impl Admin {
     fn request(&self, request: &Request, resumes: bool) -> Result<Response, AdminError> {
         let limit = if resumes { self.timeout.max(RESUME_TIMEOUT) } else { self.timeout };
         let begin = Instant::now();
-        let mut pauses = Backoff::new(PAUSE.0, PAUSE.1, 0);
+        let mut backoff = BackoffRange::REQUEST.start();
         let mut is_running = resumes;
         loop {
             let outcome = match &self.link {
@@ -202,7 +199,7 @@ impl Admin {
                     Link::Local(_) => AdminError::Unreachable("this one knows no leader".to_owned()),
                 });
             }
-            thread::sleep(pauses.next());
+            thread::sleep(backoff.next());
         }
     }
 
@@ -242,10 +239,10 @@ impl Admin {
     pub(super) fn execute(&self, command: AdminCommand, blocked_on: &BlockedOn) -> Result<(), AdminError> {
         let request = AdminRequest::Execute { id: env::random_u64(), command }.into();
         let mut response = self.request(&request, false)?;
-        let mut pauses = Backoff::new(PAUSE.0, PAUSE.1, 0);
+        let mut backoff = BackoffRange::REQUEST.start();
         while let Response::InProgress(text) = response {
             blocked_on.set(text);
-            thread::sleep(pauses.next());
+            thread::sleep(backoff.next());
             response = self.request(&request, true)?;
         }
         match response {

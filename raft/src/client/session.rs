@@ -29,7 +29,7 @@ use crate::{
     protocol::{BATCH_BYTES, Replies, Reply, batch_len, is_batch_due},
     sessions::{SessionCommand, SessionId, SessionOptions, SessionRefusal, SessionResponse},
     task::block_on_timeout,
-    util::backoff::RETRY_PAUSE,
+    util::backoff::BackoffRange,
 };
 
 /// How long a command is retried after it was first rejected because of a full disk. The leader transfers its
@@ -501,7 +501,7 @@ impl SessionState {
             };
             // If the caller's timeout passed during an attempt, it could not be told that nothing was done.
             let is_too_late = refusal.as_ref().zip(*wait).is_some_and(|((_, took), (since, timeout))| {
-                !command.is_in_doubt && since.elapsed() + *took + RETRY_PAUSE.0 > timeout
+                !command.is_in_doubt && since.elapsed() + *took + BackoffRange::REQUEST.min > timeout
             });
             if caller.is_abandoned() {
                 self.slots.remove(&sequence);

@@ -23,7 +23,7 @@ use std::{
     time::Duration,
 };
 
-use super::{MetadataStore, PROBE_TIMEOUT, Peers, RESPONSE_TIMEOUT};
+use super::{COPY_TIMEOUT, MetadataStore, PROBE_TIMEOUT, Peers, RESPONSE_TIMEOUT};
 use crate::{
     admin::{ClusterStatus, rpc},
     backup::{BackupWriter, CopyError, GroupManifest, Manifest},
@@ -37,15 +37,11 @@ use crate::{
     protocol::PeerRequest,
     replica::Replicas,
     task::{block_on, sleep, timeout, until},
-    util::backoff::Backoff,
+    util::backoff::BackoffRange,
 };
 
-/// How long a backup waits for a group that has no leader, and how long it tries to copy all groups at one
-/// instant.
-const TIMEOUT: Duration = Duration::from_secs(60);
-
 /// The shortest and the longest time between two attempts.
-const BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
+const BACKOFF: BackoffRange = BackoffRange { min: Duration::from_millis(50), max: Duration::from_secs(2) };
 
 /// Takes backups, and copies states for those that other servers take.
 pub(crate) struct Backups {
@@ -62,14 +58,14 @@ impl Backups {
     /// Copies all groups that are available, after it has waited for the others.
     fn take_cut(&self) -> Result<(Sources, Cut), CutError> {
         let begin = Instant::now();
-        let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1, env::random_u64());
+        let mut backoff = BACKOFF.start();
         loop {
             let waited = begin.elapsed();
             let servers = block_on(self.peers.running_servers(self.servers()));
             let servers = servers.into_iter().chain([self.metadata.server]).collect();
             let mut sources = block_on(self.find_sources(&self.all_groups(), &servers));
             let (problem, paused) = match sources.awaited() {
-                Some((group, refusal)) if group == GroupId::METADATA || waited < TIMEOUT => {
+                Some((group, refusal)) if group == GroupId::METADATA || waited < COPY_TIMEOUT => {
                     let cause = self.explain(group, refusal, &self.peers.collect_status(PROBE_TIMEOUT));
                     (CutError::NoSource { group: self.metadata.describe(group), cause }, Duration::ZERO)
                 }
@@ -81,7 +77,7 @@ impl Backups {
                     }
                 }
             };
-            if waited >= TIMEOUT || self.replicas.stop_reason().is_some() {
+            if waited >= COPY_TIMEOUT || self.replicas.stop_reason().is_some() {
                 return Err(problem);
             }
             // So commands are held back for a third of the time at most.
@@ -394,7 +390,7 @@ impl Backups {
     async fn export(&self, groups: &[GroupId]) -> Result<Exports, CutError> {
         let begin = |group: &GroupId| Some((*group, self.replicas.get(*group)?.node.export()));
         let tickets: Vec<_> = groups.iter().map(begin).collect::<Option<_>>().ok_or(CutError::NoReplica)?;
-        let mut end = sleep(TIMEOUT);
+        let mut end = sleep(COPY_TIMEOUT);
         let mut exports = Vec::new();
         for (group, ticket) in tickets {
             let problem = match until(&mut end, ticket).await {

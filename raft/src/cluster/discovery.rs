@@ -14,16 +14,15 @@ use super::{MetadataStore, PROBE_TIMEOUT, Peers, reconciler::tick};
 use crate::{
     admin::rpc::{self, Rpc as _},
     client::{ConnectionPool, expand_seeds},
-    env,
     metadata::{OptionalAddress, ServerId},
     protocol::{AnnounceReply, Rejection, Response},
     replica::MetadataCache,
     task::{any, sleep},
-    util::backoff::Backoff,
+    util::backoff::BackoffRange,
 };
 
-/// The shortest and the longest pause between two rounds. The pause grows while the rounds find nothing new.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(5));
+/// The backoff between two rounds. The pause grows while the rounds find nothing new.
+const BACKOFF: BackoffRange = BackoffRange { min: Duration::from_millis(200), max: Duration::from_secs(5) };
 
 /// Searches for the other servers whenever one of them is missing.
 pub(crate) struct Discovery {
@@ -39,10 +38,10 @@ impl Discovery {
     /// Returns if a server says that this one, at `address`, was removed. The program has given the `seeds`.
     pub(crate) async fn run(&self, address: &OptionalAddress, seeds: &[String]) {
         let mut hints = BTreeSet::new();
-        let mut pauses = Backoff::new(PAUSE.0, PAUSE.1, env::random_u64());
+        let mut backoff = BACKOFF.start();
         loop {
             while self.has_found_all() {
-                pauses.reset();
+                backoff.reset();
                 tick().await;
             }
             let mut addresses = hints.clone();
@@ -51,10 +50,10 @@ impl Discovery {
                 return;
             };
             if !found.is_subset(&hints) {
-                pauses.reset();
+                backoff.reset();
             }
             hints = found;
-            sleep(pauses.next()).await;
+            sleep(backoff.next()).await;
         }
     }
 

@@ -16,13 +16,14 @@ use crate::{
     metadata::ServerId,
     replica::Replicas,
     task::{block_on_timeout, join_all, sleep},
+    util::backoff::BackoffRange,
 };
 
 /// The time between two checks. A replica is current if it is no further behind its leader than this.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// The shortest and the longest time for which a candidate must be ready before it gets the leadership.
-const BACKOFF: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(320));
+const BACKOFF: BackoffRange = BackoffRange { min: Duration::from_secs(5), max: Duration::from_secs(320) };
 
 /// The backoff of a replica is forgotten when it has been no candidate for this time.
 const BACKOFF_RESET: Duration = Duration::from_secs(1_800);
@@ -71,7 +72,7 @@ impl PriorityController {
             let mut candidates = self.check(candidates).await;
             let now = Instant::now();
             candidates.retain(|candidate| {
-                let new = TransferBackoff { checked: now, ready_for: Duration::ZERO, backoff: BACKOFF.0 };
+                let new = TransferBackoff { checked: now, ready_for: Duration::ZERO, backoff: BACKOFF.min };
                 histories.entry((candidate.group, candidate.node)).or_insert(new).update(candidate, now)
             });
             histories.retain(|_, history| {
@@ -175,7 +176,7 @@ impl TransferBackoff {
         let is_due = self.ready_for >= self.backoff;
         if is_due {
             self.ready_for = Duration::ZERO;
-            self.backoff = (2 * self.backoff).min(BACKOFF.1);
+            self.backoff = (2 * self.backoff).min(BACKOFF.max);
         }
         is_due
     }

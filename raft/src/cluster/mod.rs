@@ -54,9 +54,9 @@ pub(crate) use self::{
 };
 use crate::{
     admin::AdminError,
-    env::{self, Instant, thread},
+    env::{Instant, thread},
     replica::Replica,
-    util::backoff::Backoff,
+    util::backoff::BackoffRange,
 };
 
 /// The timeout for the response of another server, and for the decision of the cluster on a command.
@@ -65,8 +65,11 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A server counts as down if it does not respond within this time.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The shortest and the longest pause between two attempts.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
+/// The interval of checks and retries that cost messages or disk accesses.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long a backup or a repair waits until a replica can provide a copy of its state.
+const COPY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The timeout of an operation. It is long, because a new replica may have to receive a large state.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(30 * 60);
@@ -82,7 +85,7 @@ fn retry<T>(
     mut attempt: impl FnMut(Duration) -> Option<Result<T, AdminError>>,
 ) -> Result<T, AdminError> {
     let begin = Instant::now();
-    let mut pauses = Backoff::new(PAUSE.0, PAUSE.1, env::random_u64());
+    let mut backoff = BackoffRange::OPERATION.start();
     loop {
         if let Some(end) = attempt(limit.saturating_sub(begin.elapsed())) {
             return end;
@@ -90,6 +93,6 @@ fn retry<T>(
         if begin.elapsed() >= limit || replica.node.stop_reason().is_some() {
             return Err(AdminError::Aborted);
         }
-        thread::sleep(pauses.next());
+        thread::sleep(backoff.next());
     }
 }

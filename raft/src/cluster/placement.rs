@@ -4,10 +4,9 @@ use std::{
     collections::{BTreeMap, BTreeSet, btree_map::Entry},
     mem,
     sync::Arc,
-    time::Duration,
 };
 
-use super::{MetadataStore, Verifier, reconciler::tick};
+use super::{CHECK_INTERVAL, MetadataStore, Verifier, reconciler::tick};
 use crate::{
     consensus::StorageError,
     env::Instant,
@@ -15,14 +14,8 @@ use crate::{
     group::GroupId,
     health::{Conditions, Kind, raise},
     node::{Outcome, StopReason, Ticket},
-    replica::Replicas,
+    replica::{Replicas, STOP_TIMEOUT},
 };
-
-/// The time after which a replica is tried again that could not be started or deleted.
-const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-
-/// A start or a stop counts as hung if it has taken this long, and holds up a later change of its group.
-const HANG_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why a replica was not started or deleted.
 #[derive(Debug, thiserror::Error)]
@@ -91,7 +84,7 @@ impl PlacementController {
                     Some(Outcome::Applied(Err(reason))) => reason,
                     Some(_) if self.replicas.is_stopping() => return false,
                     Some(_) => &ReconcileError::NoThread,
-                    None if due.contains(group) && begun.elapsed() >= HANG_TIMEOUT => &ReconcileError::Hangs,
+                    None if due.contains(group) && begun.elapsed() >= STOP_TIMEOUT => &ReconcileError::Hangs,
                     None => return true,
                 };
                 failed.insert(*group);
@@ -104,7 +97,7 @@ impl PlacementController {
                 outcome.is_none()
             });
             due.extend(self.metadata.take_changed());
-            if retried.elapsed() >= RETRY_INTERVAL {
+            if retried.elapsed() >= CHECK_INTERVAL {
                 due.extend(&failed);
                 retried = Instant::now();
             }

@@ -6,7 +6,6 @@ use slog::info;
 
 use super::{MetadataStore, Peers, RESPONSE_TIMEOUT, reconciler::when, startup::check_clocks};
 use crate::{
-    env,
     group::GroupId,
     health::{Conditions, event},
     metadata::{
@@ -16,13 +15,13 @@ use crate::{
     node::RefusalReason,
     protocol::Rejection,
     task::{sleep, timeout},
-    util::backoff::Backoff,
+    util::backoff::BackoffRange,
 };
 
-/// The shortest and the longest pause before a server registers itself again. The pause is not shortened
+/// The backoff before a server registers itself again. The pause is not shortened
 /// after a success, because two servers with copies of the same directory would replace each other's address
 /// all the time.
-const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(10));
+const BACKOFF: BackoffRange = BackoffRange { min: Duration::from_secs(1), max: Duration::from_secs(10) };
 
 /// Registers the servers that join, and this one if it has moved.
 pub(crate) struct Registrar {
@@ -38,7 +37,7 @@ impl Registrar {
 
     /// Writes the address of this server into the metadata whenever they have another one.
     pub(crate) async fn run(&self, address: &OptionalAddress, dir_id: u64) {
-        let mut pauses = Backoff::new(PAUSE.0, PAUSE.1, env::random_u64());
+        let mut backoff = BACKOFF.start();
         let has_moved = || {
             self.metadata
                 .snapshot()
@@ -64,7 +63,7 @@ impl Registrar {
                 }
                 _ => {}
             }
-            sleep(pauses.next()).await;
+            sleep(backoff.next()).await;
         }
     }
 

@@ -9,9 +9,9 @@
 //!
 //! Both need a successful authentication. A predecessor is no rival, because this cluster replaces it.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc};
 
-use super::{MetadataStore, PROBE_TIMEOUT, Peers};
+use super::{CHECK_INTERVAL, MetadataStore, PROBE_TIMEOUT, Peers};
 use crate::{
     client::{ConnectionPool, RpcError, expand_seeds},
     group::GroupId,
@@ -20,8 +20,6 @@ use crate::{
     task::{join_all, sleep},
     tcp::internals::ConnectError,
 };
-
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A server of another cluster at one of the configured addresses.
 pub(crate) struct Rival {

@@ -17,19 +17,18 @@ use crate::{
     },
     consensus::{LogIndex, NodeId},
     data_dir::Skips,
-    env,
     group::GroupId,
     metadata::{GroupChange, MetadataCommand, Placement, ServerId, Skip},
     node::{FailureCause, Method},
     protocol::{Rejection, Response},
     replica::Replicas,
     task::{TaskSet, block_on, join_all, sleep, timeout},
-    util::backoff::Backoff,
+    util::backoff::BackoffRange,
 };
 
-/// The shortest and the longest pause before the other replicas of a halted one are asked again how far they
+/// The backoff before the other replicas of a halted one are asked again how far they
 /// have got.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
+const BACKOFF: BackoffRange = BackoffRange { min: Duration::from_millis(100), max: Duration::from_secs(2) };
 
 /// Skips commands, and helps the replicas on this server that are halted.
 pub(crate) struct Skipper {
@@ -208,10 +207,10 @@ impl Skipper {
 
     pub(crate) async fn unblock_halted(&self) {
         loop {
-            let mut pauses = Backoff::new(PAUSE.0, PAUSE.1, env::random_u64());
+            let mut backoff = BACKOFF.start();
             while !self.replicas.halted().is_empty() {
                 self.try_to_unblock().await;
-                sleep(pauses.next()).await;
+                sleep(backoff.next()).await;
             }
             tick().await;
         }

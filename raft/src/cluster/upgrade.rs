@@ -22,7 +22,6 @@ use super::{
 use crate::{
     admin::rpc,
     consensus::NodeId,
-    env,
     group::GroupId,
     health::{Conditions, Kind},
     metadata::{MemberChange, MetadataCommand, ServerId},
@@ -30,11 +29,11 @@ use crate::{
     replica::{Replicas, Versions},
     sessions::SystemCommand,
     task::{sleep, timeout},
-    util::backoff::Backoff,
+    util::backoff::BackoffRange,
 };
 
-/// The shortest and the longest pause before the other servers are asked again which versions they support.
-const UPGRADE_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(10));
+/// The backoff before the other servers are asked again which versions they support.
+const BACKOFF: BackoffRange = BackoffRange { min: Duration::from_secs(1), max: Duration::from_secs(10) };
 
 /// Begins new versions in the groups that this server leads.
 pub(crate) struct Upgrader {
@@ -62,7 +61,7 @@ impl Upgrader {
     }
 
     pub(crate) async fn run(&self) {
-        let mut pauses = Backoff::new(UPGRADE_PAUSE.0, UPGRADE_PAUSE.1, env::random_u64());
+        let mut backoff = BACKOFF.start();
         loop {
             while self.outdated_groups().is_empty() {
                 self.conditions.clear(Kind::UpgradeDelayed);
@@ -73,10 +72,10 @@ impl Upgrader {
                 .await
                 .map(|reason| format!("a new version of the state cannot begin yet: {reason}"));
             if blocked.is_none() {
-                pauses.reset();
+                backoff.reset();
             }
             self.conditions.set(Kind::UpgradeDelayed, blocked);
-            sleep(pauses.next()).await;
+            sleep(backoff.next()).await;
         }
     }
 

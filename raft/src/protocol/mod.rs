@@ -10,6 +10,8 @@ mod group;
 mod peer;
 mod permissions;
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -24,6 +26,15 @@ pub(crate) use self::{
 };
 pub(crate) use crate::sessions::Reply;
 use crate::{group::GroupId, metadata::ServerId, node::RefusalReason, tcp::Role, util::codec};
+
+/// The interval at which a server that owes a response sends pongs, and at which its client checks for them. Both
+/// count intervals and not time, so that a pause of their own process does not count.
+pub(crate) const PONG_INTERVAL: Duration = Duration::from_millis(250);
+
+/// A server that is alive counts as stalled if it serves nothing for this time. It then rejects the reads that have
+/// not started, and clients take their reads elsewhere. After a shorter overload they stay, so that the reads of a
+/// read replica do not move to a voter.
+pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A request to a server. The first two are those of clients.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -26,7 +26,7 @@ pub(crate) use self::{
     metadata_cache::MetadataCache,
     reads::{ReadFailure, ReadOptions},
     replicas::{Replicas, Runtime, Suspended},
-    slot::{CloseReason, ReplicaSlot},
+    slot::{CloseReason, ReplicaSlot, STOP_TIMEOUT},
     versions::Versions,
     watchers::NextChange,
 };

@@ -32,8 +32,8 @@ use crate::{
     util::panics::panic_message,
 };
 
-/// How long [`ReplicaSlot::join`] waits for a start or a stop on another thread.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Work on a replica or its directory counts as hung if it holds up a stop for this time.
+pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) const HUNG: StopReason = StopReason::Hung(Component::StateMachine);
 
@@ -246,7 +246,7 @@ impl ReplicaSlot {
     /// # Errors
     /// [`StopReason`] if the replica had already stopped by itself, or hangs.
     pub(super) fn join(&self, waits: bool) -> Result<(), StopReason> {
-        self.stop(&mut self.settle(if waits { CLOSE_TIMEOUT } else { Duration::ZERO }), waits)
+        self.stop(&mut self.settle(if waits { STOP_TIMEOUT } else { Duration::ZERO }), waits)
     }
 
     /// Takes the lock when no start or stop is in progress, or after `timeout`.

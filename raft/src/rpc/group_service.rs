@@ -23,7 +23,9 @@ use crate::{
     env::Instant,
     group::GroupId,
     node::{Completion, Consistency, Outcome, RefusalReason, Ticket},
-    protocol::{BATCH_BYTES, Batch, GroupRequest, Read, ReadResult, Reply, Response, reply_size},
+    protocol::{
+        BATCH_BYTES, Batch, GroupRequest, Read, ReadResult, Reply, Response, STALL_TIMEOUT, reply_size,
+    },
     replica::{NextChange, ReadFailure, ReadOptions, Replica, Replicas},
     sessions::SessionResponse,
     state::EncodingError,
@@ -32,11 +34,6 @@ use crate::{
 
 /// The maximum number of bytes in a response besides the user's data.
 pub(super) const HEAD_BYTES: usize = 64;
-
-/// A read is refused if the state machine has not begun it after this time, so that the client can try
-/// another server. This one may be cut off, or its state machine may hang. A read that has begun has no
-/// timeout. On the leader, the time in which the commands before the read are being applied does not count.
-const READ_START_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A read that needs a leader is refused after this time already if the replica knows none. So the reads
 /// leave a leader that is cut off when it steps down, which is about when the others elect the next one.
@@ -95,7 +92,7 @@ pub(super) fn serve(
             })
         }
         // If earlier reads have waited for the same call, each further one need not wait as long again.
-        (GroupRequest::Read { .. }, Some(replica)) if replica.time_in_call() >= READ_START_TIMEOUT => {
+        (GroupRequest::Read { .. }, Some(replica)) if replica.time_in_call() >= STALL_TIMEOUT => {
             NextStep::Ready(Response::refused(RefusalReason::ReadTimeout))
         }
         (GroupRequest::Read { reads: Batch(reads), consistency, in_background }, Some(replica)) => {
@@ -238,7 +235,7 @@ fn cancel_if_late(replica: &Replica, options: ReadOptions, permit: &Permit) -> i
             }
         }
         // The read may have waited in its lane, for the call that still runs.
-        since.elapsed().max(replica.time_in_call()) >= READ_START_TIMEOUT
+        since.elapsed().max(replica.time_in_call()) >= STALL_TIMEOUT
     };
     poll_fn(move |_| if is_late() && permit.cancel() { Poll::Ready(()) } else { Poll::Pending })
 }

@@ -22,13 +22,10 @@ use crate::{
     env::{Instant, net::Poller, sync::Mutex},
     health::event,
     node::{Completion, Outcome, Ticket},
+    protocol::PONG_INTERVAL,
     tcp::{Role, internals::READ_BYTES},
     util::panics::panic_message,
 };
-
-/// The interval of [pongs](Connection::tick), and of the checks for connections that are
-/// [overdue](Connection::timeout_reason).
-const TICK: Duration = Duration::from_millis(250);
 
 /// A thread and the connections that it serves.
 pub(super) struct IoThread {
@@ -134,7 +131,7 @@ impl IoThread {
             if let Some(flush) = flush.take_if(|_| has_sent_all()) {
                 flush.complete(Outcome::Applied(()));
             }
-            if last_tick.elapsed() >= TICK {
+            if last_tick.elapsed() >= PONG_INTERVAL {
                 last_tick = Instant::now();
                 self.tick(last_tick, &mut yielded);
             }
@@ -148,7 +145,7 @@ impl IoThread {
         } else if self.connections.is_empty() {
             None
         } else {
-            Some(TICK.saturating_sub(last_tick.elapsed()))
+            Some(PONG_INTERVAL.saturating_sub(last_tick.elapsed()))
         }
     }
 

@@ -26,7 +26,7 @@ use crate::{
     metadata::{MemberInfo, OptionalAddress},
     node::{Completion, Component, Host, StopReason},
     repair::{Repairer, Scrubber},
-    replica::{GroupConfig, MetadataCache, Replica, ReplicaSlot, Replicas, Runtime},
+    replica::{GroupConfig, MetadataCache, Replica, ReplicaSlot, Replicas, Runtime, STOP_TIMEOUT},
     rpc::{AdmissionControl, Dispatcher, RpcServer, RpcService},
     state::State,
     tcp::{Identity, TcpError, TcpTransport},
@@ -39,10 +39,8 @@ use crate::{
 /// The default for the maximum number of clients, if the process may open enough files.
 const CLIENTS_MAX: usize = 16_384;
 
-/// How long a server that stops waits for each thread of the watchdog, and for the other threads that use the
-/// disk.
+/// How long a server that stops waits for each thread of the watchdog.
 const WATCHDOG_STOP_TIMEOUT: Duration = Duration::from_secs(2);
-const DISK_STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A server that belongs to a cluster, but is not running yet.
 pub(super) struct StartingServer {
@@ -91,9 +89,9 @@ impl Threads {
         self.peers.close();
         // If a part hangs, the directory stays locked. One that has used up its time gets little more.
         let is_hung = matches!(stopped, Err(StopReason::Hung(_)));
-        let limit = if is_hung { WATCHDOG_STOP_TIMEOUT } else { DISK_STOP_TIMEOUT };
+        let limit = if is_hung { WATCHDOG_STOP_TIMEOUT } else { STOP_TIMEOUT };
         let has_ended = self.released.take().is_none_or(|released| released.wait(limit));
-        self.repairs.stop(DISK_STOP_TIMEOUT);
+        self.repairs.stop(STOP_TIMEOUT);
         logging::flush();
         stopped.and(if has_ended { Ok(()) } else { Err(StopReason::Hung(Component::Storage)) })
     }

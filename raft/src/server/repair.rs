@@ -7,7 +7,7 @@ use crate::{
     client::{ConnectionPool, expand_seeds},
     cluster::{RemotePeers, discover},
     consensus::{Envelope, NodeId, SnapshotStatus},
-    env::{self, Instant, thread},
+    env::{Instant, thread},
     error::ServerError,
     group::GroupId,
     health::{Kind, raise},
@@ -15,11 +15,11 @@ use crate::{
     replica::Replicas,
     task::block_on,
     transport::Inbox,
-    util::backoff::Backoff,
+    util::backoff::BackoffRange,
 };
 
-/// The shortest and the longest pause before the other servers are asked again.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
+/// The backoff before the other servers are asked again.
+const BACKOFF: BackoffRange = BackoffRange { min: Duration::from_millis(50), max: Duration::from_secs(1) };
 
 /// Takes the place of the node of the metadata, to which the other servers already send messages.
 pub(super) struct Discard;
@@ -50,7 +50,7 @@ impl StartingServer {
             return Ok(());
         }
         let since = Instant::now();
-        let mut pauses = Backoff::new(PAUSE.0, PAUSE.1, env::random_u64());
+        let mut backoff = BACKOFF.start();
         let mut addresses: BTreeSet<_> = self.settings.mode.addresses().iter().cloned().collect();
         loop {
             let peers = RemotePeers::new(pool, &replicas.metadata, &addresses);
@@ -85,7 +85,7 @@ impl StartingServer {
                 block_on(discover(pool, &replicas.metadata, &self.address, addresses.clone()))
                     .unwrap_or_default(),
             );
-            thread::sleep(pauses.next());
+            thread::sleep(backoff.next());
         }
     }
 }

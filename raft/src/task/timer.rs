@@ -18,7 +18,7 @@ use std::{
 
 use crate::{
     env::{
-        Instant, PerProcess,
+        Instant, PerProcess, WAIT_MAX,
         sync::{IdleThreads, Mutex, unlocked},
         thread,
     },
@@ -34,9 +34,6 @@ pub(crate) struct Sleep {
 
 /// The thread ends after this time without a pause.
 const IDLE: Duration = Duration::from_millis(100);
-
-/// Longer pauses are cut to this, because an [`Instant`] cannot be arbitrarily late.
-const CENTURY: Duration = Duration::from_secs(100 * 365 * 86_400);
 
 /// The end of a pause, and a unique number.
 type End = (Instant, u64);
@@ -66,7 +63,7 @@ pub(crate) fn wake_after(length: Duration, wake: impl Fn() + Send + Sync + 'stat
 /// Begins a pause.
 pub(crate) fn sleep(length: Duration) -> Sleep {
     static NUMBER: AtomicU64 = AtomicU64::new(0);
-    let end = (Instant::now() + length.min(CENTURY), NUMBER.fetch_add(1, Ordering::Relaxed));
+    let end = (Instant::now() + length.min(WAIT_MAX), NUMBER.fetch_add(1, Ordering::Relaxed));
     Sleep { end, timer: None }
 }
 

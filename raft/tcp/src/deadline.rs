@@ -2,11 +2,7 @@
 
 use std::time::Duration;
 
-use crate::env::Instant;
-
-/// A longer wait is shortened to this, which is a century. An `Instant` cannot express `Duration::MAX` from
-/// now.
-const WAIT_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
+use crate::env::{Instant, WAIT_MAX};
 
 /// The time at which an operation on the network fails.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

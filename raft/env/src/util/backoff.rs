@@ -16,14 +16,29 @@ pub struct Backoff {
     random: Pcg32,
 }
 
-/// The first and the longest pause between the attempts of a client's request. The first is shorter than an
-/// election, and long enough for a short overload to pass.
-pub const RETRY_PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(200));
+/// The first and the longest delay of a [`Backoff`].
+#[derive(Clone, Copy)]
+pub struct BackoffRange {
+    pub min: Duration,
+    pub max: Duration,
+}
+
+impl BackoffRange {
+    /// For the requests of clients. The first delay is shorter than an election, and lets a short overload pass.
+    pub const REQUEST: Self = Self { min: Duration::from_millis(10), max: Duration::from_millis(200) };
+
+    /// For work that waits for other servers, while a caller waits for it.
+    pub const OPERATION: Self = Self { min: Duration::from_millis(20), max: Duration::from_millis(500) };
+
+    /// Starts a backoff with random jitter.
+    pub fn start(self) -> Backoff {
+        Backoff::new(self.min, self.max, crate::random_u64())
+    }
+}
 
 impl Default for Backoff {
-    /// Returns the [pauses of a client's request](RETRY_PAUSE), with a random seed.
     fn default() -> Self {
-        Self::new(RETRY_PAUSE.0, RETRY_PAUSE.1, crate::random_u64())
+        BackoffRange::REQUEST.start()
     }
 }
 

@@ -24,14 +24,14 @@ use super::{
     group_ref::{GroupRef, Resolution},
     last_errors::{LastErrors, ServerProblem},
     pool::{Attempt, Connection, ConnectionPool, Liveness},
-    stream::{CHECK_INTERVAL, OnResponse, RpcResult},
+    stream::{OnResponse, RpcResult},
 };
 use crate::{
     client::CallError,
     env::{Instant, sync::Mutex},
     group::GroupId,
     node::{Completion, Outcome, RefusalReason, Ticket},
-    protocol::{GroupRequest, Read, Request, Response, Topology},
+    protocol::{GroupRequest, PONG_INTERVAL, Read, Request, Response, STALL_TIMEOUT, Topology},
     task::wake_after,
 };
 
@@ -41,11 +41,6 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// If a client cannot reach the leader, it sends commands to another follower after this time without a
 /// response.
 const REROUTE_AFTER: Duration = Duration::from_secs(1);
-
-/// Reads leave a server that has refused all of them as busy for this time, because its state machine may
-/// hang. After a shorter overload they stay, so that those of a read replica do not move to a voter.
-/// Reads that prefer the leader return to it with the next probe.
-const BUSY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The time until the next probe after a sign that the leader changes. It doubles with each probe.
 const PROBE_SOON: Duration = Duration::from_millis(20);
@@ -265,9 +260,9 @@ impl Router {
     fn start_stall_timer(self: &Arc<Self>) {
         let router = Arc::downgrade(self);
         let started = Instant::now();
-        wake_after(CHECK_INTERVAL, move || {
+        wake_after(PONG_INTERVAL, move || {
             let Some(router) = router.upgrade() else { return };
-            if started.elapsed() < CHECK_INTERVAL {
+            if started.elapsed() < PONG_INTERVAL {
                 // The system cannot start the timer's thread. The next request tries again.
                 router.state.lock().has_timer = false;
             } else if router.check_stalls() {
@@ -516,7 +511,7 @@ impl RouterState {
             let now = Instant::now();
             current.responded_at = Some(now);
             current.busy_since = if is_busy && is_read { current.busy_since.or(Some(now)) } else { None };
-            if current.busy_since.is_some_and(|since| now >= since + BUSY_TIMEOUT) {
+            if current.busy_since.is_some_and(|since| now >= since + STALL_TIMEOUT) {
                 problem = Some(ServerProblem::Refused("it is busy"));
             }
             if problem.is_some() || refusal == Some(RefusalReason::TransferringLeadership) {
@@ -543,11 +538,10 @@ impl RouterState {
     fn stalled(&self, is_relevant: impl Fn(&InFlight) -> bool) -> BTreeMap<String, Arc<Connection>> {
         let now = Instant::now();
         let is_busy =
-            self.current.as_ref().is_some_and(|current| current.has_responded_within(CHECK_INTERVAL));
+            self.current.as_ref().is_some_and(|current| current.has_responded_within(PONG_INTERVAL));
         let mut stalled = BTreeMap::new();
         for request @ InFlight { connection, expected_at, .. } in self.in_flight.values() {
-            let is_overdue =
-                now >= *expected_at + CHECK_INTERVAL && !(is_busy && self.is_current(connection));
+            let is_overdue = now >= *expected_at + PONG_INTERVAL && !(is_busy && self.is_current(connection));
             if is_overdue && !stalled.contains_key(&connection.address) && is_relevant(request) {
                 stalled.insert(connection.address.clone(), Arc::clone(connection));
             }

@@ -24,17 +24,13 @@ use crate::{
         thread,
     },
     node::{Consistency, RefusalReason},
-    protocol::{self, BATCH_MAX, GroupRequest, Replies, Request, Response},
+    protocol::{self, BATCH_MAX, GroupRequest, PONG_INTERVAL, Replies, Request, Response, STALL_TIMEOUT},
     task::{block_on, wake_after},
     tcp::internals::{
         ReadHalf, ServerConnection, Socket, WriteHalf,
         frame::{self, FrameError, FrameReader, Kind},
     },
 };
-
-/// The interval at which a client checks a server that owes responses. Silence is counted in checks and not
-/// in time, so that a pause of the client's own process does not count.
-pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// After this number of checks without a received byte, the server is suspected to be dead. The client leaves
 /// it if there is a better one.
@@ -51,9 +47,6 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// The maximum number of requests that wait for a stream, or for a server that has stopped responding.
 pub(super) const QUEUED_MAX: usize = 4_096;
-
-/// A server that is alive has stopped responding if its last response is older than this.
-const STALL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The socket buffers can hold this number of bytes, so a write does not block while no more than these are
 /// unanswered.
@@ -355,7 +348,7 @@ impl Stream {
     /// failed does not close its connections.
     fn start_silence_timer(self: &Arc<Self>) {
         let stream = Arc::downgrade(self);
-        wake_after(CHECK_INTERVAL, move || {
+        wake_after(PONG_INTERVAL, move || {
             if let Some(stream) = stream.upgrade().filter(|stream| stream.check_silence()) {
                 stream.start_silence_timer();
             }

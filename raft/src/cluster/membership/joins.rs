@@ -11,15 +11,12 @@ use slog::warn;
 
 use super::{MembershipController, catch_up::CatchUp};
 use crate::{
-    cluster::reconciler::tick,
+    cluster::{CHECK_INTERVAL, reconciler::tick},
     env::Instant,
     group::GroupId,
     metadata::{MemberChange, MemberState, MetadataCommand, ServerId},
     task::{join_all, sleep},
 };
-
-/// The pause between two checks of the servers that are joining.
-const PAUSE: Duration = Duration::from_secs(1);
 
 struct Joiner {
     /// When it last responded to this leader, or was first seen.
@@ -43,7 +40,7 @@ impl MembershipController {
                     .or_insert(Joiner { last_seen: Instant::now(), catch_up: CatchUp::default() });
             }
             join_all(joiners.iter_mut().map(|(node, joiner)| self.check_join(*node, joiner, timeout))).await;
-            if joiners.is_empty() { tick().await } else { sleep(PAUSE).await }
+            if joiners.is_empty() { tick().await } else { sleep(CHECK_INTERVAL).await }
         }
     }
 

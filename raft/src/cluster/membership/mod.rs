@@ -16,15 +16,15 @@ use crate::{
     health::{Conditions, Kind, raise},
     replica::Replicas,
     task::TaskSet,
-    util::backoff::Backoff,
+    util::backoff::{Backoff, BackoffRange},
 };
 
 /// The maximum number of named groups whose members are changed at the same time. Each change may have to
 /// send the whole state of a group.
 const CHANGES_MAX: usize = 16;
 
-/// The shortest and the longest pause before a change of members that has failed is repeated.
-const CHANGE_PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
+/// The backoff before a change of members that has failed is repeated.
+const BACKOFF: BackoffRange = BackoffRange { min: Duration::from_millis(100), max: Duration::from_secs(1) };
 
 /// Changes the members of groups, and ends the joins of servers.
 pub(crate) struct MembershipController {
@@ -77,9 +77,9 @@ impl MembershipController {
                     retries.remove(&group);
                     continue;
                 };
-                let new = || (Instant::now(), Backoff::new(CHANGE_PAUSE.0, CHANGE_PAUSE.1, group.0.into()));
-                let (due, pauses) = retries.entry(group).or_insert_with(new);
-                *due = Instant::now() + pauses.next();
+                let new = || (Instant::now(), BACKOFF.start());
+                let (due, backoff) = retries.entry(group).or_insert_with(new);
+                *due = Instant::now() + backoff.next();
                 let group = self.metadata.describe(group);
                 raise!(
                     self.conditions,

@@ -4,7 +4,6 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
-    time::Duration,
 };
 
 use super::{
@@ -25,11 +24,8 @@ use crate::{
     node::{Outcome, RequestError},
     replica::{GroupConfig, Replica},
     task::{any, sleep, timeout},
-    util::backoff::Backoff,
+    util::backoff::BackoffRange,
 };
-
-/// The shortest and the longest pause while a learner catches up.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
 
 /// A learner that lacks more committed entries than this is not promoted, because commits might have to wait
 /// for it.
@@ -143,7 +139,7 @@ impl<'a> MembershipTask<'a> {
     /// Takes steps until there is nothing more to do for this leader. Returns the reason if it cannot go on
     /// now.
     pub(super) async fn run(mut self) -> Result<(), Blocker> {
-        let mut pauses = Backoff::new(PAUSE.0, PAUSE.1, self.replica.id().0);
+        let mut backoff = BackoffRange::OPERATION.start();
         loop {
             let Some((status, desired, done)) = self.read_current().await? else { return Ok(()) };
             if !done.is_empty() {
@@ -158,9 +154,9 @@ impl<'a> MembershipTask<'a> {
             match step {
                 Step::Change { voters, learners } => {
                     self.change(&status.membership, &voters, &learners).await?;
-                    pauses.reset();
+                    backoff.reset();
                 }
-                Step::Wait => sleep(pauses.next()).await,
+                Step::Wait => sleep(backoff.next()).await,
                 Step::Blocked => return Err(Blocker::Several(problems)),
                 Step::Done => return Ok(()),
             }

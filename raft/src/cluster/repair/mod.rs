@@ -16,7 +16,7 @@ use std::{
 };
 
 pub(crate) use self::{peers::RemotePeers, rebuild::Rebuilder, source::RepairSource};
-use super::{MetadataStore, PROBE_TIMEOUT, Peers, Workers};
+use super::{CHECK_INTERVAL, MetadataStore, PROBE_TIMEOUT, Peers, Workers};
 use crate::{
     consensus::{LogIndex, NodeId, StorageError},
     env::Instant,
@@ -33,9 +33,6 @@ use crate::{
 
 /// The time between two steps of the scrubber, after which the thread also looks for new damage.
 const INTERVAL: Duration = Duration::from_millis(200);
-
-/// The pause after a round that had to wait for other servers.
-const PAUSE: Duration = Duration::from_secs(1);
 
 /// The number of groups that one request asks about.
 const GROUPS_PER_ROUND: usize = 256;
@@ -121,7 +118,7 @@ impl Repairs {
             }
         }
         self.next_round =
-            Instant::now() + if is_underway || waiting.is_empty() { Duration::ZERO } else { PAUSE };
+            Instant::now() + if is_underway || waiting.is_empty() { Duration::ZERO } else { CHECK_INTERVAL };
         self.report(&waiting);
         is_underway
     }

@@ -3,7 +3,6 @@
 use std::{
     io::{self, Write},
     sync::Arc,
-    time::Duration,
 };
 
 use bytes::Bytes;
@@ -11,7 +10,7 @@ use bytes::Bytes;
 use super::{rebuild::store_state, state_copy};
 use crate::{
     backup::export_of,
-    cluster::retry,
+    cluster::{COPY_TIMEOUT, retry},
     consensus::{LogIndex, Snapshot, Storage as _, StorageError, wire},
     group::GroupId,
     log::DiskLog,
@@ -23,9 +22,6 @@ use crate::{
 
 /// The size of the entries in one response, in bytes, unless the first one is larger.
 const RESPONSE_BYTES: usize = 256 << 10;
-
-/// How long a running replica may take to finish its current work, and to clone its state.
-const COPY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The data of a server, which may still be starting.
 pub(crate) struct RepairSource {

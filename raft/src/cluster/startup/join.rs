@@ -8,7 +8,7 @@ use super::bootstrap::{Bootstrap, Step};
 use crate::{
     admin::rpc::{self, Rpc as _},
     client::{ConnectionPool, RpcError, expand_seed},
-    cluster::{PAUSE, RESPONSE_TIMEOUT},
+    cluster::RESPONSE_TIMEOUT,
     data_dir::{DataDir, Stage},
     env::{self, Instant, sync::Mutex, thread},
     error::{JoinError, ServerError},
@@ -18,7 +18,10 @@ use crate::{
     protocol::{BootstrapState, PeerRequest, Request, Response, VersionSupport},
     task::block_on,
     tcp::TcpTransport,
-    util::{backoff::Backoff, list},
+    util::{
+        backoff::{Backoff, BackoffRange},
+        list,
+    },
 };
 
 /// The maximum number of states of other servers that are queued until this server processes them.
@@ -82,7 +85,7 @@ pub(crate) struct Join<'a> {
 /// One wait for the other servers, in which they are asked again and again.
 struct Wait {
     since: Instant,
-    pauses: Backoff,
+    backoff: Backoff,
     /// Reports the wait. The conditions of the running server do not exist yet.
     conditions: Conditions,
     /// The differences from the lists or addresses of other servers that have been logged.
@@ -128,9 +131,9 @@ impl Join<'_> {
                 Step::Prepare(members) if addresses.len() == 1 || wait.since.elapsed() >= listen_time => {
                     self.directory.set_stage(Stage::Prepared(members.clone()))?;
                     bootstrap.prepare(members);
-                    wait.pauses.reset();
+                    wait.backoff.reset();
                 }
-                Step::Prepare(_) => thread::sleep(PAUSE.0),
+                Step::Prepare(_) => thread::sleep(BackoffRange::OPERATION.min),
                 Step::Ask => {
                     // This server fails only after it has told the others that it has given up, so that they
                     // fail too.
@@ -239,10 +242,10 @@ impl Join<'_> {
     }
 
     fn begin_wait(&self) -> Wait {
-        let pauses = Backoff::new(PAUSE.0, PAUSE.1, env::random_u64());
+        let backoff = BackoffRange::OPERATION.start();
         Wait {
             since: Instant::now(),
-            pauses,
+            backoff,
             conditions: Conditions::new(self.logger.clone()),
             warned: BTreeSet::new(),
         }
@@ -255,7 +258,7 @@ impl Join<'_> {
             return Err(ServerError::TimedOut { waited_for: format!("{what}{error}") });
         }
         raise!(wait.conditions, Kind::WaitingForServers, "still waiting for {what}{error}");
-        thread::sleep(wait.pauses.next());
+        thread::sleep(wait.backoff.next());
         Ok(())
     }
 
