@@ -12,6 +12,10 @@
 //! which must take effect only once, and [that of reads](super::read_table). This file has the lock, the
 //! backoff and the timer for both. No thread runs the queue: the thread that has changed it sends what is
 //! due.
+//!
+//! # Locking
+//! [`QueueState`] makes all decisions under the lock. [`RequestQueue`] executes them after releasing it, because a
+//! [`Route`] may call back at once. Each event handler is one call of [`update`](RequestQueue::update).
 
 use std::{
     sync::{Arc, Weak},
@@ -29,7 +33,7 @@ use crate::{
     client::CallError,
     env::{
         Instant,
-        sync::{Mutex, MutexGuard, unlocked},
+        sync::{Mutex, unlocked},
         thread_role::ThreadRole,
     },
     node::{Outcome, RefusalReason, Ticket, WakeUp},
@@ -82,7 +86,7 @@ pub(super) struct RequestQueue {
     route: Arc<dyn Route>,
     /// See [`CloseBarrier`].
     barrier: Weak<LatchGuard>,
-    pub(super) state: Mutex<QueueState>,
+    state: Mutex<QueueState>,
 }
 
 pub(super) struct QueueState {
@@ -107,6 +111,13 @@ pub(super) struct Pause {
     early_retries: u8,
 }
 
+/// Work that is due, and must be done without the lock.
+enum Action {
+    WakeCaller(WakeUp),
+    SendCommands(CommandBatch, Vec<Bytes>),
+    SendReads(ReadBatch),
+}
+
 impl RequestQueue {
     pub(super) fn new(
         route: Arc<dyn Route>,
@@ -124,138 +135,172 @@ impl RequestQueue {
         Arc::new(Self { route, barrier: token.map(Arc::downgrade).unwrap_or_default(), state })
     }
 
-    /// Sends the requests that are due, closes the session if it is no longer used, and sets the timer. Call
-    /// this after each change of the state.
-    pub(super) fn send_due(self: &Arc<Self>, mut state: MutexGuard<'_, QueueState>) {
-        while let Some(caller) = state.session.unblock_window() {
-            unlocked(&mut state, || drop(caller));
-        }
+    /// Changes the state, and then does all work that has become due. The result of `change` is returned without the
+    /// lock, so it may own values whose drop runs application code.
+    pub(super) fn update<T>(self: &Arc<Self>, change: impl FnOnce(&mut QueueState) -> T) -> T {
+        let mut state = self.state.lock();
+        let result = change(&mut state);
+        let mut timer = None;
+        // A thread that is already sending will see the change.
         if !state.is_sending {
             state.is_sending = true;
-            while self.send_commands(&mut state) || self.send_reads(&mut state) {}
+            while let Some(action) = state.next_action() {
+                unlocked(&mut state, || self.execute(action));
+            }
             state.is_sending = false;
+            timer = state.next_timer();
         }
-        if let Some(id) = state.session.take_unused() {
-            // If this is lost, the session ends after its timeout.
+        // This is not left to another thread, because the caller may drop the `CloseBarrier` next.
+        let unused_session = state.session.take_unused();
+        let barrier = if unused_session.is_some() { self.barrier.upgrade() } else { None };
+        drop(state);
+
+        if let Some(id) = unused_session {
+            // If this request is lost, the session expires.
             let close = vec![SessionCommand::Close(id).encode()];
-            let barrier = self.barrier.upgrade();
-            unlocked(&mut state, || self.route.propose(close, Attempt::First, Box::new(|_| drop(barrier))));
+            self.route.propose(close, Attempt::First, Box::new(|_| drop(barrier)));
         }
-        // A thread that is sending sets the timer when it has finished.
-        if !state.is_sending
-            && let Some(time) = state.next_timer()
-        {
-            drop(state);
+        if let Some(time) = timer {
             let queue = Arc::clone(self);
             wake_after(time - Instant::now(), move || queue.on_timer(time));
         }
+        result
     }
 
-    /// Sends the next batch of commands. Returns whether one was due.
-    fn send_commands(self: &Arc<Self>, state: &mut MutexGuard<'_, QueueState>) -> bool {
-        let Some((batch, commands)) = state.session.take_batch() else { return false };
-        let attempt = batch.attempt;
+    fn execute(self: &Arc<Self>, action: Action) {
         let queue = Arc::clone(self);
-        let on_replies = move |outcome| queue.on_replies(&batch, outcome);
-        unlocked(state, || self.route.propose(commands, attempt, Box::new(on_replies)));
-        true
-    }
-
-    /// Sends the next batch of reads. Returns whether one was due.
-    fn send_reads(self: &Arc<Self>, state: &mut MutexGuard<'_, QueueState>) -> bool {
-        let Some(batch) = state.reads.take_batch().map(Arc::new) else { return false };
-        let queue = Arc::clone(self);
-        let sent = Arc::clone(&batch);
-        let on_outcomes = Box::new(move |outcomes| queue.on_read_outcomes(&sent, outcomes));
-        unlocked(state, || Arc::clone(&self.route).read(batch, on_outcomes));
-        true
+        match action {
+            Action::WakeCaller(caller) => drop(caller),
+            Action::SendCommands(batch, commands) => {
+                let attempt = batch.attempt;
+                self.route.propose(
+                    commands,
+                    attempt,
+                    Box::new(move |outcome| queue.on_replies(&batch, outcome)),
+                );
+            }
+            Action::SendReads(batch) => {
+                let batch = Arc::new(batch);
+                let sent = Arc::clone(&batch);
+                Arc::clone(&self.route)
+                    .read(batch, Box::new(move |outcomes| queue.on_read_outcomes(&sent, outcomes)));
+            }
+        }
     }
 
     fn on_replies(self: &Arc<Self>, batch: &CommandBatch, outcome: Result<Replies, CallError>) {
-        let error = outcome.as_ref().err();
-        let is_retryable = error.is_some_and(|error| self.route.is_retryable(error));
-        let awaits_leader = error.is_some_and(needs_new_leader);
-        let mut state = self.state.lock();
-        if outcome.as_ref().is_ok_and(|replies| replies.iter().any(Option::is_some)) {
-            state.reset_backoff();
+        let is_retryable = outcome.as_ref().is_err_and(|error| self.route.is_retryable(error));
+        let needs_leader = outcome.as_ref().is_err_and(needs_new_leader);
+        let callers = self.update(|state| state.on_replies(batch, outcome, is_retryable));
+        // This wakes the callers. All tickets are filled by now, so a caller that waits for many finds them all.
+        drop(callers);
+        if needs_leader {
+            self.await_leader();
         }
-        if batch.attempt == Attempt::First && state.pause.end.is_none() && error.is_some_and(may_transfer) {
-            state.pause.backoff.restart_at(TRANSFER_PAUSE);
-        }
-        let callers = state.session.on_outcome(batch, outcome, is_retryable);
-        self.end_attempt(state, callers, awaits_leader);
     }
 
     fn on_read_outcomes(self: &Arc<Self>, batch: &ReadBatch, outcomes: Vec<ReadOutcome>) {
-        let mut state = self.state.lock();
-        let awaits_leader = match outcomes.first() {
-            Some(ReadOutcome::Retry(error)) => batch.prefers_leader() && needs_new_leader(error),
-            Some(ReadOutcome::Answered(_)) => {
-                state.reset_backoff();
-                false
-            }
-            Some(ReadOutcome::Failed(_)) | None => false,
-        };
-        let ended = state.reads.on_outcomes(batch, outcomes);
-        let callers = unlocked(&mut state, || ended.into_iter().filter_map(EndedRead::fill).collect());
-        self.end_attempt(state, callers, awaits_leader);
+        let needs_leader =
+            matches!(outcomes.first(), Some(ReadOutcome::Retry(error)) if needs_new_leader(error));
+        let ended = self.update(|state| state.on_read_outcomes(batch, outcomes));
+        let callers: Vec<WakeUp> = ended.into_iter().filter_map(EndedRead::fill).collect();
+        drop(callers);
+        if needs_leader && batch.prefers_leader() {
+            self.await_leader();
+        }
     }
 
-    /// Wakes the callers whose requests have ended. If the attempt has failed because the group
-    /// `needs_leader`, also waits for an election, which ends the pause early.
-    fn end_attempt(
-        self: &Arc<Self>,
-        mut state: MutexGuard<'_, QueueState>,
-        callers: Vec<WakeUp>,
-        needs_leader: bool,
-    ) {
-        let pause = &mut state.pause;
-        let asks = needs_leader && !pause.awaits_leader && pause.early_retries < EARLY_RETRIES_MAX;
-        pause.awaits_leader |= asks;
-        self.send_due(state);
-        // All tickets are filled before any thread is woken, so a caller that waits for many results finds
-        // all of them.
-        drop(callers);
-        if asks {
-            let queue = Arc::downgrade(self);
-            self.route.await_leader().on_done(move |elected| {
-                if let Some(queue) = queue.upgrade() {
-                    queue.on_leader(&elected);
-                }
-            });
+    /// Arranges for the next election to end the pause early.
+    fn await_leader(self: &Arc<Self>) {
+        if !self.update(QueueState::begin_leader_wait) {
+            return;
         }
+        let queue = Arc::downgrade(self);
+        self.route.await_leader().on_done(move |elected| {
+            if let Some(queue) = queue.upgrade() {
+                queue.on_leader(&elected);
+            }
+        });
     }
 
     pub(super) fn on_leader(self: &Arc<Self>, elected: &Outcome<()>) {
-        let mut state = self.state.lock();
-        state.pause.awaits_leader = false;
-        if *elected == Outcome::Applied(()) {
-            state.pause.early_retries += 1;
-            state.resume();
-            self.send_due(state);
-        }
+        self.update(|state| state.end_leader_wait(elected));
     }
 
     fn on_timer(self: &Arc<Self>, time: Instant) {
-        let now = Instant::now();
-        let mut state = self.state.lock();
-        if state.timer == Some(time) {
-            state.timer = None;
-        }
-        if now < time {
-            // The system cannot start the timer's thread. The next change of the queue tries again.
+        if Instant::now() < time {
+            // The timer thread could not be started. Setting the timer again now would recurse, so leave that to
+            // the next update.
+            self.state.lock().timer = None;
             return;
         }
-        if state.pause.end.is_some_and(|end| end <= now) {
-            state.pause.end = None;
-            state.pause.early_retries = 0;
-            state.resume();
-        }
-        self.send_due(state);
+        self.update(|state| state.on_timer(time));
     }
 }
 
 impl QueueState {
+    fn next_action(&mut self) -> Option<Action> {
+        if let Some(caller) = self.session.unblock_window() {
+            return Some(Action::WakeCaller(caller));
+        }
+        if let Some((batch, commands)) = self.session.take_batch() {
+            return Some(Action::SendCommands(batch, commands));
+        }
+        self.reads.take_batch().map(Action::SendReads)
+    }
+
+    /// Returns the callers whose commands have completed.
+    fn on_replies(
+        &mut self,
+        batch: &CommandBatch,
+        outcome: Result<Replies, CallError>,
+        is_retryable: bool,
+    ) -> Vec<WakeUp> {
+        if outcome.as_ref().is_ok_and(|replies| replies.iter().any(Option::is_some)) {
+            self.reset_backoff();
+        }
+        let is_first_failure = batch.attempt == Attempt::First && self.pause.end.is_none();
+        if is_first_failure && outcome.as_ref().is_err_and(may_transfer) {
+            self.pause.backoff.restart_at(TRANSFER_PAUSE);
+        }
+        self.session.on_outcome(batch, outcome, is_retryable)
+    }
+
+    fn on_read_outcomes(&mut self, batch: &ReadBatch, outcomes: Vec<ReadOutcome>) -> Vec<EndedRead> {
+        if matches!(outcomes.first(), Some(ReadOutcome::Answered(_))) {
+            self.reset_backoff();
+        }
+        self.reads.on_outcomes(batch, outcomes)
+    }
+
+    /// Returns `false` if the queue already waits for a leader, or has used up its early retries.
+    fn begin_leader_wait(&mut self) -> bool {
+        if self.pause.awaits_leader || self.pause.early_retries >= EARLY_RETRIES_MAX {
+            return false;
+        }
+        self.pause.awaits_leader = true;
+        true
+    }
+
+    fn end_leader_wait(&mut self, elected: &Outcome<()>) {
+        self.pause.awaits_leader = false;
+        if *elected == Outcome::Applied(()) {
+            self.pause.early_retries += 1;
+            self.resume();
+        }
+    }
+
+    fn on_timer(&mut self, time: Instant) {
+        if self.timer == Some(time) {
+            self.timer = None;
+        }
+        if self.pause.end.is_some_and(|end| end <= Instant::now()) {
+            self.pause.end = None;
+            self.pause.early_retries = 0;
+            self.resume();
+        }
+    }
+
     fn has_paused(&self) -> bool {
         self.session.has_paused() || self.reads.has_paused()
     }

@@ -146,12 +146,12 @@ impl Reader {
 
     /// Adds the read to the queue at once. It stays there until it is answered, or the future is dropped.
     fn send(self: &Arc<Self>) -> impl Future<Output = Result<Answer, CallError>> + use<> {
-        let mut state = self.queue.state.lock();
-        if state.reads.is_empty() {
-            state.reset_backoff();
-        }
-        let (number, ticket) = state.reads.push(Arc::clone(self));
-        self.queue.send_due(state);
+        let (number, ticket) = self.queue.update(|state| {
+            if state.reads.is_empty() {
+                state.reset_backoff();
+            }
+            state.reads.push(Arc::clone(self))
+        });
         let mut guard = CancelGuard { reader: Arc::clone(self), number: Some(number) };
         async move {
             let outcome = ticket.await;
@@ -264,15 +264,12 @@ impl CancelGuard {
 impl Drop for CancelGuard {
     fn drop(&mut self) {
         let Some(number) = self.number else { return };
-        // The lock is released before the read is dropped.
-        let _read = self.reader.queue.state.lock().reads.remove(number);
+        let _read = self.reader.queue.update(|state| state.reads.remove(number));
         let task = self.reader.task.lock().take();
         if let Some(task) = task {
             // A cancelled attempt reports no outcome.
             task.cancel();
-            let mut state = self.reader.queue.state.lock();
-            state.reads.release(number);
-            self.reader.queue.send_due(state);
+            self.reader.queue.update(|state| state.reads.release(number));
         }
     }
 }

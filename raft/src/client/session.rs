@@ -140,9 +140,7 @@ impl Session {
 
 impl Drop for Session {
     fn drop(&mut self) {
-        let mut state = self.queue.state.lock();
-        state.session.is_dropped = true;
-        self.queue.send_due(state);
+        self.queue.update(|state| state.session.is_dropped = true);
     }
 }
 
@@ -153,13 +151,9 @@ impl Call {
         if let Poll::Ready(result) = self.poll(&mut Context::from_waker(Waker::noop())) {
             return result;
         }
-        if let Some(slot) = self.queue.state.lock().session.slots.get_mut(&self.sequence.load(Relaxed)) {
-            slot.wait = Some((Instant::now(), timeout));
-        }
+        self.queue.update(|state| state.session.on_wait(self.sequence.load(Relaxed), timeout));
         block_on_timeout(std::future::poll_fn(|context| self.poll(context)), timeout).unwrap_or_else(|| {
-            let mut state = self.queue.state.lock();
-            state.session.on_timeout(self.sequence.load(Relaxed));
-            self.queue.send_due(state);
+            self.queue.update(|state| state.session.on_timeout(self.sequence.load(Relaxed)));
             let Poll::Ready(result) = self.poll(&mut Context::from_waker(Waker::noop())) else {
                 return Err(CallError::TimedOut);
             };
@@ -200,17 +194,9 @@ impl Call {
 }
 
 impl Drop for Call {
-    /// A command inside the window gets its first attempt. It keeps its place until that has ended, so that
-    /// the window also limits commands for which nobody waits.
     fn drop(&mut self) {
-        let CallState::Queued(_) = self.stage else { return };
-        let mut state = self.queue.state.lock();
-        let session = &mut state.session;
-        let sequence = self.sequence.load(Relaxed);
-        let is_beyond_window = sequence >= session.window_end();
-        if session.paused.remove(&sequence) || (is_beyond_window && session.ready.remove(&sequence)) {
-            session.slots.remove(&sequence);
-            self.queue.send_due(state);
+        if let CallState::Queued(_) = self.stage {
+            self.queue.update(|state| state.session.cancel(self.sequence.load(Relaxed)));
         }
     }
 }
@@ -218,29 +204,13 @@ impl Drop for Call {
 /// Adds a command to a queue.
 fn push(queue: &Arc<RequestQueue>, command: Command) -> Ticket<CommandResult> {
     let (caller, ticket) = Completion::ticket();
-    let mut state = queue.state.lock();
-    if state.session.slots.is_empty() {
-        state.reset_backoff();
-        state.session.abandon_if_idle();
-    }
-    let session = &mut state.session;
-    session.used_at = Some(Instant::now());
-    // Only with the same number do the servers recognize a command that they may have applied.
-    let sequence =
-        if command.is_in_doubt { command.sequence.load(Relaxed) } else { session.assign_sequence(&command) };
-    session.slots.insert(
-        sequence,
-        QueuedCommand {
-            command,
-            caller,
-            refusal: None,
-            wait: None,
-            is_alone: false,
-            storage_full_since: None,
-        },
-    );
-    session.ready.insert(sequence);
-    queue.send_due(state);
+    queue.update(|state| {
+        if state.session.slots.is_empty() {
+            state.reset_backoff();
+            state.session.abandon_if_idle();
+        }
+        state.session.push(command, caller);
+    });
     ticket
 }
 
@@ -277,6 +247,39 @@ impl SessionState {
 
     pub(super) fn has_paused(&self) -> bool {
         !self.paused.is_empty()
+    }
+
+    fn push(&mut self, command: Command, caller: Completion<CommandResult>) {
+        self.used_at = Some(Instant::now());
+        // The servers deduplicate by sequence number, so a command that may have been applied keeps its own.
+        let sequence =
+            if command.is_in_doubt { command.sequence.load(Relaxed) } else { self.assign_sequence(&command) };
+        let slot = QueuedCommand {
+            command,
+            caller,
+            refusal: None,
+            wait: None,
+            is_alone: false,
+            storage_full_since: None,
+        };
+        self.slots.insert(sequence, slot);
+        self.ready.insert(sequence);
+    }
+
+    /// Records that the caller of a command starts to wait for `timeout`.
+    fn on_wait(&mut self, sequence: u64, timeout: Duration) {
+        if let Some(slot) = self.slots.get_mut(&sequence) {
+            slot.wait = Some((Instant::now(), timeout));
+        }
+    }
+
+    /// Removes a command that its caller has dropped. A command inside the window still gets its first attempt, and
+    /// keeps its place meanwhile, so that the window also limits commands for which nobody waits.
+    fn cancel(&mut self, sequence: u64) {
+        let is_beyond_window = sequence >= self.window_end();
+        if self.paused.remove(&sequence) || (is_beyond_window && self.ready.remove(&sequence)) {
+            self.slots.remove(&sequence);
+        }
     }
 
     /// Returns the session that must be closed, because no command can use it any more.

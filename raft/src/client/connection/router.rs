@@ -11,6 +11,10 @@
 //! While a server does not respond or knows no leader, the client also sends a probe that the others answer
 //! only when there is a leader. So it learns of a new one when that is elected, and not with its next probe
 //! or attempt.
+//!
+//! # Locking
+//! A connection may call back at once, so nothing is sent and no caller is completed under the lock. [`RouterState`]
+//! records each event and returns the work that follows from it. [`Router`] then does that work without the lock.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -56,6 +60,32 @@ pub(crate) struct Router {
 /// The servers that have certainly not executed a request, each with the reason.
 type Skipped = Vec<(String, CallError)>;
 
+/// A request on its way from one server to the next.
+struct RoutedRequest {
+    request: Request,
+    attempt: Attempt,
+    on_response: OnResponse,
+    skipped: Skipped,
+}
+
+/// One transmission of a request. The connection's callback keeps this, even if the request has moved on.
+struct Transmission {
+    /// The key in [`RouterState::in_flight`].
+    number: u64,
+    connection: Arc<Connection>,
+    /// The id of the request on that connection.
+    id: u64,
+    is_read: bool,
+    sent_at: Instant,
+}
+
+/// The work that follows from a [failover decision](super::failover).
+struct FailoverWork {
+    /// The requests that leave their stalled servers.
+    moved: Vec<InFlight>,
+    next_probe: Option<NextProbe>,
+}
+
 impl Router {
     pub(crate) fn new(pool: &Arc<ConnectionPool>, to: &Arc<GroupRef>, preference: Preference) -> Arc<Self> {
         Arc::new(Self { pool: Arc::clone(pool), target: Arc::clone(to), preference, state: Mutex::default() })
@@ -63,7 +93,7 @@ impl Router {
 
     /// Sends any request to a server of the group. Does not wait.
     pub(crate) fn send(self: &Arc<Self>, request: &Request, on_response: OnResponse) {
-        self.attempt(request, Attempt::First, on_response, Vec::new());
+        self.start(request.clone(), Attempt::First, on_response);
     }
 
     /// Sends a request to the group, after looking up its id if necessary. Does not wait.
@@ -74,16 +104,17 @@ impl Router {
         on_response: OnResponse,
     ) {
         match self.target.resolution() {
-            Resolution::Final(group) => {
-                return self.attempt(&request.to(group), attempt, on_response, Vec::new());
-            }
+            Resolution::Final(group) => self.start(request.to(group), attempt, on_response),
             Resolution::Provisional(group) => {
                 let target = Arc::clone(&self.target);
                 let on_response = move |outcome| on_response(target.check(group, outcome));
-                return self.attempt(&request.to(group), attempt, Box::new(on_response), Vec::new());
+                self.start(request.to(group), attempt, Box::new(on_response));
             }
-            Resolution::Unknown => {}
+            Resolution::Unknown => self.look_up_and_send(request, attempt, on_response),
         }
+    }
+
+    fn look_up_and_send(self: &Arc<Self>, request: GroupRequest, attempt: Attempt, on_response: OnResponse) {
         let router = Arc::clone(self);
         let on_found = move |outcome| match outcome {
             Ok(Response::Group(group)) => {
@@ -96,18 +127,15 @@ impl Router {
             outcome => on_response(outcome),
         };
         let find = Request::FindGroup { name: self.target.name.clone(), must_exist: false };
-        self.attempt(&find, attempt, Box::new(on_found), Vec::new());
+        self.start(find, attempt, Box::new(on_found));
     }
 
     /// Returns a ticket that is applied when a server has responded as the leader, and the router has
     /// switched to it. Or when all servers have responded, because this client may not reach the leader.
     pub(crate) fn await_leader(self: &Arc<Self>) -> Ticket<()> {
         let (completion, ticket) = Completion::ticket();
-        let mut state = self.state.lock();
-        state.leader_waiters.push(completion);
-        let candidates = self.candidates(&state);
-        drop(state);
-        for address in &candidates {
+        self.state.lock().leader_waiters.push(completion);
+        for address in &self.all_candidates() {
             self.probe(address, Probe::AwaitLeader, Attempt::Retry);
         }
         ticket
@@ -129,7 +157,7 @@ impl Router {
 
     /// Returns whether no server is connected, and one has failed because of a secret or a certificate.
     pub(crate) fn is_unauthenticated(&self) -> bool {
-        let addresses = self.candidates(&self.state.lock());
+        let addresses = self.all_candidates();
         let connections: Vec<_> = addresses.iter().map(|address| self.pool.to(address)).collect();
         connections.iter().all(|connection| connection.liveness() == Liveness::Disconnected)
             && connections.iter().any(|connection| connection.last_error().is_of_credentials())
@@ -140,64 +168,55 @@ impl Router {
         self.state.lock().current_errors().to_string().into()
     }
 
-    /// Sends a request to a server that has not been `skipped`. Goes on to the next one if that certainly
-    /// cannot serve it.
-    fn attempt(
-        self: &Arc<Self>,
-        request: &Request,
-        attempt: Attempt,
-        on_response: OnResponse,
-        mut skipped: Skipped,
-    ) {
+    fn start(self: &Arc<Self>, request: Request, attempt: Attempt, on_response: OnResponse) {
+        self.try_next_server(RoutedRequest { request, attempt, on_response, skipped: Vec::new() });
+    }
+
+    /// Sends a request to the best server that it has not skipped, or fails it if there is none.
+    fn try_next_server(self: &Arc<Self>, routed: RoutedRequest) {
+        let request = routed.request.clone();
+        let attempt = routed.attempt;
+
         let mut state = self.state.lock();
-        let Some(connection) = self.choose(&mut state, &skipped) else {
+        let Some(connection) = self.choose(&mut state, &routed.skipped) else {
             drop(state);
-            return on_response(Err(error_of(&skipped)));
+            return (routed.on_response)(Err(error_of(&routed.skipped)));
         };
-        debug_assert!(
-            skipped.iter().all(|(tried, _)| *tried != connection.address),
-            "each server is tried once"
-        );
-        let number = state.next_number;
-        let now = Instant::now();
-        state.next_number += 1;
-        let is_command = matches!(request.for_group(), Some(GroupRequest::Propose(_)));
-        let is_read = matches!(request.for_group(), Some(GroupRequest::Read { .. }));
-        let is_watch = request.for_group().is_some_and(GroupRequest::is_watch);
-        let expected_at = if is_watch { now + Read::WATCH_TIMEOUT } else { now };
-        let id = connection.next_id();
-        let in_flight =
-            InFlight { connection: Arc::clone(&connection), id, is_command, expected_at, on_response };
-        state.in_flight.insert(number, in_flight);
-        let starts_timer = !state.has_timer;
+        let sent = state.add_in_flight(&connection, routed);
+        let is_probe_due = state.begin_probe(sent.sent_at);
+        let needs_timer = !state.has_timer;
         state.has_timer = true;
-        let probes = state.begin_probe(now);
         drop(state);
+
         // Probe first, so that the client knows the other servers by the time the caller has its response.
-        if probes {
+        if is_probe_due {
             self.probe(&connection.address, Probe::AtOnce, attempt);
         }
-        if starts_timer {
+        if needs_timer {
             self.start_stall_timer();
         }
         let router = Arc::clone(self);
-        let source = Arc::clone(&connection);
-        let again = request.clone();
-        let on_outcome = move |outcome: RpcResult| {
-            let mut state = router.state.lock();
-            // The request may have been moved to another server meanwhile. Its response still shows that this
-            // one works. Otherwise later requests, which wait behind it, would be moved too, again and again.
-            state.record(&source, &outcome, is_read, now.elapsed());
-            let Some(InFlight { on_response, .. }) = state.in_flight.remove(&number) else { return };
-            drop(state);
-            if let Ok(Response::Refused { redirect: Some(address), .. }) = &outcome {
-                router.probe(address, Probe::AtOnce, Attempt::First);
+        connection.send_with(
+            sent.id,
+            &request,
+            attempt,
+            Box::new(move |outcome| router.on_outcome(&sent, outcome)),
+        );
+    }
+
+    /// Completes a request, or tries the next server if this one has certainly not executed it.
+    fn on_outcome(self: &Arc<Self>, sent: &Transmission, outcome: RpcResult) {
+        let Some(mut routed) = self.state.lock().on_outcome(sent, &outcome) else { return };
+        if let Ok(Response::Refused { redirect: Some(address), .. }) = &outcome {
+            self.probe(address, Probe::AtOnce, Attempt::First);
+        }
+        match reason_to_skip(&outcome) {
+            Some(reason) => {
+                routed.skipped.push((sent.connection.address.clone(), reason));
+                self.try_next_server(routed);
             }
-            let Some(reason) = reason_to_skip(&outcome) else { return on_response(outcome) };
-            skipped.push((source.address.clone(), reason));
-            router.attempt(&again, attempt, on_response, skipped);
-        };
-        connection.send_with(id, request, attempt, Box::new(on_outcome));
+            None => (routed.on_response)(outcome),
+        }
     }
 
     /// Returns the connection to the current server, or to the best other one. `None` if all of them were
@@ -235,25 +254,20 @@ impl Router {
         lists.into_iter().flatten().filter(|address| seen.insert(address.clone())).collect()
     }
 
+    fn all_candidates(&self) -> Vec<String> {
+        self.candidates(&self.state.lock())
+    }
+
     /// Probes the other servers if one does not respond. Returns whether to check again.
     fn check_stalls(self: &Arc<Self>) -> bool {
-        let mut state = self.state.lock();
-        state.has_timer = !state.in_flight.is_empty();
-        let has_timer = state.has_timer;
-        // A slow read stays with a server that is alive, whatever the others say.
-        let stalled = state.stalled(|request| {
-            request.is_command
-                || state.is_current(&request.connection)
-                || request.connection.liveness() != Liveness::Alive
-        });
-        let mut others = if stalled.is_empty() { Vec::new() } else { self.candidates(&state) };
-        drop(state);
-        others.retain(|address| !stalled.contains_key(address));
-        for address in &others {
-            self.probe(address, Probe::AtOnce, Attempt::Retry);
-            self.probe(address, Probe::AwaitLeader, Attempt::Retry);
+        let Some(stalled) = self.state.lock().on_stall_timer() else { return false };
+        if !stalled.is_empty() {
+            for address in self.all_candidates().iter().filter(|address| !stalled.contains_key(*address)) {
+                self.probe(address, Probe::AtOnce, Attempt::Retry);
+                self.probe(address, Probe::AwaitLeader, Attempt::Retry);
+            }
         }
-        has_timer
+        true
     }
 
     /// [Checks](Self::check_stalls) this router at intervals, while it has requests in flight.
@@ -298,19 +312,8 @@ impl Router {
         group: Option<GroupId>,
         outcome: RpcResult,
     ) {
-        let mut state = self.state.lock();
-        state.probing.remove(&(probe, source.address.clone()));
-        match outcome {
-            Ok(_) => state.errors.on_reached(&source.address),
-            Err(_) => state.errors.record(&source.address, ServerProblem::Down(source.last_error())),
-        }
-        let topology = if let Ok(Response::Topology(topology)) = outcome { Some(topology) } else { None };
-        let leads = topology.as_ref().is_some_and(|topology| topology.leads);
-        let is_last = state.probing.iter().all(|(other, _)| *other != Probe::AwaitLeader);
-        let ends_wait = probe == Probe::AwaitLeader && (leads || is_last);
-        let woken = if ends_wait { mem::take(&mut state.leader_waiters) } else { Vec::new() };
-        drop(state);
-        if let Some(mut topology) = topology {
+        let waiters = self.state.lock().end_probe(source, probe, &outcome);
+        if let Ok(Response::Topology(mut topology)) = outcome {
             self.pool.learn(mem::take(&mut topology.members), topology.has_synced);
             let is_about_target = group == self.target.id();
             if !topology.has_synced || !is_about_target {
@@ -320,56 +323,24 @@ impl Router {
                 self.fail_over(source, topology);
             }
         }
-        for waiter in woken {
+        for waiter in waiters {
             waiter.complete(Outcome::Applied(()));
         }
     }
 
     /// Executes the [decision](super::failover) that follows from what `source` has said about the group.
     fn fail_over(self: &Arc<Self>, source: &Arc<Connection>, topology: Topology) {
-        let mut state = self.state.lock();
-        let stalled = state.stalled(|_| true);
-        let liveness: Vec<_> =
-            stalled.iter().map(|(address, connection)| (address.as_str(), connection.liveness())).collect();
-        let observation = Observation {
-            preference: self.preference,
-            source: &source.address,
-            topology: &topology,
-            current: state.observe_current(),
-            avoided: state.avoided.as_deref(),
-            stalled: &liveness,
-        };
-        let failover = observation.decide();
-
-        if failover.switch == Some(Switch::Reroute) {
-            state.reroutes += 1;
-            state.avoided = state.current.as_ref().map(|slow| slow.connection.address.clone());
-        }
-        if failover.switch.is_some() {
-            state.switch_to(source);
-        }
-        if let Some(current) = state.current_if(source) {
-            current.role = Some(ServerRole::of(&topology));
-        }
-        state.replicas = topology.replicas;
-        for address in &failover.lost {
-            state.errors.record(address, ServerProblem::Down(stalled[address].last_error()));
-        }
-        let moved = state.take_in_flight(|request| {
-            let address = &request.connection.address;
-            failover.lost.contains(address) || (request.is_command && failover.slow.contains(address))
-        });
-        let (better, attempt) = match failover.next_probe {
-            Some(NextProbe::Leader(address)) => (vec![address], Attempt::First),
-            Some(NextProbe::All) => (self.candidates(&state), Attempt::Retry),
-            None => (Vec::new(), Attempt::Retry),
-        };
-        drop(state);
-
+        let FailoverWork { moved, next_probe } =
+            self.state.lock().fail_over(self.preference, source, topology);
         for request in moved {
             request.connection.cancel(request.id);
-            (request.on_response)(Err(CallError::UNDECIDED));
+            (request.routed.on_response)(Err(CallError::UNDECIDED));
         }
+        let (better, attempt) = match next_probe {
+            Some(NextProbe::Leader(address)) => (vec![address], Attempt::First),
+            Some(NextProbe::All) => (self.all_candidates(), Attempt::Retry),
+            None => return,
+        };
         for address in better.iter().filter(|address| **address != source.address) {
             self.probe(address, Probe::AtOnce, attempt);
         }
@@ -448,10 +419,106 @@ struct InFlight {
     is_command: bool,
     /// When the response could have arrived, if the server were fast.
     expected_at: Instant,
-    on_response: OnResponse,
+    routed: RoutedRequest,
 }
 
 impl RouterState {
+    fn add_in_flight(&mut self, connection: &Arc<Connection>, routed: RoutedRequest) -> Transmission {
+        debug_assert!(
+            routed.skipped.iter().all(|(tried, _)| *tried != connection.address),
+            "each server is tried once"
+        );
+        let request = routed.request.for_group();
+        let is_command = matches!(request, Some(GroupRequest::Propose(_)));
+        let is_read = matches!(request, Some(GroupRequest::Read { .. }));
+        let is_watch = request.is_some_and(GroupRequest::is_watch);
+        let now = Instant::now();
+        let expected_at = if is_watch { now + Read::WATCH_TIMEOUT } else { now };
+        let id = connection.next_id();
+        let number = self.next_number;
+        self.next_number += 1;
+        self.in_flight.insert(
+            number,
+            InFlight { connection: Arc::clone(connection), id, is_command, expected_at, routed },
+        );
+        Transmission { number, connection: Arc::clone(connection), id, is_read, sent_at: now }
+    }
+
+    /// Returns the request, unless a failover has moved it. Its response then still shows that the server works.
+    /// Otherwise, the requests behind it would be moved too, again and again.
+    fn on_outcome(&mut self, sent: &Transmission, outcome: &RpcResult) -> Option<RoutedRequest> {
+        self.record(&sent.connection, outcome, sent.is_read, sent.sent_at.elapsed());
+        Some(self.in_flight.remove(&sent.number)?.routed)
+    }
+
+    /// Returns the stalled servers. If no request is in flight, stops the timer and returns `None`.
+    fn on_stall_timer(&mut self) -> Option<BTreeMap<String, Arc<Connection>>> {
+        if self.in_flight.is_empty() {
+            self.has_timer = false;
+            return None;
+        }
+        // A slow read stays with a server that is alive, whatever the others say.
+        Some(self.stalled(|request| {
+            request.is_command
+                || self.is_current(&request.connection)
+                || request.connection.liveness() != Liveness::Alive
+        }))
+    }
+
+    /// Records the outcome of a probe. Returns the queues whose wait for a leader is over.
+    fn end_probe(&mut self, source: &Connection, probe: Probe, outcome: &RpcResult) -> Vec<Completion<()>> {
+        self.probing.remove(&(probe, source.address.clone()));
+        match outcome {
+            Ok(_) => self.errors.on_reached(&source.address),
+            Err(_) => self.errors.record(&source.address, ServerProblem::Down(source.last_error())),
+        }
+        let leads = matches!(outcome, Ok(Response::Topology(topology)) if topology.leads);
+        let is_last = self.probing.iter().all(|(other, _)| *other != Probe::AwaitLeader);
+        let ends_wait = probe == Probe::AwaitLeader && (leads || is_last);
+        if ends_wait { mem::take(&mut self.leader_waiters) } else { Vec::new() }
+    }
+
+    /// Switches servers if the `topology` from `source` calls for it.
+    fn fail_over(
+        &mut self,
+        preference: Preference,
+        source: &Arc<Connection>,
+        topology: Topology,
+    ) -> FailoverWork {
+        let stalled = self.stalled(|_| true);
+        let liveness: Vec<_> =
+            stalled.iter().map(|(address, connection)| (address.as_str(), connection.liveness())).collect();
+        let observation = Observation {
+            preference,
+            source: &source.address,
+            topology: &topology,
+            current: self.observe_current(),
+            avoided: self.avoided.as_deref(),
+            stalled: &liveness,
+        };
+        let failover = observation.decide();
+
+        if failover.switch == Some(Switch::Reroute) {
+            self.reroutes += 1;
+            self.avoided = self.current.as_ref().map(|slow| slow.connection.address.clone());
+        }
+        if failover.switch.is_some() {
+            self.switch_to(source);
+        }
+        if let Some(current) = self.current_if(source) {
+            current.role = Some(ServerRole::of(&topology));
+        }
+        self.replicas = topology.replicas;
+        for address in &failover.lost {
+            self.errors.record(address, ServerProblem::Down(stalled[address].last_error()));
+        }
+        let moved = self.take_in_flight(|request| {
+            let address = &request.connection.address;
+            failover.lost.contains(address) || (request.is_command && failover.slow.contains(address))
+        });
+        FailoverWork { moved, next_probe: failover.next_probe }
+    }
+
     fn is_current(&self, connection: &Arc<Connection>) -> bool {
         self.current.as_ref().is_some_and(|current| Arc::ptr_eq(&current.connection, connection))
     }

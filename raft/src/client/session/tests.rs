@@ -134,7 +134,7 @@ fn session(remote: &Arc<Remote>, window: u64) -> Session {
 
 /// Keeps the timer from ending the pause of the queue.
 fn pause_for_long(session: &Session) {
-    session.queue.state.lock().pause.end = Some(Instant::now() + 10 * PATIENCE);
+    session.queue.update(|state| state.pause.end = Some(Instant::now() + 10 * PATIENCE));
 }
 
 /// Returns a session that is open, because it has sent one command.
@@ -342,7 +342,7 @@ fn timeout_reports_no_effect_only_if_the_command_will_not_be_resent() {
         // On a busy machine, an attempt may be in progress at the timeout.
         let errors = std::iter::repeat_with(|| kept.wait(Duration::from_millis(30)).unwrap_err());
         assert!(errors.take(100).any(|found| found == error), "{event:?}");
-        assert_eq!(session.queue.state.lock().session.slots.is_empty(), event == Event::Unreachable);
+        assert_eq!(session.queue.update(|state| state.session.slots.is_empty()), event == Event::Unreachable);
         remote.events.lock().clear();
         assert_eq!(count(kept.wait(PATIENCE)), Ok(2));
     }
