@@ -7,10 +7,24 @@ pub use self::raw_client::{Load, RawClient, Verdict};
 pub use crate::{
     group_api::Sealed,
     log::internals::{GroupContents, LogContents, StoredEntry, inspect_in},
-    overrides::Overrides,
     util::panics::panic_message,
 };
+use crate::{
+    metrics::Metrics,
+    server::{Server, ServerConfig},
+};
 pub use quorate_consensus::debug_with_message;
+
+/// Replaces the limits for the number of a group's sessions and for the bytes of their replies, so that a test can
+/// reach them. All servers need the same limits.
+pub fn set_session_limits(config: &mut ServerConfig, limits: Option<(usize, u64)>) {
+    config.session_limits = limits;
+}
+
+/// Like [`Server::metrics`], but causes no messages. The simulator's checks must not change a run.
+pub const fn unobserved_metrics<S>(server: &Server<S>) -> &Metrics {
+    server.unobserved_metrics()
+}
 
 /// The commands of sessions and their responses, for tests that send them as bytes.
 pub mod sessions {

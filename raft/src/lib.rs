@@ -110,7 +110,7 @@ mod sessions;
 pub mod state;
 mod task;
 
-use quorate_env::{self as env, group, health, overrides, util};
+use quorate_env::{self as env, group, health, util};
 #[doc(inline)]
 pub use {quorate_consensus as consensus, quorate_log as log, quorate_node as node, quorate_tcp as tcp};
 

@@ -76,7 +76,7 @@ pub struct Config {
     ///
     /// If the preferred nodes are down, the others elect one of themselves. But a node with a high priority
     /// that not all others can reach makes elections take longer.
-    pub priority: i64,
+    pub election_priority: i64,
 
     /// Whether a follower forwards proposals to the leader instead of refusing them. Default: true.
     pub forward_proposals: bool,
@@ -146,7 +146,6 @@ pub struct Config {
 }
 
 /// Limits that only tests change, so that they can reach them. This is not part of the public API.
-#[doc(hidden)]
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ConfigOverrides {
     /// The maximum number of reads that wait on this node for a quorum, or for the entries that they need.
@@ -203,7 +202,7 @@ impl Config {
             pre_vote: true,
             check_quorum: true,
             lease_reads: false,
-            priority: 0,
+            election_priority: 0,
             forward_proposals: true,
             max_message_bytes: 1 << 20,
             max_inflight_messages: 256,

@@ -153,13 +153,12 @@ mod raw_node;
 mod ready;
 mod status;
 mod storage;
-#[doc(hidden)]
-pub mod tracer;
+mod tracer;
 mod types;
 #[cfg(feature = "prost")]
 pub mod wire;
 
-pub use config::{Config, ConfigError, ConfigOverrides};
+pub use config::{Config, ConfigError};
 pub use entries::{Entries, NotContiguous};
 pub use entry::{Context, Entry, EntryKind, ForwardId, Proposal};
 pub use error::{
@@ -195,3 +194,9 @@ pub fn discard_logger() -> Logger {
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
 struct Readme;
+
+/// What only tests and the simulator need. It may change in every version.
+#[doc(hidden)]
+pub mod internals {
+    pub use crate::{config::ConfigOverrides, tracer::*};
+}

@@ -53,7 +53,7 @@ pub enum Message {
     PreVoteRequest {
         /// The last entry of the sender's log.
         last: EntryId,
-        /// The sender's [`Config::priority`](super::Config::priority).
+        /// The sender's [`Config::election_priority`](super::Config::election_priority).
         priority: i64,
         /// The last entry that the sender knows to be committed. A voter that refuses learns its commit index
         /// from this, if it has the same entry.
@@ -76,7 +76,7 @@ pub enum Message {
         transfer: bool,
         /// The last entry of the candidate's log.
         last: EntryId,
-        /// The candidate's [`Config::priority`](super::Config::priority), or the highest priority if the
+        /// The candidate's [`Config::election_priority`](super::Config::election_priority), or the highest priority if the
         /// leader has asked it to start the election.
         priority: i64,
         /// The last entry that the sender knows to be committed. A voter that refuses learns its commit index

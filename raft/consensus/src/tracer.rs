@@ -51,16 +51,15 @@ pub enum Call<'a> {
     Other,
 }
 
-impl RawNode {
-    /// Adds a tracer to this node. A build without tracers ignores it.
-    #[doc(hidden)]
-    pub fn add_tracer(&mut self, mut tracer: Box<dyn Tracer>) {
-        if IS_ENABLED {
-            tracer.after(&Call::Added, self, self.raft.log.last_id());
-            self.tracers.push(tracer);
-        }
+/// Adds a tracer to `node`. A build without tracers ignores it.
+pub fn add_tracer(node: &mut RawNode, mut tracer: Box<dyn Tracer>) {
+    if IS_ENABLED {
+        tracer.after(&Call::Added, node, node.raft.log.last_id());
+        node.tracers.push(tracer);
     }
+}
 
+impl RawNode {
     #[inline]
     pub(super) fn is_traced(&self) -> bool {
         IS_ENABLED && !self.tracers.is_empty()

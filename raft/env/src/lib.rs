@@ -43,7 +43,6 @@ pub mod group;
 pub mod health;
 #[cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 pub mod logging;
-pub mod overrides;
 pub mod thread_role;
 #[cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 pub mod util;

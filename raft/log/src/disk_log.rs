@@ -1,6 +1,6 @@
 //! The log of a server, with methods to create, open and remove its groups.
 
-use std::{fmt, path::Path, sync::Arc};
+use std::{fmt, sync::Arc};
 
 use super::{
     disk_storage::DiskStorage,
@@ -45,7 +45,7 @@ impl fmt::Debug for DiskLog {
 }
 
 /// The size of a log, and the free space on its disk.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, Default, Debug)]
 pub struct DiskUsage {
     /// The size of the entries and snapshots.
     pub used_bytes: u64,
@@ -64,7 +64,6 @@ impl DiskLog {
     }
 
     /// Measures the log and its disk, and warns if that is almost full. A disk that hangs blocks this.
-    #[doc(hidden)]
     pub fn disk_usage(&self) -> Option<DiskUsage> {
         let (unused_bytes, segment_bytes) = {
             let writer = self.open.writer().ok()?;
@@ -89,12 +88,6 @@ impl DiskLog {
             .iter()
             .try_for_each(|segment| segment.check_name())
             .map_err(|error| self.open.shared.fail(error))?)
-    }
-
-    /// Stops all further writes, because a file is gone without which the log cannot be used after a restart.
-    #[doc(hidden)]
-    pub fn fail_without(&self, path: &Path) -> StorageError {
-        self.open.shared.fail(OpenError::Gone(path.to_owned())).into()
     }
 
     /// Returns the ids of all groups in the log, in ascending order.

@@ -18,9 +18,11 @@ use super::{
     summary::LogSummary,
 };
 use crate::{
+    OpenMode,
     consensus::{
         Entries, Entry, EntryId, HardState, LogIndex, RaftState, Snapshot, Storage, StorageError, Term,
     },
+    format::file_names::FileName,
     group::GroupId,
     util::resource_errors::is_exhausted,
 };
@@ -51,30 +53,9 @@ impl DiskReader {
         self.group.state.read().hard_state
     }
 
-    /// Returns the snapshot before the current one, if its file can be opened.
-    #[doc(hidden)]
-    pub fn previous_snapshot(&self) -> Option<Snapshot> {
-        let current = self.group.state.read().start.snapshot;
-        self.open_snapshot(self.group.snapshot_before(current.index)?).ok()
-    }
-
-    #[doc(hidden)]
-    pub fn summary(&self) -> LogSummary {
-        LogSummary::of(&self.group.state.read())
-    }
-
     /// Returns whether the group is open, so that a node may be running with it.
     pub fn is_open(&self) -> bool {
         self.group.is_open()
-    }
-
-    /// Reads the damaged entries again, in case the error was temporary.
-    #[doc(hidden)]
-    pub fn read_damaged_again(&self) {
-        let damaged: Vec<_> = self.group.state.read().damaged.keys().copied().collect();
-        for index in damaged {
-            self.read_again(index);
-        }
     }
 
     /// Finds out whether the entry at `index` can be read now.
@@ -249,5 +230,47 @@ impl ReadRange {
             entries.push(self.segment.codec(group).decode(id, &bytes).ok_or_else(damaged)?);
         }
         Ok(())
+    }
+}
+
+/// What a repair needs to know about one group's log.
+pub trait ReaderRepair {
+    /// Returns the snapshot before the current one, if its file can be opened.
+    fn previous_snapshot(&self) -> Option<Snapshot>;
+
+    /// Returns the terms and the corrupt entries of the log.
+    fn summary(&self) -> LogSummary;
+
+    /// Reads the damaged entries again, in case the error was temporary.
+    fn read_damaged_again(&self);
+
+    /// Like [`snapshot`](crate::consensus::Storage::snapshot), but from the disk, and not from the cache of
+    /// the operating system.
+    fn uncached_snapshot(&self) -> Result<Option<Snapshot>, StorageError>;
+}
+
+impl ReaderRepair for DiskReader {
+    fn previous_snapshot(&self) -> Option<Snapshot> {
+        let current = self.group.state.read().start.snapshot;
+        self.open_snapshot(self.group.snapshot_before(current.index)?).ok()
+    }
+
+    fn summary(&self) -> LogSummary {
+        LogSummary::of(&self.group.state.read())
+    }
+
+    fn read_damaged_again(&self) {
+        let damaged: Vec<_> = self.group.state.read().damaged.keys().copied().collect();
+        for index in damaged {
+            self.read_again(index);
+        }
+    }
+
+    fn uncached_snapshot(&self) -> Result<Option<Snapshot>, StorageError> {
+        let name = FileName::Snapshot(self.group.id, self.group.state.read().start.snapshot);
+        if let Ok(file) = self.shared.files.open(&name.path(&self.shared.directory), OpenMode::Read) {
+            file.evict(0, file.size().unwrap_or_default());
+        }
+        self.snapshot()
     }
 }

@@ -59,7 +59,9 @@ impl DiskStorage {
     }
 
     /// Saves a snapshot as a [`SnapshotSaver`] does, but `write` may borrow its source.
-    #[doc(hidden)]
+    ///
+    /// # Errors
+    /// [`OpenError`] if `write` or the disk fails.
     pub fn save_snapshot(
         &self,
         last: EntryId,

@@ -124,12 +124,12 @@ pub(crate) mod tests;
 mod writer;
 
 pub use quorate_consensus as consensus;
-use quorate_env::{self as env, group, health, overrides, util};
+use quorate_env::{self as env, group, health, util};
 #[allow(clippy::disallowed_types, reason = "this is where users find it")]
 pub use quorate_env::{File, FileSystem, LocalFileSystem, OpenMode, group::GroupId, logging};
 
 pub use self::{
-    disk_log::DiskLog,
+    disk_log::{DiskLog, DiskUsage},
     disk_reader::DiskReader,
     disk_storage::DiskStorage,
     error::{Damage, OpenError},
@@ -138,18 +138,18 @@ pub use self::{
     summary::DamagedEntries,
 };
 
-/// What only the crate `quorate` needs, to repair and to recover logs. It may change in every version, like
-/// the hidden methods.
+/// What only the crate `quorate` needs, to repair and to recover logs. It may change in every version.
 #[doc(hidden)]
 pub mod internals {
     pub use crate::{
         contents::{GroupContents, LogContents, StoredEntry},
-        disk_log::DiskUsage,
+        disk_reader::ReaderRepair,
         format::codec::checksum,
         inspect::inspect_in,
         offline::OfflineLog,
-        options::OnDamage,
-        repair::SegmentCheck,
+        open::open_log,
+        options::{OnDamage, Overrides},
+        repair::{LogRepair, SegmentCheck},
         summary::{LogSummary, describe_entries},
     };
 }

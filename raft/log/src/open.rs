@@ -56,9 +56,7 @@ impl DiskLog {
         opened
     }
 
-    /// Like [`open`](Self::open), for the log of a server.
-    #[doc(hidden)]
-    pub fn open_with(
+    fn open_with(
         directory: &Path,
         mut options: DiskOptions,
         on_damage: OnDamage,
@@ -276,4 +274,14 @@ fn reusable_spares(
         }
     }
     (spares, listing.spares.last().map_or(1, |number| number.saturating_add(1)))
+}
+
+/// Like [`DiskLog::open`], for a server, which may repair corruption and shares its registry of conditions.
+pub fn open_log(
+    directory: &Path,
+    options: DiskOptions,
+    on_damage: OnDamage,
+    conditions: Conditions,
+) -> Result<DiskLog, OpenError> {
+    DiskLog::open_with(directory, options, on_damage, conditions)
 }

@@ -3,10 +3,7 @@
 use std::sync::Arc;
 
 use super::format::entry::Position;
-use crate::{
-    env::{FileSystem, file_system},
-    overrides::Overrides,
-};
+use crate::env::{FileSystem, file_system};
 
 /// The options of a [`DiskLog`](super::DiskLog). Start with the default, and change only what you need.
 #[derive(Clone, Debug)]
@@ -35,6 +32,14 @@ impl DiskOptions {
     /// The maximum of [`segment_bytes`](Self::segment_bytes): 32 GiB.
     pub const SEGMENT_BYTES_MAX: u64 = Position::OFFSET_LIMIT;
     pub(super) const SEGMENT_BYTES_DEFAULT: u64 = 64 << 20;
+}
+
+/// Settings that only tests change.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Overrides {
+    /// Makes a test reproducible: the log starts no thread, and a new log gets this id. The id of a real log must be
+    /// random, because the disk's blocks may still contain an earlier log.
+    pub log_seed: Option<u64>,
 }
 
 impl Default for DiskOptions {

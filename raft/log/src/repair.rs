@@ -4,7 +4,7 @@ use std::{
     collections::BTreeMap,
     mem,
     ops::RangeInclusive,
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::{Arc, atomic::Ordering},
 };
 
@@ -65,17 +65,76 @@ impl SegmentCheck {
     }
 }
 
-#[doc(hidden)]
-impl DiskLog {
+/// Finds and repairs corruption in an open log.
+pub trait LogRepair {
     /// Returns the segment that is being written, and the end of its last write in both zones, for tests that
     /// damage it.
-    pub fn end(&self) -> Result<(PathBuf, [u64; 2]), StorageError> {
-        self.open.writer().map(|writer| (writer.staged.segment().path.clone(), writer.staged.end().both()))
-    }
+    fn end(&self) -> Result<(PathBuf, [u64; 2]), StorageError>;
 
     /// Returns the groups with damaged entries or snapshots. If there are none, this does not wait for the
     /// disk.
-    pub fn damaged_groups(&self) -> Result<Vec<GroupId>, StorageError> {
+    fn damaged_groups(&self) -> Result<Vec<GroupId>, StorageError>;
+
+    /// Returns whether the group has damaged entries or a damaged snapshot. Until they are repaired, it
+    /// cannot be opened.
+    fn is_damaged(&self, group: GroupId) -> bool;
+
+    /// Returns a reader of the group, which need not be open. Returns `None` if the group is not in the log.
+    fn reader(&self, group: GroupId) -> Result<Option<DiskReader>, StorageError>;
+
+    /// Returns what the log has of a group. Returns `None` if it had a replica of the group, which was
+    /// removed.
+    fn summary(&self, group: GroupId) -> Result<Option<LogSummary>, StorageError>;
+
+    /// Checks all segments in which damage was found. Afterwards, the log could be opened again.
+    fn check_suspect_segments(&self) -> Result<(), StorageError>;
+
+    /// Begins to check the oldest segment whose number is in `range`.
+    fn begin_check_in(&self, range: RangeInclusive<u64>) -> Result<Option<SegmentCheck>, StorageError>;
+
+    /// Returns the number of the segment that is being written.
+    fn last_segment(&self) -> Result<u64, StorageError>;
+
+    /// Records the damaged entries that a check has found, and restores the lost copies of records. If both
+    /// copies of one are lost, or the file is cut short, moves everything to a new segment.
+    fn finish_check(&self, check: SegmentCheck) -> Result<(), StorageError>;
+
+    /// Returns entries that were compacted, if their segments are still there. They are consecutive, and the
+    /// caller must check that they end with the right one.
+    fn compacted_entries(&self, group: &DiskReader, first: LogIndex, last: LogIndex) -> Option<Vec<Entry>>;
+
+    /// Overwrites damaged entries with intact copies. The group may be open.
+    fn replace_entries(&self, group: &DiskReader, entries: &[Entry]) -> Result<(), StorageError>;
+
+    /// Removes the entries from `first` on, which must not be committed. The group must not be open.
+    fn discard_entries(&self, group: &DiskReader, first: LogIndex) -> Result<(), StorageError>;
+
+    /// Removes the entries up to `last`, which the current snapshot must contain. The group may be open.
+    fn compact_entries(&self, group: &DiskReader, last: LogIndex) -> Result<(), StorageError>;
+
+    /// Makes a copy of another replica's state the current snapshot. As with a snapshot from the leader, the
+    /// later entries stay if the log has its `last` one (§7). If the copy ends before the log begins,
+    /// `entries` are those in between, up to the base. If `last` is zero, the group continues without a
+    /// snapshot. The group must not be open.
+    fn replace_snapshot(
+        &self,
+        group: &DiskReader,
+        last: EntryId,
+        membership: Membership,
+        write: WriteSnapshotFn,
+        entries: Vec<Entry>,
+    ) -> Result<(), StorageError>;
+
+    /// Stops all further writes, because a file is gone without which the log cannot be used after a restart.
+    fn fail_without(&self, path: &Path) -> StorageError;
+}
+
+impl LogRepair for DiskLog {
+    fn end(&self) -> Result<(PathBuf, [u64; 2]), StorageError> {
+        self.open.writer().map(|writer| (writer.staged.segment().path.clone(), writer.staged.end().both()))
+    }
+
+    fn damaged_groups(&self) -> Result<Vec<GroupId>, StorageError> {
         let may_be_damaged = &self.open.shared.may_be_damaged;
         if !may_be_damaged.swap(false, Ordering::AcqRel) {
             return Ok(Vec::new());
@@ -87,28 +146,22 @@ impl DiskLog {
         Ok(damaged)
     }
 
-    /// Returns whether the group has damaged entries or a damaged snapshot. Until they are repaired, it
-    /// cannot be opened.
-    pub fn is_damaged(&self, group: GroupId) -> bool {
+    fn is_damaged(&self, group: GroupId) -> bool {
         matches!(self.reader(group), Ok(Some(reader)) if reader.group.state.read().is_damaged())
     }
 
-    /// Returns a reader of the group, which need not be open. Returns `None` if the group is not in the log.
-    pub fn reader(&self, group: GroupId) -> Result<Option<DiskReader>, StorageError> {
+    fn reader(&self, group: GroupId) -> Result<Option<DiskReader>, StorageError> {
         let group = self.open.writer()?.groups.get(group).map(Arc::clone);
         Ok(group.map(|group| DiskReader { shared: Arc::clone(&self.open.shared), group }))
     }
 
-    /// Returns what the log has of a group. Returns `None` if it had a replica of the group, which was
-    /// removed.
-    pub fn summary(&self, group: GroupId) -> Result<Option<LogSummary>, StorageError> {
+    fn summary(&self, group: GroupId) -> Result<Option<LogSummary>, StorageError> {
         let writer = self.open.writer()?;
         let never_had = || writer.groups.removed(group).is_none().then(LogSummary::default);
         Ok(writer.groups.get(group).map(|log| LogSummary::of(&log.state.read())).or_else(never_had))
     }
 
-    /// Checks all segments in which damage was found. Afterwards, the log could be opened again.
-    pub fn check_suspect_segments(&self) -> Result<(), StorageError> {
+    fn check_suspect_segments(&self) -> Result<(), StorageError> {
         while let Some(mut check) =
             self.begin_check(|segment| segment.is_suspect.swap(false, Ordering::AcqRel))?
         {
@@ -119,35 +172,15 @@ impl DiskLog {
         Ok(())
     }
 
-    /// Begins to check the oldest segment whose number is in `range`.
-    pub fn begin_check_in(&self, range: RangeInclusive<u64>) -> Result<Option<SegmentCheck>, StorageError> {
+    fn begin_check_in(&self, range: RangeInclusive<u64>) -> Result<Option<SegmentCheck>, StorageError> {
         self.begin_check(|segment| range.contains(&segment.sequence()))
     }
 
-    /// Returns the number of the segment that is being written.
-    pub fn last_segment(&self) -> Result<u64, StorageError> {
+    fn last_segment(&self) -> Result<u64, StorageError> {
         Ok(self.open.writer()?.staged.segment().sequence())
     }
 
-    fn begin_check(
-        &self,
-        is_wanted: impl Fn(&Segment) -> bool,
-    ) -> Result<Option<SegmentCheck>, StorageError> {
-        let writer = self.open.writer()?;
-        let mut segments = writer.segments.iter().skip_while(|segment| !is_wanted(segment));
-        let Some(segment) = segments.next().cloned() else { return Ok(None) };
-        let end = segments.next().map_or(writer.staged.end(), |next| next.header.previous_end).data;
-        drop(writer);
-        segment.file.evict(0, end);
-        let walk = Walk::new(&segment, Some(end), OnDamage::Repair);
-        let walk = walk.inspect_err(|_| segment.is_suspect.store(true, Ordering::Release))?;
-        let offset = segment.zones().first_write().data;
-        Ok(Some(SegmentCheck { segment, walk, offset, invalid: Vec::new(), has_gap: false }))
-    }
-
-    /// Records the damaged entries that a check has found, and restores the lost copies of records. If both
-    /// copies of one are lost, or the file is cut short, moves everything to a new segment.
-    pub fn finish_check(&self, check: SegmentCheck) -> Result<(), StorageError> {
+    fn finish_check(&self, check: SegmentCheck) -> Result<(), StorageError> {
         let SegmentCheck { segment, walk, invalid, has_gap, .. } = check;
         let mut writer = self.open.writer()?;
         let shared = &self.open.shared;
@@ -175,14 +208,7 @@ impl DiskLog {
         written.map_err(|error| shared.postpone_or_fail(error))
     }
 
-    /// Returns entries that were compacted, if their segments are still there. They are consecutive, and the
-    /// caller must check that they end with the right one.
-    pub fn compacted_entries(
-        &self,
-        group: &DiskReader,
-        first: LogIndex,
-        last: LogIndex,
-    ) -> Option<Vec<Entry>> {
+    fn compacted_entries(&self, group: &DiskReader, first: LogIndex, last: LogIndex) -> Option<Vec<Entry>> {
         let mut places = BTreeMap::<LogIndex, (Arc<Segment>, EntryId, Position)>::new();
         let mut next = 0;
         while let Some(SegmentCheck { segment, mut walk, .. }) = self.begin_check_in(next..=u64::MAX).ok()? {
@@ -216,8 +242,7 @@ impl DiskLog {
         (first.0..=last.0).map(read).collect()
     }
 
-    /// Overwrites damaged entries with intact copies. The group may be open.
-    pub fn replace_entries(&self, group: &DiskReader, entries: &[Entry]) -> Result<(), StorageError> {
+    fn replace_entries(&self, group: &DiskReader, entries: &[Entry]) -> Result<(), StorageError> {
         let _writer = self.writer_of(&group.group)?;
         let shared = &self.open.shared;
         let mut patched = Vec::<Arc<Segment>>::new();
@@ -256,8 +281,7 @@ impl DiskLog {
         require(is_kept, "the disk has not kept the repaired entries: replace it")
     }
 
-    /// Removes the entries from `first` on, which must not be committed. The group must not be open.
-    pub fn discard_entries(&self, group: &DiskReader, first: LogIndex) -> Result<(), StorageError> {
+    fn discard_entries(&self, group: &DiskReader, first: LogIndex) -> Result<(), StorageError> {
         let log = &group.group;
         let mut writer = self.writer_of(log)?;
         let hard_state = log.state.read().hard_state;
@@ -267,8 +291,7 @@ impl DiskLog {
         })
     }
 
-    /// Removes the entries up to `last`, which the current snapshot must contain. The group may be open.
-    pub fn compact_entries(&self, group: &DiskReader, last: LogIndex) -> Result<(), StorageError> {
+    fn compact_entries(&self, group: &DiskReader, last: LogIndex) -> Result<(), StorageError> {
         let log = &group.group;
         let mut writer = self.writer_of(log)?;
         let (hard_state, start) = {
@@ -280,11 +303,7 @@ impl DiskLog {
         writer.write_compaction(log, hard_state, start)
     }
 
-    /// Makes a copy of another replica's state the current snapshot. As with a snapshot from the leader, the
-    /// later entries stay if the log has its `last` one (§7). If the copy ends before the log begins,
-    /// `entries` are those in between, up to the base. If `last` is zero, the group continues without a
-    /// snapshot. The group must not be open.
-    pub fn replace_snapshot(
+    fn replace_snapshot(
         &self,
         group: &DiskReader,
         last: EntryId,
@@ -336,6 +355,28 @@ impl DiskLog {
         }
         self.forget_damaged_snapshot(log, old);
         Ok(())
+    }
+
+    fn fail_without(&self, path: &Path) -> StorageError {
+        self.open.shared.fail(OpenError::Gone(path.to_owned())).into()
+    }
+}
+
+impl DiskLog {
+    fn begin_check(
+        &self,
+        is_wanted: impl Fn(&Segment) -> bool,
+    ) -> Result<Option<SegmentCheck>, StorageError> {
+        let writer = self.open.writer()?;
+        let mut segments = writer.segments.iter().skip_while(|segment| !is_wanted(segment));
+        let Some(segment) = segments.next().cloned() else { return Ok(None) };
+        let end = segments.next().map_or(writer.staged.end(), |next| next.header.previous_end).data;
+        drop(writer);
+        segment.file.evict(0, end);
+        let walk = Walk::new(&segment, Some(end), OnDamage::Repair);
+        let walk = walk.inspect_err(|_| segment.is_suspect.store(true, Ordering::Release))?;
+        let offset = segment.zones().first_write().data;
+        Ok(Some(SegmentCheck { segment, walk, offset, invalid: Vec::new(), has_gap: false }))
     }
 
     /// Records that the snapshot up to `old` was replaced.

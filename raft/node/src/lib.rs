@@ -68,7 +68,7 @@ pub mod typed;
 mod writer;
 
 pub use quorate_consensus as consensus;
-use quorate_env::{self as env, group, health, overrides, util};
+use quorate_env::{self as env, group, health, util};
 pub use quorate_env::{
     group::GroupId,
     health::{Condition, ConditionKind, Severity},
@@ -95,8 +95,7 @@ pub use self::{
     typed::Replicated,
 };
 
-/// What only the crate `quorate` needs, to run replicas and to serve clients. It may change in every version,
-/// like the hidden methods.
+/// What only the crate `quorate` needs, to run replicas and to serve clients. It may change in every version.
 #[doc(hidden)]
 pub mod internals {
     pub use crate::typed::{
@@ -106,7 +105,9 @@ pub mod internals {
     };
     pub use crate::{
         applier::{activity::Call, checkpoint::checkpoint_index},
-        node::validate::check_settings,
+        handle::HandleExt,
+        node::{host::HostExt, validate::check_settings},
+        options::Overrides,
         request::batch::Outcomes,
     };
 }

@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use crate::overrides::Overrides;
-
 /// Settings of the runtime that drives a node. [`Options::default`] works for most clusters. The settings of
 /// the consensus algorithm itself are in [`Config`](crate::consensus::Config).
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -109,8 +107,45 @@ pub struct Options {
     /// new tokens would be smaller than those that resources have seen. A `Server` does this by itself.
     pub epoch: u64,
 
+    /// Whether each new commit index is fsynced at once, instead of with a later write. After a crash, the node then
+    /// applies its committed entries even without a leader. This costs an fsync per commit. Default: `false`.
+    pub sync_commit_index: bool,
+
+    /// Whether the node reports a state machine that hangs. Without this, a leader does not time out the requests
+    /// that wait for it either. A `Server` turns this off, because it has its own watchdog. Default: `true`.
+    pub monitor_state_machine: bool,
+
+    /// Whether the node raises conditions for members that are silent or do not get their snapshots. Thousands of
+    /// groups would report the same server, so a `Server` does this only in its main group. Default: `true`.
+    pub monitor_members: bool,
+
     #[doc(hidden)]
     pub overrides: Overrides,
+}
+
+/// Limits that only tests change, so that they can reach them.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Overrides {
+    /// The maximum number of peer messages in a node's queue. Further ones are dropped, and retransmitted later.
+    pub max_pending_messages: usize,
+    /// How many client requests a main loop handles before it reads its clock, and how many other events.
+    pub max_events_per_iteration: usize,
+    /// How long a stopping node waits for its threads. A thread that hangs for longer is detached.
+    pub stop_timeout: Duration,
+    /// After a large snapshot, the next one waits until the applied entries are this many times as large (thesis
+    /// §5.1.3).
+    pub snapshot_expansion_factor: u32,
+}
+
+impl Default for Overrides {
+    fn default() -> Self {
+        Self {
+            max_pending_messages: 4_096,
+            max_events_per_iteration: 1_024,
+            stop_timeout: Duration::from_secs(10),
+            snapshot_expansion_factor: 2,
+        }
+    }
 }
 
 impl Default for Options {
@@ -125,6 +160,9 @@ impl Default for Options {
             catch_up_log_bytes: 1 << 30,
             sync_state_after: Duration::from_secs(1),
             epoch: 0,
+            sync_commit_index: false,
+            monitor_state_machine: true,
+            monitor_members: true,
             overrides: Overrides::default(),
         }
     }

@@ -269,7 +269,7 @@ impl Admin {
 
     /// Transfers the leadership of named groups until all servers lead about the same number. Only a server
     /// with a replica of a group can lead it, and of the healthy ones only those with the highest
-    /// [priority](crate::ServerBuilder::priority).
+    /// [priority](crate::ServerBuilder::leader_priority).
     ///
     /// When a server fails, the others take over the leadership of its groups, and keep it when the server is
     /// back. Call this to distribute it evenly again.
@@ -373,7 +373,7 @@ impl GroupAdmin {
 
     /// Transfers the group's leadership to its replica on `server`. The operation is refused if that replica
     /// is not [healthy](crate::admin::Health). If another voter has a higher
-    /// [priority](crate::ServerBuilder::priority), leadership will return to that, and a warning among the
+    /// [priority](crate::ServerBuilder::leader_priority), leadership will return to that, and a warning among the
     /// [events](ServerStatus::events) says so.
     pub fn transfer(&self, server: impl Display) -> Operation {
         self.begin([&server], |group, [to]| AdminCommand::TransferLeader { group, to })

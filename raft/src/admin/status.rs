@@ -57,7 +57,7 @@ pub struct ServerStatus {
     pub clock_ms: u64,
     /// The time since the server was started, in milliseconds.
     pub uptime_ms: u64,
-    /// Its [priority](crate::ServerBuilder::priority) as a leader.
+    /// Its [priority](crate::ServerBuilder::leader_priority) as a leader.
     pub priority: u32,
     /// Its replica of the main group.
     pub main: ReplicaStatus,

@@ -28,7 +28,7 @@ use super::{
 use crate::{
     client::CallError,
     env::{Instant, sync::Mutex, thread},
-    node::{Consistency, Outcome},
+    node::{Consistency, Outcome, internals::HandleExt as _},
     protocol::{Read, ReadResult},
     replica::{ReadFailure, ReadOptions, Replica},
     state::{self, State},

@@ -1,4 +1,4 @@
-//! Moves leadership to the servers with the highest [priority](crate::ServerBuilder::priority).
+//! Moves leadership to the servers with the highest [priority](crate::ServerBuilder::leader_priority).
 //!
 //! Elections ignore priorities, so a preferred server that is down or cut off delays none. Instead, a leader
 //! watches the voters with a higher priority than its own, and transfers its leadership (thesis §3.10) to one

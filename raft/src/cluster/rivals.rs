@@ -18,7 +18,7 @@ use crate::{
     health::{Conditions, Kind},
     protocol::GroupRequest,
     task::{join_all, sleep},
-    tcp::internals::ConnectError,
+    tcp::{internals::ConnectError, internals::TransportExt as _},
 };
 
 /// A server of another cluster at one of the configured addresses.

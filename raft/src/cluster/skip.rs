@@ -18,6 +18,7 @@ use crate::{
     consensus::{LogIndex, NodeId},
     data_dir::Skips,
     group::GroupId,
+    log::internals::LogRepair as _,
     metadata::{GroupChange, MetadataCommand, Placement, ServerId, Skip},
     node::{FailureCause, Method},
     protocol::{Rejection, Response},

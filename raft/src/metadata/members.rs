@@ -43,7 +43,7 @@ pub(crate) struct Member {
     /// The latest versions that its program has reported to support, by the names of the states' types.
     /// Version 1 is left out.
     pub(crate) versions: BTreeMap<String, u32>,
-    /// Its [priority](crate::ServerBuilder::priority) as a leader.
+    /// Its [priority](crate::ServerBuilder::leader_priority) as a leader.
     pub(crate) priority: u32,
 }
 

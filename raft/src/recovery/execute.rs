@@ -16,7 +16,7 @@ use crate::{
     data_dir::{Predecessor, RecoveryError, RestoredCluster, initial_snapshot},
     env::file_system,
     group::GroupId,
-    log::{DiskReader, internals::OfflineLog},
+    log::{DiskReader, internals::OfflineLog, internals::ReaderRepair as _},
     metadata::ClusterMetadata,
     sessions::SystemState,
 };

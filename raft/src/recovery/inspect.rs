@@ -18,6 +18,7 @@ use crate::{
     group::GroupId,
     log::{
         DiskReader, OpenError,
+        internals::ReaderRepair as _,
         internals::{LogSummary, OfflineLog},
     },
     metadata::{ClusterMetadata, InitialMembers},

@@ -42,6 +42,8 @@ use crate::{
     health::{Conditions, event},
     log::{
         DiskLog, DiskReader,
+        internals::LogRepair as _,
+        internals::ReaderRepair as _,
         internals::{LogSummary, describe_entries},
     },
     node::Export,

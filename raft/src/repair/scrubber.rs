@@ -9,7 +9,7 @@ use std::{
 use crate::{
     env::Instant,
     group::GroupId,
-    log::{DiskLog, internals::SegmentCheck},
+    log::{DiskLog, internals::LogRepair as _, internals::ReaderRepair as _, internals::SegmentCheck},
 };
 
 /// Each read counts as at least this many bytes, because it costs the disk as much.

@@ -39,7 +39,10 @@ use crate::{
     consensus::{LogIndex, NodeId, StateRole},
     env::{Instant, sync::Mutex},
     group::GroupId,
-    node::{Consistency, Handle, NodeStatus, Outcome, RefusalReason, Ticket, internals::Outcomes},
+    node::{
+        Consistency, Handle, NodeStatus, Outcome, RefusalReason, Ticket, internals::HandleExt as _,
+        internals::Outcomes,
+    },
     protocol::{Read, ReadResult, Replies},
     sessions::{SessionResponse, SessionUsage},
     task::{sleep, until},

@@ -19,7 +19,7 @@ use super::{
     machine::{ReplicaMachine, ReplicaQuery},
 };
 use crate::{
-    node::{Completion, Consistency, Handle, Outcome, RefusalReason},
+    node::{Completion, Consistency, Handle, Outcome, RefusalReason, internals::HandleExt as _},
     protocol::ReadResult,
     state::UserState,
     util::blocking_pool::BlockingPool,

@@ -103,7 +103,7 @@ impl ReplicaSlot {
 
     /// Returns the slot for the metadata.
     pub(super) fn of_metadata(cache: Arc<MetadataCache>, mut config: GroupConfig) -> Self {
-        config.node.overrides.syncs_commit_index = true;
+        config.node.sync_commit_index = true;
         // This group is nearly always idle, and never quiesces.
         config.raft.heartbeat_ticks = config.raft.heartbeat_ticks.max(config.raft.election_ticks / 4);
         let open = move |_| Ok(Box::new(Arc::clone(&cache)) as _);

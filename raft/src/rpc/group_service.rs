@@ -22,7 +22,7 @@ use crate::{
     consensus::LogIndex,
     env::Instant,
     group::GroupId,
-    node::{Completion, Consistency, Outcome, RefusalReason, Ticket},
+    node::{Completion, Consistency, Outcome, RefusalReason, Ticket, internals::HandleExt as _},
     protocol::{
         BATCH_BYTES, Batch, GroupRequest, Read, ReadResult, Reply, Response, STALL_TIMEOUT, reply_size,
     },

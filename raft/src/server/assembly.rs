@@ -21,15 +21,15 @@ use crate::{
     error::ServerError,
     group::{GroupId, MAIN_NAME},
     health::Conditions,
-    log::{DiskLog, internals::OnDamage},
+    log::{internals::LogRepair as _, internals::OnDamage, internals::open_log},
     logging,
     metadata::{MemberInfo, OptionalAddress},
-    node::{Completion, Component, Host, StopReason},
+    node::{Completion, Component, Host, StopReason, internals::HostExt as _},
     repair::{Repairer, Scrubber},
     replica::{GroupConfig, MetadataCache, Replica, ReplicaSlot, Replicas, Runtime, STOP_TIMEOUT},
     rpc::{AdmissionControl, Dispatcher, RpcServer, RpcService},
     state::State,
-    tcp::{Identity, TcpError, TcpTransport},
+    tcp::{Identity, TcpError, TcpTransport, internals::TransportExt as _},
     util::{
         latch::{Latch, LatchGuard},
         resource_errors::is_exhausted,
@@ -244,7 +244,7 @@ impl StartingServer {
     fn open(&mut self, main: Arc<ReplicaSlot>, conditions: &Conditions) -> Result<Threads, ServerError> {
         let path = self.directory.join("log");
         let options = self.settings.config.disk.clone();
-        let log = DiskLog::open_with(&path, options, OnDamage::Repair, conditions.clone())?;
+        let log = open_log(&path, options, OnDamage::Repair, conditions.clone())?;
         self.directory.check_log(log.incarnation())?;
         self.settings.config.tcp.address = self.address.0.clone();
         let transport =
@@ -259,8 +259,8 @@ impl StartingServer {
 
         let host = self.host(transport.as_ref()).map_err(ServerError::Thread)?;
         let (in_use, released) = LatchGuard::new();
-        let runtime = Runtime { log, host, in_use: Arc::new(in_use) };
         let config = &self.settings.config;
+        let runtime = Runtime { log, host, session_limits: config.session_limits, in_use: Arc::new(in_use) };
         let peers = Arc::new(Peers::new(&metadata, transport.clone(), config.tcp.clone()));
         let replicas = Replicas::new(
             main,

@@ -113,6 +113,8 @@ pub struct ServerConfig {
     ///
     /// If this is too small, a pass takes long. If it is too large, commits wait for the disk.
     pub scrub_bytes_per_second: u64,
+    /// See [`set_session_limits`](crate::internals::set_session_limits).
+    pub(crate) session_limits: Option<(usize, u64)>,
 }
 
 /// How a new server becomes a member of a cluster.
@@ -149,6 +151,7 @@ impl<R: State> ServerBuilder<R> {
             verify_interval: Some(Duration::from_secs(10)),
             scrub_interval: Some(Duration::from_secs(60)),
             scrub_bytes_per_second: 4 << 20,
+            session_limits: None,
         };
         let settings = Settings {
             directory: crate::env::fs::absolute(directory),
@@ -267,8 +270,8 @@ impl<R: State> ServerBuilder<R> {
     ///
     /// The leader of each group transfers its leadership (thesis §3.10) to a voter with a higher priority,
     /// when that has been healthy and current for 5 seconds. The time doubles with each attempt, up to 320
-    /// seconds. Unlike [`Config::priority`], this has no effect on votes.
-    pub fn priority(mut self, priority: u32) -> Self {
+    /// seconds. Unlike [`Config::election_priority`], this has no effect on votes.
+    pub fn leader_priority(mut self, priority: u32) -> Self {
         self.settings.priority = priority;
         self
     }

@@ -209,12 +209,6 @@ impl<R: State> Server<R> {
         self.metrics.clone()
     }
 
-    /// Like [`metrics`](Self::metrics), but causes no messages. The simulator's checks must not change a run.
-    #[doc(hidden)]
-    pub const fn unobserved_metrics(&self) -> &Metrics {
-        &self.metrics
-    }
-
     /// Returns why the server has stopped by itself, or `None` while it is running.
     #[must_use]
     pub fn stop_reason(&self) -> Option<StopReason> {
@@ -285,6 +279,12 @@ impl<R: State> Server<R> {
         // If another thread is stopping the server, then it waits for the closure that calls this.
         let threads = if ThreadRole::is_any() { self.threads.try_lock() } else { Some(self.threads.lock()) };
         threads.map_or(Ok(()), |mut threads| threads.stop())
+    }
+}
+
+impl<R> Server<R> {
+    pub(crate) const fn unobserved_metrics(&self) -> &Metrics {
+        &self.metrics
     }
 }
 

@@ -11,6 +11,7 @@ use crate::{
     error::ServerError,
     group::GroupId,
     health::{Kind, raise},
+    log::internals::LogRepair as _,
     repair::{RepairState, Repairer},
     replica::Replicas,
     task::block_on,

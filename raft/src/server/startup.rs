@@ -23,7 +23,7 @@ use crate::{
     metadata::{MemberInfo, NewMember, OptionalAddress},
     rpc::{AdmissionControl, RpcServer, Service},
     task::block_on,
-    tcp::TcpTransport,
+    tcp::{TcpTransport, internals::TransportExt as _},
     util::{invalid_address, is_address},
 };
 

@@ -27,13 +27,13 @@ use crate::{
 /// The state of a [`Server`](crate::Server), a [`Group`](crate::Group) or a [`Client`](crate::Client):
 /// a [`Replicated`] type, or [`OnDisk`](super::OnDisk).
 ///
-/// Do not implement this trait yourself. Every type that implements [`Replicated`] implements it too.
+/// This trait is sealed. Every type that implements [`Replicated`] implements it too.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a state that servers can replicate",
     label = "this type does not implement `Replicated`",
     note = "implement `quorate::Replicated` for `{Self}`"
 )]
-pub trait State: Clone + Send + 'static {
+pub trait State: Erase<<Self as State>::View> + Clone + Send + 'static {
     /// The commands that change the state.
     type Command: Serialize + DeserializeOwned;
     /// The result of a command, which its sender receives.
@@ -64,20 +64,20 @@ pub trait State: Clone + Send + 'static {
     /// # Errors
     /// If the database of a state on disk has failed.
     fn digest(view: &Self::View) -> Result<Option<Digest>, DatabaseError>;
+}
 
+/// The part of [`State`] that only the library calls.
+pub trait Erase<View> {
     /// Opens the state for a replica. Only a state on disk uses `dir`.
-    #[doc(hidden)]
     fn open_in(self, dir: StateDir) -> Result<Box<dyn UserState>, DatabaseError>;
 
     /// Encodes the whole state, for a server that has no replica and wants to read it.
-    #[doc(hidden)]
-    fn encode_view(_view: &Self::View, _max_bytes: usize) -> Result<Bytes, EncodingError> {
+    fn encode_view(_view: &View, _max_bytes: usize) -> Result<Bytes, EncodingError> {
         Err(EncodingError::StaysOnDisk)
     }
 
     /// Decodes a state that another server has encoded.
-    #[doc(hidden)]
-    fn decode_view(_bytes: &[u8]) -> Result<Self::View, EncodingError> {
+    fn decode_view(_bytes: &[u8]) -> Result<View, EncodingError> {
         Err(EncodingError::StaysOnDisk)
     }
 }
@@ -172,7 +172,9 @@ impl<R: Replicated> State for R {
     fn digest(view: &R) -> Result<Option<Digest>, DatabaseError> {
         Ok(Replicated::digest(view))
     }
+}
 
+impl<R: Replicated> Erase<R> for R {
     fn open_in(self, _dir: StateDir) -> Result<Box<dyn UserState>, DatabaseError> {
         Ok(Box::new(InMemory(self)))
     }

@@ -20,7 +20,7 @@ pub use self::snapshot::{DatabaseSnapshot, SnapshotFile};
 use self::{journal::Journal, snapshot::read_format};
 use super::{
     Digest, StateDir, decode_command,
-    erased::{Database, State, UserState, encode_reply},
+    erased::{Database, Erase, State, UserState, encode_reply},
     write_and_verify,
 };
 use crate::{
@@ -370,7 +370,9 @@ impl<D: OnDiskStateMachine> State for OnDisk<D> {
     fn digest(view: &D::View) -> Result<Option<Digest>, DatabaseError> {
         D::digest(view)
     }
+}
 
+impl<D: OnDiskStateMachine> Erase<D::View> for OnDisk<D> {
     fn open_in(self, dir: StateDir) -> Result<Box<dyn UserState>, DatabaseError> {
         Ok(Box::new(OnDiskAdapter::open(self, dir)?))
     }

@@ -8,6 +8,7 @@ pub use crate::{
     client::{ClientAcceptor, ServerConnection, connect_to_server},
     connect_error::ConnectError,
     connection::{Connection, READ_BYTES, ReadHalf, WriteHalf},
+    options::Overrides,
     sockets::Socket,
 };
 
@@ -15,11 +16,29 @@ pub mod frame {
     pub use crate::frame::*;
 }
 
-#[doc(hidden)]
-impl TcpTransport {
-    /// Like [`bind`](Self::bind), for a server, which shares its registry of conditions. If it does not know
+/// What a server needs from its transport.
+pub trait TransportExt: Sized {
+    /// Like [`bind`](TcpTransport::bind), for a server, which shares its registry of conditions. If it does not know
     /// yet which node it will be, it has no identity, and the transport accepts only clients.
-    pub fn bind_with(
+    fn bind_with(
+        listen: impl ToSocketAddrs,
+        identity: Option<Identity>,
+        options: TcpOptions,
+        conditions: &Conditions,
+    ) -> Result<Self, TcpError>;
+
+    /// Accepts callers that are not nodes, and passes them to `client_acceptor`.
+    fn accept_clients(&self, client_acceptor: Arc<dyn ClientAcceptor>);
+
+    /// Returns another cluster that has dialed this server as one of its members.
+    fn claimed_by(&self) -> Option<u64>;
+
+    /// Returns another cluster that keeps dialing this server as one of its members, unless it is a predecessor.
+    fn persistently_claimed_by(&self) -> Option<u64>;
+}
+
+impl TransportExt for TcpTransport {
+    fn bind_with(
         listen: impl ToSocketAddrs,
         identity: Option<Identity>,
         options: TcpOptions,
@@ -28,18 +47,15 @@ impl TcpTransport {
         Self::start(listen, identity.unwrap_or_default(), options, conditions)
     }
 
-    /// Accepts callers that are not nodes, and passes them to `client_acceptor`.
-    pub fn accept_clients(&self, client_acceptor: Arc<dyn ClientAcceptor>) {
+    fn accept_clients(&self, client_acceptor: Arc<dyn ClientAcceptor>) {
         *self.running.0.client_acceptor.write() = Some(client_acceptor);
     }
 
-    /// Returns another cluster that has dialed this server as one of its members.
-    pub fn claimed_by(&self) -> Option<u64> {
+    fn claimed_by(&self) -> Option<u64> {
         self.running.0.claims.latest()
     }
 
-    /// Returns another cluster that keeps dialing this server as one of its members, unless it is a predecessor.
-    pub fn persistently_claimed_by(&self) -> Option<u64> {
+    fn persistently_claimed_by(&self) -> Option<u64> {
         let shared = &self.running.0;
         // A predecessor may have dialed before it was known as one.
         shared.claims.persistent().filter(|cluster| !shared.predecessors.read().contains(cluster))

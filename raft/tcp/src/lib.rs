@@ -161,7 +161,7 @@ use std::{
     time::Duration,
 };
 
-use quorate_env::{self as env, group, health, logging, overrides, util};
+use quorate_env::{self as env, group, health, logging, util};
 use quorate_node::{
     consensus,
     transport::{

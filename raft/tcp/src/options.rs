@@ -5,7 +5,7 @@ use std::{path::PathBuf, time::Duration};
 #[cfg(feature = "tls")]
 use super::security::tls::Tls;
 use super::security::{reload::CredentialStatus, secret::Secret};
-use crate::{Role, overrides::Overrides};
+use crate::Role;
 
 /// The options of a TCP transport. The defaults work for most clusters, but a transport that you
 /// [bind](super::TcpTransport::bind) yourself also needs a file for [`incarnations`](Self::incarnations).
@@ -100,6 +100,15 @@ pub struct TcpOptions {
     pub overrides: Overrides,
 }
 
+/// Settings that only tests change.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Overrides {
+    /// The maximum delay between two connection attempts. The first delay is a fortieth of it.
+    pub max_backoff: Duration,
+    /// Lets a transport run without a file of incarnations. A restart can then lose acknowledged commands.
+    pub incarnations_in_memory: bool,
+}
+
 impl Default for TcpOptions {
     fn default() -> Self {
         Self {
@@ -115,7 +124,7 @@ impl Default for TcpOptions {
             #[cfg(feature = "tls")]
             tls: None,
             insecure: false,
-            overrides: Overrides::default(),
+            overrides: Overrides { max_backoff: Duration::from_secs(2), incarnations_in_memory: false },
         }
     }
 }

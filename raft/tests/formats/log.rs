@@ -8,8 +8,7 @@ use quorate::{
         ChangeStep, ConfChange, Context, Entries, Entry, EntryId, EntryKind, HardState, LogIndex, Membership,
         Proposal, Ready, Storage as _, StorageWriter as _, Term,
     },
-    internals::Overrides,
-    log::{DiskLog, DiskOptions, DiskStorage, OpenError},
+    log::{DiskLog, DiskOptions, DiskStorage, OpenError, internals::Overrides},
     logging,
 };
 
@@ -32,7 +31,7 @@ fn open(directory: &Path) -> DiskStorage {
 fn open_log(directory: &Path) -> DiskLog {
     let options = DiskOptions {
         segment_bytes: DiskOptions::SEGMENT_BYTES_MIN,
-        overrides: Overrides { log_seed: Some(7), ..Overrides::default() },
+        overrides: Overrides { log_seed: Some(7) },
         ..DiskOptions::default()
     };
     DiskLog::open(directory, options, logging::discard()).unwrap()

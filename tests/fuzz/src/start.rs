@@ -17,7 +17,7 @@ pub(crate) fn config(choices: &mut Choices<'_>) -> Config {
     config.check_quorum = !is_set(1);
     config.lease_reads = is_set(2) && config.check_quorum;
     config.forward_proposals = !is_set(3);
-    config.priority = if is_set(4) { i64::from(choices.byte()) - 3 } else { 0 };
+    config.election_priority = if is_set(4) { i64::from(choices.byte()) - 3 } else { 0 };
     if !is_set(5) {
         config.max_message_bytes = 50;
         config.max_inflight_messages = 2;

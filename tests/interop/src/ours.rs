@@ -53,7 +53,7 @@ impl<W: StorageWriter> Ours<W> {
         config.election_ticks = Settings::ELECTION_TICKS;
         config.pre_vote = settings.pre_vote;
         config.check_quorum = settings.check_quorum;
-        config.priority = settings.priority;
+        config.election_priority = settings.priority;
         config.max_message_bytes = settings.max_message_bytes;
         config.max_inflight_messages = settings.max_inflight_messages;
         config.overrides.snapshot_ticks = Some(settings.snapshot_ticks);

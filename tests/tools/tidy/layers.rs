@@ -9,7 +9,7 @@ use super::{
 
 /// The modules in `raft/src`, from the lowest layer to the highest. A module may import only earlier ones.
 const SERVER_LAYERS: &str = "task sessions state metadata protocol error data_dir backup recovery repair replica client admin cluster rpc \
-    dashboard server internals";
+    dashboard server group_api internals";
 
 /// The same for `raft/node/src`. Each line is a floor of `docs/ARCHITECTURE.md`.
 const NODE_LAYERS: &str = "\

@@ -74,7 +74,7 @@ fn a_read_replica_is_promoted_and_demoted() {
 fn a_priority_is_shown_and_a_transfer_against_it_warns() {
     let mut cluster = Cluster::of(3);
     drop(cluster.servers.pop());
-    cluster.servers.push(cluster.builder(&cluster.addresses[2]).priority(4).start(()).unwrap());
+    cluster.servers.push(cluster.builder(&cluster.addresses[2]).leader_priority(4).start(()).unwrap());
     cluster.wait_until_all_is_well();
     assert_eq!(cluster.run(&["status"]).output.matches("(priority 4)").count(), 1);
     for (target, warns) in [(0, true), (2, false)] {

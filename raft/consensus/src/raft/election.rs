@@ -168,7 +168,7 @@ impl Raft {
     /// A leader with a full disk could accept no proposals, so every other node is preferred. But it can lead
     /// if there is no other choice, for example if all disks are full: then at least reads go on.
     fn priority(&self) -> i64 {
-        if self.is_storage_full { i64::MIN } else { self.config.priority }
+        if self.is_storage_full { i64::MIN } else { self.config.election_priority }
     }
 
     /// §5.4.1: the candidate's log must be at least as up to date as the voter's. If the two are equally up

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use quorate_consensus::{
     Config, Entries, Entry, EntryId, LogIndex, Message, Progress, RawNode, Ready,
-    tracer::{Call, Tracer},
+    internals::{Call, Tracer},
 };
 
 /// Checks the limits of one node, from its start until it crashes. A single entry may exceed each of them.

@@ -161,7 +161,7 @@ impl Profile {
     pub(crate) fn differ(&self, config: &mut Config, random: &mut Pcg64Mcg) {
         config.pre_vote = random.random_bool(0.5);
         config.check_quorum = self.has_leases || random.random_bool(0.5);
-        config.priority = random.random_range(0..3);
+        config.election_priority = random.random_range(0..3);
     }
 }
 

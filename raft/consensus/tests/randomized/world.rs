@@ -55,8 +55,8 @@ pub(crate) fn position_of(node: NodeId) -> usize {
 pub(crate) fn add_tracers(node: &mut Node) {
     let (config, disk) = (node.config().clone(), node.disk().clone());
     let specification = SpecificationTracer::new(node.raw(), &config, &disk);
-    node.raw().add_tracer(Box::new(specification));
-    node.raw().add_tracer(Box::new(Limits::new(config)));
+    quorate_consensus::internals::add_tracer(node.raw(), Box::new(specification));
+    quorate_consensus::internals::add_tracer(node.raw(), Box::new(Limits::new(config)));
 }
 
 impl World {

@@ -20,8 +20,8 @@ use super::{
 };
 use crate::{
     consensus::{
-        EntryId, Membership, Snapshot, SnapshotData, SnapshotSaver, SnapshotSource, Storage as _,
-        StorageError, WriteSnapshotFn,
+        EntryId, Membership, Snapshot, SnapshotData, SnapshotSaver, SnapshotSource, StorageError,
+        WriteSnapshotFn,
     },
     env::OpenMode,
     group::GroupId,
@@ -77,17 +77,6 @@ impl DiskReader {
         let membership = file.membership.clone();
         let data = SnapshotData::from_source(DamageReporter { file, reader: self.clone(), last });
         Ok(Snapshot { last, membership, data })
-    }
-
-    /// Like [`snapshot`](crate::consensus::Storage::snapshot), but from the disk, and not from the cache of
-    /// the operating system.
-    #[doc(hidden)]
-    pub fn uncached_snapshot(&self) -> Result<Option<Snapshot>, StorageError> {
-        let name = FileName::Snapshot(self.group.id, self.group.state.read().start.snapshot);
-        if let Ok(file) = self.shared.files.open(&name.path(&self.shared.directory), OpenMode::Read) {
-            file.evict(0, file.size().unwrap_or_default());
-        }
-        self.snapshot()
     }
 
     /// Records in the group that its snapshot is damaged, if a read of the snapshot up to `last` has shown

@@ -8,10 +8,8 @@ use super::{files::*, *};
 fn an_empty_log_keeps_its_id_after_a_crash_while_it_is_opened() {
     let directory = directory();
     let id_after_opening = |seed| {
-        let options = DiskOptions {
-            overrides: Overrides { log_seed: Some(seed), ..Overrides::default() },
-            ..options(&Observed::default())
-        };
+        let options =
+            DiskOptions { overrides: Overrides { log_seed: Some(seed) }, ..options(&Observed::default()) };
         DiskLog::open(directory.path(), options, logger()).unwrap().open.shared.log
     };
     assert_eq!(id_after_opening(1), 1);

@@ -31,7 +31,7 @@ use crate::{
         StorageError, StorageWriter as _, Term, WriteSnapshotFn,
     },
     group::GroupId,
-    overrides::Overrides,
+    options::Overrides,
 };
 pub(crate) use observed_files::Observed;
 
@@ -48,7 +48,7 @@ fn options(files: &Observed) -> DiskOptions {
     DiskOptions {
         segment_bytes: 16 << 10,
         file_system: Arc::new(files.clone()),
-        overrides: Overrides { log_seed: Some(7), ..Overrides::default() },
+        overrides: Overrides { log_seed: Some(7) },
     }
 }
 

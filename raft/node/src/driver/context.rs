@@ -9,7 +9,6 @@ use crate::{
     consensus::{Config, RawNode, StepError},
     health::{Conditions, Kind, event, raise},
     options::Options,
-    overrides::Supervision,
     status::Counters,
 };
 
@@ -69,10 +68,6 @@ impl Context {
         5 * self.election_ticks
     }
 
-    pub(super) fn is_on_server(&self) -> bool {
-        self.options.overrides.supervision != Supervision::None
-    }
-
     pub(crate) fn logger(&self) -> &Logger {
         self.conditions.logger()
     }
@@ -84,7 +79,7 @@ impl Context {
             self.diverged_at = None;
             self.conditions.clear(Kind::LogDiverged);
         }
-        if self.options.overrides.supervision != Supervision::ServerWithMembers {
+        if self.options.monitor_members {
             self.check_silent_members(raw, contacts);
             self.check_snapshots(raw);
         }

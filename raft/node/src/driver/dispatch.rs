@@ -170,8 +170,7 @@ impl Dispatch {
         if self.activity.current_sync().is_some() {
             self.sync_ticks += 1;
         }
-        // A server has a watchdog for this, which also sees quiesced replicas.
-        if context.is_on_server() {
+        if !context.options.monitor_state_machine {
             return;
         }
         if self.stuck_ticks() >= context.request_timeout() {
@@ -194,7 +193,7 @@ impl Dispatch {
 /// Returns whether requests time out after the state machine has been stuck for `ticks`. On a server that
 /// leads, they do not: its clients have their own timeouts, and would only send them here again.
 fn is_timeout(ticks: u64, role: StateRole, context: &Context) -> bool {
-    let is_leading_server = role == StateRole::Leader && context.is_on_server();
+    let is_leading_server = role == StateRole::Leader && !context.options.monitor_state_machine;
     !is_leading_server && is_another(ticks, context.request_timeout())
 }
 

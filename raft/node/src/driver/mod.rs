@@ -135,7 +135,7 @@ impl Driver {
         compaction.replay_end = if dispatch.is_durable { index } else { commit };
         let driver = Self {
             outbox: Vec::new(),
-            writes: Writes::new(storage.waits_for_device(), context.options.overrides.syncs_commit_index),
+            writes: Writes::new(storage.waits_for_device(), context.options.sync_commit_index),
             dispatch,
             proposals: Proposals::new(applied, setup.check.unwrap_or(S::check)),
             reads: Reads::default(),

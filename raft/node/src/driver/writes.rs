@@ -37,7 +37,7 @@ pub(crate) struct Writes {
     last_write_ticks: u64,
     /// Whether a write of only the commit index is postponed, because it would wake another thread.
     pub(super) defers_commit_writes: bool,
-    /// See [`Overrides::syncs_commit_index`](crate::overrides::Overrides::syncs_commit_index).
+    /// See [`Options::sync_commit_index`](crate::Options::sync_commit_index).
     syncs_commit_index: bool,
     /// `None` while there is room.
     out_of_space: Option<OutOfSpace>,

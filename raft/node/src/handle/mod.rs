@@ -287,69 +287,13 @@ impl<S> Handle<S> {
         self.shared.request(request(completion));
         ticket
     }
-}
 
-/// What a server needs from its nodes.
-#[doc(hidden)]
-impl<S> Handle<S> {
-    /// Proposes commands together. `convert` makes the ticket's outcome from theirs.
-    pub fn propose_batch<R: Send + 'static>(
-        &self,
-        commands: Vec<Bytes>,
-        term: Option<Term>,
-        convert: fn(Outcomes<S::Response>) -> Outcome<R>,
-    ) -> Ticket<R>
-    where
-        S: StateMachine,
-    {
-        let (waiter, ticket) = self.waiter(commands.len(), |metrics| &metrics.commands, convert);
-        // Check the commands here and not in the loop. The state machine may have to decode them, and the
-        // threads of clients can do that in parallel.
-        let is_known = commands.iter().all(|command| (self.shared.check)(command).is_ok());
-        let Some(waiter) = waiter else { return ticket };
-        let request = Request::Propose(Proposal { commands, term, waiter });
-        if is_known {
-            self.shared.request(request);
-        } else {
-            self.shared.refuse(request, RefusalReason::UnknownCommand);
-        }
-        ticket
-    }
-
-    /// Like [`query_at`](Self::query_at), but the metrics do not count it. A server's queries to its nodes
-    /// are not those of its clients, which it [records](Self::record_queries) itself.
-    pub fn query_uncounted(&self, query: S::Query, consistency: Consistency) -> Ticket<S::Answer>
-    where
-        S: StateMachine,
-    {
-        self.read(ReadKind::Query(Box::new(query)), consistency)
-    }
-
-    /// Answers a query from the current state, before the committed entries that wait for the state machine.
-    pub fn query_urgently(&self, query: S::Query) -> Ticket<S::Answer>
-    where
-        S: StateMachine,
-    {
-        self.read(ReadKind::UrgentQuery(Box::new(query)), Consistency::Local)
-    }
-
-    /// Counts `count` queries with this outcome in the metrics.
-    pub fn record_queries<T>(&self, outcome: &Outcome<T>, took: Duration, count: usize) {
-        self.shared.metrics.queries.record(outcome, took, count);
-    }
-
-    /// Holds new commands back for `time`, or ends that with a time of zero. The outcome is the commit index
-    /// after the earlier commands.
+    /// Holds back new commands for `time`, for example to copy several groups at one instant. A time of zero ends
+    /// the pause. Commands that other nodes forward are not held back.
+    ///
+    /// The outcome is the commit index once the earlier commands are decided, or else after half of `time`.
     pub fn pause_commands(&self, time: Duration) -> Ticket<LogIndex> {
         self.request(|completion| Request::Pause(time, completion))
-    }
-
-    /// Like [`snapshot`](Self::snapshot), for the entries up to `last`, which leave the log even if followers
-    /// lack them.
-    pub fn discard_log(&self, last: LogIndex) -> Ticket<LogIndex> {
-        let (completion, ticket) = self.ticket();
-        self.shared.to_loop.control(Control::DiscardLog(last, completion));
-        ticket
     }
 
     /// Returns a ticket that is applied when the [status](Self::status) names another leader than now. It
@@ -362,16 +306,6 @@ impl<S> Handle<S> {
         ticket
     }
 
-    /// Returns what the state machine is doing, and a number that grows whenever it makes progress.
-    pub fn current_call(&self) -> Option<(Call, u64)> {
-        self.shared.activity.current()
-    }
-
-    /// Returns the number of the sync that runs on another thread, if one does.
-    pub fn current_sync(&self) -> Option<u64> {
-        self.shared.activity.current_sync()
-    }
-
     /// Returns whether this thread is inside a call of this node's state machine, or inside a callback that
     /// its applier or a main loop makes. If it waited for the node, it would wait for itself.
     pub fn would_deadlock(&self) -> bool {
@@ -382,22 +316,7 @@ impl<S> Handle<S> {
         Completion::ticket_of(self.shared.activity.role())
     }
 
-    /// Returns whether the node is quiesced, and has neither failed nor stopped.
-    pub fn is_idle(&self) -> bool {
-        self.shared.is_idle()
-    }
-
-    /// Adds the metrics that all nodes of the [`Host`](crate::Host) share.
-    pub fn collect_host(&self, out: &mut Encoder<'_>) {
-        self.shared.metrics.collect(out);
-    }
-
-    /// Returns how many entries the nodes of named groups on the [`Host`](crate::Host) have ever applied.
-    pub fn group_entries_applied(&self) -> u64 {
-        self.shared.metrics.group_entries.load(Ordering::Relaxed)
-    }
-
-    /// Stops the node for this reason.
+    /// Stops the node at once, without a leadership transfer. [`stop_reason`](Self::stop_reason) then returns `reason`.
     pub fn fail(&self, reason: StopReason) {
         self.shared.to_loop.send(Event::Stop(reason));
     }
@@ -440,5 +359,120 @@ impl<S> Clone for Handle<S> {
 impl<S> fmt::Debug for Handle<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Handle").field("status", &self.status()).finish()
+    }
+}
+
+/// What only the crate `quorate` needs from its nodes.
+pub trait HandleExt<S> {
+    /// Proposes commands together. `convert` makes the ticket's outcome from theirs.
+    fn propose_batch<R: Send + 'static>(
+        &self,
+        commands: Vec<Bytes>,
+        term: Option<Term>,
+        convert: fn(Outcomes<S::Response>) -> Outcome<R>,
+    ) -> Ticket<R>
+    where
+        S: StateMachine;
+
+    /// Like [`query_at`](Handle::query_at), but the metrics do not count it. A server's queries to its nodes
+    /// are not those of its clients, which it [records](Self::record_queries) itself.
+    fn query_uncounted(&self, query: S::Query, consistency: Consistency) -> Ticket<S::Answer>
+    where
+        S: StateMachine;
+
+    /// Answers a query from the current state, before the committed entries that wait for the state machine.
+    fn query_urgently(&self, query: S::Query) -> Ticket<S::Answer>
+    where
+        S: StateMachine;
+
+    /// Counts `count` queries with this outcome in the metrics.
+    fn record_queries<T>(&self, outcome: &Outcome<T>, took: Duration, count: usize);
+
+    /// Like [`snapshot`](Handle::snapshot), for the entries up to `last`, which leave the log even if followers
+    /// lack them.
+    fn discard_log(&self, last: LogIndex) -> Ticket<LogIndex>;
+
+    /// Returns what the state machine is doing, and a number that grows whenever it makes progress.
+    fn current_call(&self) -> Option<(Call, u64)>;
+
+    /// Returns the number of the sync that runs on another thread, if one does.
+    fn current_sync(&self) -> Option<u64>;
+
+    /// Returns whether the node is quiesced, and has neither failed nor stopped.
+    fn is_idle(&self) -> bool;
+
+    /// Adds the metrics that all nodes of the [`Host`](crate::Host) share.
+    fn collect_host(&self, out: &mut Encoder<'_>);
+
+    /// Returns how many entries the nodes of named groups on the [`Host`](crate::Host) have ever applied.
+    fn group_entries_applied(&self) -> u64;
+}
+
+impl<S> HandleExt<S> for Handle<S> {
+    fn propose_batch<R: Send + 'static>(
+        &self,
+        commands: Vec<Bytes>,
+        term: Option<Term>,
+        convert: fn(Outcomes<S::Response>) -> Outcome<R>,
+    ) -> Ticket<R>
+    where
+        S: StateMachine,
+    {
+        let (waiter, ticket) = self.waiter(commands.len(), |metrics| &metrics.commands, convert);
+        // Check the commands here and not in the loop. The state machine may have to decode them, and the
+        // threads of clients can do that in parallel.
+        let is_known = commands.iter().all(|command| (self.shared.check)(command).is_ok());
+        let Some(waiter) = waiter else { return ticket };
+        let request = Request::Propose(Proposal { commands, term, waiter });
+        if is_known {
+            self.shared.request(request);
+        } else {
+            self.shared.refuse(request, RefusalReason::UnknownCommand);
+        }
+        ticket
+    }
+
+    fn query_uncounted(&self, query: S::Query, consistency: Consistency) -> Ticket<S::Answer>
+    where
+        S: StateMachine,
+    {
+        self.read(ReadKind::Query(Box::new(query)), consistency)
+    }
+
+    fn query_urgently(&self, query: S::Query) -> Ticket<S::Answer>
+    where
+        S: StateMachine,
+    {
+        self.read(ReadKind::UrgentQuery(Box::new(query)), Consistency::Local)
+    }
+
+    fn record_queries<T>(&self, outcome: &Outcome<T>, took: Duration, count: usize) {
+        self.shared.metrics.queries.record(outcome, took, count);
+    }
+
+    fn discard_log(&self, last: LogIndex) -> Ticket<LogIndex> {
+        let (completion, ticket) = self.ticket();
+        self.shared.to_loop.control(Control::DiscardLog(last, completion));
+        ticket
+    }
+
+    fn current_call(&self) -> Option<(Call, u64)> {
+        self.shared.activity.current()
+    }
+
+    fn current_sync(&self) -> Option<u64> {
+        self.shared.activity.current_sync()
+    }
+
+    fn is_idle(&self) -> bool {
+        self.shared.is_idle()
+    }
+
+    fn collect_host(&self, out: &mut Encoder<'_>) {
+        self.shared.metrics.collect(out);
+    }
+
+    fn group_entries_applied(&self) -> u64 {
+        self.shared.metrics.group_entries.load(Ordering::Relaxed)
     }
 }

@@ -38,8 +38,7 @@ use crate::{
     },
     metrics::node::NodeMetrics,
     node::{Node, Threads, validate::check_settings},
-    options::Options,
-    overrides::Overrides,
+    options::{Options, Overrides},
     quiesce::{heartbeat_thread::HeartbeatThread, node::Quiescence},
     snapshotter::Snapshotter,
     state_machine::StateMachine,
@@ -130,36 +129,6 @@ impl Host {
         Self::named("quorate", loops, &Overrides::default())
     }
 
-    /// Like [`new`](Self::new). The names of the threads begin with `name`.
-    #[doc(hidden)]
-    pub fn named(name: &str, loops: usize, overrides: &Overrides) -> io::Result<Self> {
-        let metrics = Arc::new(NodeMetrics::new());
-        let clock = SystemClock::new();
-        let snapshots = BlockingPool::elastic(format!("{name}-snapshot"), POOL_THREADS);
-        let readers = BlockingPool::elastic(format!("{name}-reader"), POOL_THREADS);
-        let syncers = BlockingPool::elastic(format!("{name}-sync"), POOL_THREADS);
-        let writer =
-            WriterThread::start(format!("{name}-writer"), Arc::clone(&snapshots), Arc::clone(&metrics))?;
-        let appliers = Arc::new(ApplierPool::start(format!("{name}-applier"))?);
-        let budget = MemoryBudget::of(MAX_UNCOMMITTED_BYTES);
-        let started = AtomicU64::new(0);
-        let mut inner =
-            Inner { loops: Vec::new(), writer, snapshots, readers, syncers, started, clock, metrics, budget };
-        for _ in 0..loops.max(1) {
-            let (sender, events) = unbounded();
-            let main_loop =
-                MainLoop::new(events, overrides.max_events_per_iteration, clock, Arc::clone(&inner.metrics));
-            let writer = inner.writer.clone();
-            let appliers = Arc::clone(&appliers);
-            thread::spawn(format!("{name}-loop"), move || {
-                THREAD_ROLE.set(ThreadRole::Loop);
-                main_loop.run(&writer, &appliers);
-            })?;
-            inner.loops.push(sender);
-        }
-        Ok(Self { inner: Arc::new(inner), heartbeat_thread: None })
-    }
-
     /// Lets idle groups quiesce. This applies to nodes that are started after this call and that send over this
     /// transport (`TcpTransport::sender_of`), unless their [group](Transport::group) is [`GroupId::DEFAULT`].
     ///
@@ -219,10 +188,108 @@ impl Host {
         Ok(node)
     }
 
-    /// Like [`start`](Self::start), for any kind of state machine, and a node that shares a registry of
+    /// Chooses the loop of a new node.
+    #[expect(clippy::cast_possible_truncation, reason = "any loop will do")]
+    fn next_sender(&self) -> LoopSender {
+        let loops = &self.inner.loops;
+        let number = self.inner.started.fetch_add(1, Ordering::Relaxed);
+        LoopSender { node: NodeKey(number), events: loops[number as usize % loops.len()].clone() }
+    }
+
+    /// Registers a new node with the failure detector, if it may quiesce.
+    fn quiescence(&self, group: GroupId, to_loop: &LoopSender) -> Quiescence {
+        let Some(detector) = &self.heartbeat_thread else { return Quiescence::default() };
+        // On a server, this group has the metadata, without which no other group can be found.
+        if group == GroupId::DEFAULT {
+            return Quiescence::default();
+        }
+        let to_loop = to_loop.clone();
+        let registration = detector.register(group, move |signal| to_loop.control(Control::Quiesce(signal)));
+        Quiescence::new(Some(registration))
+    }
+
+    fn write_mode(
+        &self,
+        mut storage: impl StorageWriter + 'static,
+        to_loop: &LoopSender,
+        alive: LatchGuard,
+    ) -> WriteMode {
+        let sender = to_loop.clone();
+        storage.on_compaction_needed(Box::new(move || sender.control(Control::CompactionNeeded)));
+        if storage.waits_for_device() {
+            WriteMode::Thread(self.inner.writer.task(
+                Box::new(Writer::new(storage)),
+                to_loop.reporter(Event::Written),
+                alive,
+            ))
+        } else {
+            WriteMode::Inline(Box::new(Writer::new(storage)))
+        }
+    }
+}
+
+impl Drop for Inner {
+    fn drop(&mut self) {
+        for events in &self.loops {
+            let _sent = events.send((NodeKey::default(), Event::Close));
+        }
+    }
+}
+
+impl fmt::Debug for Host {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Host").finish_non_exhaustive()
+    }
+}
+
+/// What only the crate `quorate` needs from its host.
+pub trait HostExt: Sized {
+    /// Like [`new`](Host::new). The names of the threads begin with `name`.
+    fn named(name: &str, loops: usize, overrides: &Overrides) -> io::Result<Self>;
+
+    /// Like [`start`](Host::start), for any kind of state machine, and a node that shares a registry of
     /// conditions.
-    #[doc(hidden)]
-    pub fn start_machine<S: StateMachine>(
+    fn start_machine<S: StateMachine>(
+        &self,
+        config: Config,
+        options: Options,
+        state_machine: S,
+        storage: impl StorageWriter + 'static,
+        transport: impl Transport + 'static,
+        conditions: &Conditions,
+    ) -> Result<Node<S>, StartError>;
+}
+
+impl HostExt for Host {
+    fn named(name: &str, loops: usize, overrides: &Overrides) -> io::Result<Self> {
+        let metrics = Arc::new(NodeMetrics::new());
+        let clock = SystemClock::new();
+        let snapshots = BlockingPool::elastic(format!("{name}-snapshot"), POOL_THREADS);
+        let readers = BlockingPool::elastic(format!("{name}-reader"), POOL_THREADS);
+        let syncers = BlockingPool::elastic(format!("{name}-sync"), POOL_THREADS);
+        let writer =
+            WriterThread::start(format!("{name}-writer"), Arc::clone(&snapshots), Arc::clone(&metrics))?;
+        let appliers = Arc::new(ApplierPool::start(format!("{name}-applier"))?);
+        let budget = MemoryBudget::of(MAX_UNCOMMITTED_BYTES);
+        let started = AtomicU64::new(0);
+        let mut inner =
+            Inner { loops: Vec::new(), writer, snapshots, readers, syncers, started, clock, metrics, budget };
+        for _ in 0..loops.max(1) {
+            let (sender, events) = unbounded();
+            let main_loop =
+                MainLoop::new(events, overrides.max_events_per_iteration, clock, Arc::clone(&inner.metrics));
+            let writer = inner.writer.clone();
+            let appliers = Arc::clone(&appliers);
+            thread::spawn(format!("{name}-loop"), move || {
+                THREAD_ROLE.set(ThreadRole::Loop);
+                main_loop.run(&writer, &appliers);
+            })?;
+            inner.loops.push(sender);
+        }
+        Ok(Self { inner: Arc::new(inner), heartbeat_thread: None })
+    }
+
+    fn start_machine<S: StateMachine>(
         &self,
         mut config: Config,
         options: Options,
@@ -288,58 +355,5 @@ impl Host {
             _alive: in_loop.0,
         })));
         Ok(Node::new(shared, threads, self.clone()))
-    }
-
-    /// Chooses the loop of a new node.
-    #[expect(clippy::cast_possible_truncation, reason = "any loop will do")]
-    fn next_sender(&self) -> LoopSender {
-        let loops = &self.inner.loops;
-        let number = self.inner.started.fetch_add(1, Ordering::Relaxed);
-        LoopSender { node: NodeKey(number), events: loops[number as usize % loops.len()].clone() }
-    }
-
-    /// Registers a new node with the failure detector, if it may quiesce.
-    fn quiescence(&self, group: GroupId, to_loop: &LoopSender) -> Quiescence {
-        let Some(detector) = &self.heartbeat_thread else { return Quiescence::default() };
-        // On a server, this group has the metadata, without which no other group can be found.
-        if group == GroupId::DEFAULT {
-            return Quiescence::default();
-        }
-        let to_loop = to_loop.clone();
-        let registration = detector.register(group, move |signal| to_loop.control(Control::Quiesce(signal)));
-        Quiescence::new(Some(registration))
-    }
-
-    fn write_mode(
-        &self,
-        mut storage: impl StorageWriter + 'static,
-        to_loop: &LoopSender,
-        alive: LatchGuard,
-    ) -> WriteMode {
-        let sender = to_loop.clone();
-        storage.on_compaction_needed(Box::new(move || sender.control(Control::CompactionNeeded)));
-        if storage.waits_for_device() {
-            WriteMode::Thread(self.inner.writer.task(
-                Box::new(Writer::new(storage)),
-                to_loop.reporter(Event::Written),
-                alive,
-            ))
-        } else {
-            WriteMode::Inline(Box::new(Writer::new(storage)))
-        }
-    }
-}
-
-impl Drop for Inner {
-    fn drop(&mut self) {
-        for events in &self.loops {
-            let _sent = events.send((NodeKey::default(), Event::Close));
-        }
-    }
-}
-
-impl fmt::Debug for Host {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Host").finish_non_exhaustive()
     }
 }

@@ -18,7 +18,7 @@ use crate::{
         event::{Control, Event},
         shared::Shared,
     },
-    node::host::Host,
+    node::{host::Host, host::HostExt as _},
     options::Options,
     state_machine::StateMachine,
     transport::Transport,

@@ -22,8 +22,7 @@ impl NodeStatus {
         out.conditions(&self.conditions);
     }
 
-    /// Adds the counts of a node that has stopped, and whose place this one has taken.
-    #[doc(hidden)]
+    /// Adds the counters of a stopped node that this one replaces, so that metrics do not fall after a restart.
     pub fn add_counts(&mut self, earlier: &Self) {
         self.counters.add(earlier.counters);
         self.core.ignored += earlier.core.ignored;

@@ -6,7 +6,7 @@ use quorate::{
     GroupId, NodeId,
     consensus::{EntryId, Envelope, LogIndex, Message, RawNode, Ready, StateRole, Term},
 };
-use quorate_consensus::tracer::{Call, Tracer};
+use quorate_consensus::internals::{Call, Tracer};
 
 use super::{Checked, Group, STATE_MACHINE_SAFETY, View};
 use crate::{
@@ -121,16 +121,19 @@ impl Observer {
     pub(crate) fn attach(context: &Context, process: &Process, host: usize) {
         let context = context.clone();
         process.observe_nodes(move |group, node| {
-            node.add_tracer(Box::new(Self {
-                context: context.clone(),
-                process: Process::current(),
-                host,
-                group,
-                leadership: None,
-                written: EntryId::ZERO,
-                applied: node.status().applied,
-                sent: BTreeMap::new(),
-            }));
+            quorate_consensus::internals::add_tracer(
+                node,
+                Box::new(Self {
+                    context: context.clone(),
+                    process: Process::current(),
+                    host,
+                    group,
+                    leadership: None,
+                    written: EntryId::ZERO,
+                    applied: node.status().applied,
+                    sent: BTreeMap::new(),
+                }),
+            );
         });
     }
 

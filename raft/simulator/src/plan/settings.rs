@@ -7,10 +7,9 @@ use serde::{Deserialize, Serialize};
 use super::serde_micros;
 use quorate::{
     NodeId,
-    consensus::{Config, ConfigOverrides, LogIndex},
-    internals::Overrides,
+    consensus::{Config, LogIndex, internals::ConfigOverrides},
     log::DiskOptions,
-    node::Options,
+    node::{Options, internals::Overrides},
 };
 
 /// Generates [`NodeSettings`] from the fields of [`Config`] and [`Options`].
@@ -54,7 +53,7 @@ macro_rules! settings {
                 $(#[$runtime_meta])*
                 pub $runtime: $runtime_type,
             )*
-            /// [`Config::priority`] on each machine. It is 0 on all further machines.
+            /// [`Config::election_priority`] on each machine. It is 0 on all further machines.
             pub priorities: Vec<i64>,
             /// [`DiskOptions::segment_bytes`].
             pub segment_bytes: u64,
@@ -84,7 +83,7 @@ macro_rules! settings {
                 let priority = self.priorities.get(position).copied().unwrap_or_default();
                 let overrides = ConfigOverrides { $($core: self.$core.into(),)* };
                 // The runtime sets this when it starts.
-                Config { id, seed, priority, overrides, applied: LogIndex::ZERO, $($config: self.$config,)* }
+                Config { id, seed, election_priority: priority, overrides, applied: LogIndex::ZERO, $($config: self.$config,)* }
             }
 
             /// Returns the runtime's options, which are the same for all nodes.

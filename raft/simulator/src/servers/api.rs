@@ -280,8 +280,11 @@ pub(super) fn run_foreign_server(context: &Context, directory: &str, address: &s
 
 fn builder<S: State>(context: &Context, (host, directory): (usize, &str), address: &str) -> ServerBuilder<S> {
     let nodes = &context.plan.nodes;
-    Server::builder(directory).listen(address).priority(priority(&context.plan, host)).insecure().configure(
-        |config| {
+    Server::builder(directory)
+        .listen(address)
+        .leader_priority(priority(&context.plan, host))
+        .insecure()
+        .configure(|config| {
             (config.raft, config.node) = (nodes.config(NodeId(host as u64 + 1), 0), nodes.options());
             config.tcp.secret = secret(&context.plan, Role::Server);
             config.disk.segment_bytes = nodes.segment_bytes;
@@ -291,7 +294,7 @@ fn builder<S: State>(context: &Context, (host, directory): (usize, &str), addres
                 config.max_client_bytes = 4 * nodes.max_uncommitted_bytes;
                 return;
             }
-            config.node.overrides.session_limits = session_limits(&context.plan);
+            quorate::internals::set_session_limits(config, session_limits(&context.plan));
             config.join_timeout = JOIN_TIMEOUT;
             config.verify_interval =
                 Some(VERIFY_INTERVALS[Random::new(context.plan.seed, "digests").index(3)]);
@@ -299,8 +302,7 @@ fn builder<S: State>(context: &Context, (host, directory): (usize, &str), addres
             config.max_client_commands = client_window(&context.plan);
             config.scrub_interval =
                 Some(SCRUB_INTERVALS[Random::new(context.plan.seed, "scrubber").index(2)]);
-        },
-    )
+        })
 }
 
 /// Returns the secret of a role, if the plan uses secrets.
@@ -434,7 +436,7 @@ impl<S: AnyLedger> AnyServer for TypedServer<S> {
     }
 
     fn render_metrics(&self) -> String {
-        self.server.unobserved_metrics().render()
+        quorate::internals::unobserved_metrics(&self.server).render()
     }
 
     fn stop(&self) -> Result<(), StopReason> {

@@ -9,8 +9,7 @@ use std::{
 use quorate::{
     GroupId, NodeId,
     consensus::{Entries, Entry, EntryId, LogIndex, Membership, Ready, Snapshot, Storage, StorageWriter},
-    internals::Overrides,
-    log::{DiskLog, DiskOptions, DiskStorage, OpenError},
+    log::{DiskLog, DiskOptions, DiskStorage, OpenError, internals::Overrides},
 };
 use slog::{Discard, Logger, o};
 use tempfile::TempDir;
@@ -23,7 +22,7 @@ fn directory() -> TempDir {
 fn open(directory: &Path) -> Result<DiskStorage, OpenError> {
     let options = DiskOptions {
         segment_bytes: 16 << 10,
-        overrides: Overrides { log_seed: Some(7), ..Overrides::default() },
+        overrides: Overrides { log_seed: Some(7) },
         ..DiskOptions::default()
     };
     let initial_members = Membership::of_voters((1..=3).map(NodeId));

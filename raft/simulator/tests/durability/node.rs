@@ -5,8 +5,7 @@ use std::sync::Arc;
 use quorate::{
     GroupId, NodeId,
     consensus::{HardState, Snapshot, StorageError, StorageWriter as _, WriteSnapshotFn},
-    internals::Overrides,
-    log::{DiskLog, DiskOptions, DiskStorage, OpenError},
+    log::{DiskLog, DiskOptions, DiskStorage, OpenError, internals::Overrides},
 };
 use quorate_simulator::disk::SimulatedFileSystem;
 use slog::{Discard, Logger, o};
@@ -53,7 +52,7 @@ pub(crate) fn options(files: &SimulatedFileSystem) -> DiskOptions {
     DiskOptions {
         segment_bytes: DiskOptions::SEGMENT_BYTES_MIN,
         file_system: Arc::new(files.clone()),
-        overrides: Overrides { log_seed: Some(7), ..Overrides::default() },
+        overrides: Overrides { log_seed: Some(7) },
     }
 }
 

@@ -36,8 +36,7 @@ use quorate::{
         Config, Entries, EntryId, Envelope, LogIndex, Membership, Message, Snapshot, StorageWriter,
         WriteSnapshotFn,
     },
-    internals::Overrides,
-    log::{DiskLog, DiskOptions},
+    log::{DiskLog, DiskOptions, internals::Overrides},
     node::{BoxError, Node, NodeStatus, Options, StartError, StateMachine, StopReason},
     transport::{Inbox as _, Transport},
 };
@@ -160,11 +159,7 @@ impl WholeNode {
         let (segment_bytes, file_system) = (DiskOptions::SEGMENT_BYTES_MIN, Arc::new(self.files.clone()));
         let log = DiskLog::open(
             "/node/log",
-            DiskOptions {
-                segment_bytes,
-                file_system,
-                overrides: Overrides { log_seed: Some(7), ..Overrides::default() },
-            },
+            DiskOptions { segment_bytes, file_system, overrides: Overrides { log_seed: Some(7) } },
             Logger::root(Discard, o!()),
         );
         let storage = log.unwrap().group(GroupId::DEFAULT, NodeId(1), initial_members).unwrap();

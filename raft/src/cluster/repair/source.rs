@@ -13,7 +13,7 @@ use crate::{
     cluster::{COPY_TIMEOUT, retry},
     consensus::{LogIndex, Snapshot, Storage as _, StorageError, wire},
     group::GroupId,
-    log::DiskLog,
+    log::{DiskLog, internals::LogRepair as _},
     node::{Consistency, Export, Outcome, RefusalReason, internals::checkpoint_index},
     protocol::{LogSummaries, ReplicaSummary},
     replica::{Replica, Replicas},

@@ -17,7 +17,7 @@ use crate::{
     metadata::{InitialMember, MemberInfo, NewMember},
     protocol::{BootstrapState, PeerRequest, Request, Response, VersionSupport},
     task::block_on,
-    tcp::TcpTransport,
+    tcp::{TcpTransport, internals::TransportExt as _},
     util::{
         backoff::{Backoff, BackoffRange},
         list,

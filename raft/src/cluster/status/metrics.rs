@@ -7,6 +7,7 @@ use super::Reporter;
 use crate::{
     consensus::StateRole,
     metrics::{Encoder, MetricSource, Metrics},
+    node::internals::HandleExt as _,
 };
 
 /// The metrics of a server, unless it has stopped.

@@ -9,7 +9,7 @@ use crate::{
     consensus::StorageError,
     data_dir::{DataDir, MetaFile},
     env::{File, FileSystem, Instant, OpenMode, sync::Mutex},
-    log::internals::DiskUsage,
+    log::{DiskUsage, internals::LogRepair as _},
     replica::Replicas,
     util::resource_errors::is_exhausted,
 };

@@ -30,9 +30,9 @@ use crate::{
     env::{Instant, sync::Mutex},
     group::{GroupId, MAIN_NAME, METADATA_NAME},
     health::{Conditions, Kind, event},
-    log::internals::DiskUsage,
+    log::DiskUsage,
     metadata::{MemberState, ServerId},
-    node::{NodeStatus, internals::Call},
+    node::{NodeStatus, internals::Call, internals::HandleExt as _},
     replica::{GroupConfig, Replica, Replicas},
 };
 

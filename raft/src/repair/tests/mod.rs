@@ -20,11 +20,12 @@ use crate::{
     health::Conditions,
     log::{
         DiskLog, DiskOptions, DiskReader, DiskStorage, OpenError,
+        internals::Overrides,
+        internals::open_log,
         internals::{LogSummary, OnDamage},
     },
     logging,
     node::Export,
-    overrides::Overrides,
     protocol::ReplicaSummary,
 };
 
@@ -35,7 +36,7 @@ fn options(files: &Observed) -> DiskOptions {
     DiskOptions {
         segment_bytes: 32 << 10,
         file_system: Arc::new(files.clone()),
-        overrides: Overrides { log_seed: Some(7), ..Overrides::default() },
+        overrides: Overrides { log_seed: Some(7) },
     }
 }
 
@@ -124,7 +125,7 @@ impl Server {
     fn try_open(options: DiskOptions, image: &Image) -> Result<Self, OpenError> {
         let (directory, conditions) = (tempfile::tempdir().unwrap(), Conditions::new(logging::discard()));
         image.0.iter().for_each(|(name, bytes)| fs::write(directory.path().join(name), bytes).unwrap());
-        let log = DiskLog::open_with(directory.path(), options, OnDamage::Repair, conditions.clone())?;
+        let log = open_log(directory.path(), options, OnDamage::Repair, conditions.clone())?;
         Ok(Self {
             log,
             repairer: Repairer::new(conditions, Box::new(|group| group.to_string())),

@@ -38,6 +38,8 @@ use crate::{
 pub(crate) struct Runtime {
     pub(crate) log: DiskLog,
     pub(crate) host: Host,
+    /// See [`set_session_limits`](crate::internals::set_session_limits).
+    pub(crate) session_limits: Option<(usize, u64)>,
     /// A server that stops waits until all clones are dropped, because their owners may use its directory.
     pub(crate) in_use: Arc<LatchGuard>,
 }

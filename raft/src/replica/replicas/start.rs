@@ -8,9 +8,8 @@ use crate::{
     env::sync::Mutex,
     error::ServerError,
     group::GroupId,
-    log::OpenError,
-    node::{StartError, StateError},
-    overrides::Supervision,
+    log::{OpenError, internals::LogRepair as _},
+    node::{StartError, StateError, internals::HostExt as _},
     replica::{
         GroupConfig, Replica, ReplicaSlot,
         failure::ApplyGuard,
@@ -67,7 +66,7 @@ impl Replicas {
     fn start_node(
         &self,
         slot: &ReplicaSlot,
-        Runtime { log, host, .. }: &Runtime,
+        Runtime { log, host, session_limits, .. }: &Runtime,
         spec: &ReplicaSpec,
     ) -> Result<RunningReplica, ServerError> {
         let ReplicaSlot { group, ref name, state_type, .. } = *slot;
@@ -96,7 +95,7 @@ impl Replicas {
             _alive: alive,
         });
         let GroupConfig { mut raft, node: mut options } = GroupConfig::clone(&slot.config);
-        if let Some(limits) = options.overrides.session_limits {
+        if let Some(limits) = *session_limits {
             machine.sessions.set_limits(limits);
         }
         raft.id = spec.node;
@@ -107,8 +106,8 @@ impl Replicas {
         // silent.
         let is_main = group == GroupId::MAIN;
         let host = if is_main { &host.without_quiescence() } else { host };
-        options.overrides.supervision =
-            if is_main { Supervision::Server } else { Supervision::ServerWithMembers };
+        options.monitor_state_machine = false;
+        options.monitor_members = is_main;
         let session_usage = Arc::clone(&machine.session_usage);
         let node = match &self.transport {
             Some(tcp) => {

@@ -48,13 +48,13 @@ impl Keys {
     }
 
     fn of_root(root: Key) -> Self {
-        let curve = DefaultResolver.resolve_dh(&DHChoice::Curve25519);
+        #[expect(clippy::expect_used, reason = "this depends only on the build")]
+        let mut curve = DefaultResolver
+            .resolve_dh(&DHChoice::Curve25519)
+            .expect("`Cargo.toml` selects this curve of `snow`");
         let mut public = Key::default();
-        assert!(curve.is_some(), "`Cargo.toml` selects this curve of `snow`");
-        if let Some(mut curve) = curve {
-            curve.set(&private_key(&root));
-            public.copy_from_slice(curve.pubkey());
-        }
+        curve.set(&private_key(&root));
+        public.copy_from_slice(curve.pubkey());
         Self { role: Role::Server, shared: derive(Role::Server.name(), &root), public, root: Some(root) }
     }
 
@@ -118,12 +118,11 @@ fn private_key(root: &Key) -> Key {
 
 /// Derives a key with HKDF. The salt names its purpose, so that no two keys are related.
 fn derive(purpose: &str, input: &[u8]) -> Key {
-    let hash = DefaultResolver.resolve_hash(&HashChoice::Blake2s);
+    #[expect(clippy::expect_used, reason = "this depends only on the build")]
+    let mut hash =
+        DefaultResolver.resolve_hash(&HashChoice::Blake2s).expect("`Cargo.toml` selects this hash of `snow`");
     let mut key = Key::default();
-    assert!(hash.is_some(), "`Cargo.toml` selects this hash of `snow`");
-    if let Some(mut hash) = hash {
-        hash.hkdf(format!("quorate {purpose}").as_bytes(), input, 1, &mut key, &mut [], &mut []);
-    }
+    hash.hkdf(format!("quorate {purpose}").as_bytes(), input, 1, &mut key, &mut [], &mut []);
     key
 }
 

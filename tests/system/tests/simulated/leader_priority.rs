@@ -6,7 +6,7 @@ use crate::support::*;
 
 fn cluster_of(priorities: [u32; 3]) -> [Server<Words>; 3] {
     let addresses = addresses::<3>();
-    let builder = |at: usize| server(&addresses[at]).cluster(&addresses).priority(priorities[at]);
+    let builder = |at: usize| server(&addresses[at]).cluster(&addresses).leader_priority(priorities[at]);
     start([0, 1, 2].map(builder)).map(Result::unwrap)
 }
 
@@ -65,7 +65,8 @@ fn leadership_does_not_follow_a_server_that_keeps_crashing() {
             let machine = preferred.process.machine();
             preferred.process.kill();
             sleep(2 * SECOND);
-            preferred = start_on_machine(&machine, |builder| builder.priority(1)).join().unwrap().unwrap();
+            preferred =
+                start_on_machine(&machine, |builder| builder.leader_priority(1)).join().unwrap().unwrap();
             sleep(15 * SECOND);
             terms.push(other.run(term));
         }
@@ -122,7 +123,7 @@ fn a_preferred_server_that_reaches_only_the_leader_causes_no_election() {
         let start = |at: usize| {
             let addresses = addresses.clone();
             start_on_machine::<Words>(&machines[at], move |it| {
-                it.cluster(addresses).priority((at == 0).into())
+                it.cluster(addresses).leader_priority((at == 0).into())
             })
         };
         let servers = [0, 1, 2, 3, 4].map(start).map(|start| start.join().unwrap().unwrap());

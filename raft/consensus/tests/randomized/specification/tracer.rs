@@ -14,7 +14,7 @@ use std::fmt::Debug;
 use quorate_consensus::{
     Config, EntryId, Envelope, LogIndex, MemStorage, Message, NodeId, RawNode, Ready, StateRole, Storage,
     Term,
-    tracer::{Call, Tracer},
+    internals::{Call, Tracer},
 };
 
 use super::{Reply, Server, State, log::Log, membership};
@@ -54,7 +54,7 @@ impl SpecificationTracer {
             leader: None,
             vote_write: None,
             has_lease_reads: config.lease_reads,
-            priority: config.priority,
+            priority: config.election_priority,
         }
     }
 

@@ -46,7 +46,7 @@ fn counters_do_not_fall_when_the_main_replica_is_restarted() {
     simulate(|| {
         let addresses = addresses::<3>();
         let servers = cluster_with::<Words, 3>(&addresses, |config| {
-            config.node.overrides.session_limits = Some((1, 1 << 20));
+            quorate::internals::set_session_limits(config, Some((1, 1 << 20)));
         });
         // Each session evicts the one before.
         for server in &servers {
