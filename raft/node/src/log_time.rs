@@ -205,3 +205,19 @@ impl LogClock {
         self.time_until_deadline.map(|_| self.until_time_command())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_leader_counts_only_the_time_since_the_last_command() {
+        let stamp = |_, timestamp: Timestamp| Bytes::from(timestamp.elapsed_ms.to_string());
+        let mut clock = LogClock::new(stamp, Bytes::new, |_| true);
+        clock.has_leader = true;
+        // The previous leader has written the first ten seconds to the log.
+        clock.last_command = Duration::from_secs(10);
+        clock.advance(Duration::from_secs(13));
+        assert_eq!(clock.stamped(Term(2), Bytes::new()), "3000");
+    }
+}

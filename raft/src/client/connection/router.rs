@@ -659,7 +659,13 @@ mod tests {
     use std::sync::Weak;
 
     use super::{super::cluster_pin::ClusterPin, *};
-    use crate::tcp::TcpOptions;
+    use crate::{node::UnknownReason, tcp::TcpOptions};
+
+    #[test]
+    fn request_with_an_unknown_outcome_does_not_count_as_rejected() {
+        assert!(reason_to_skip(&Err(CallError::unreachable())).is_some());
+        assert_eq!(reason_to_skip(&Err(CallError::Unknown(UnknownReason::Undecided))), None);
+    }
 
     #[test]
     fn a_refusal_as_busy_does_not_show_that_a_server_works_again() {

@@ -70,6 +70,10 @@ impl<const BATCHES: bool> OnDiskStateMachine for Database<BATCHES> {
         Ok(Some(self.open.rows.len()))
     }
 
+    fn needs_own_commit(&self, command: &Command) -> bool {
+        matches!(command, Command::RollBack)
+    }
+
     fn advance_time(&mut self, passed: Duration) -> Result<(), DatabaseError> {
         self.open.clock += passed;
         Ok(())
@@ -253,4 +257,13 @@ fn the_migration_at_the_first_entry_is_committed_with_that_entry() {
     machine.end_batch().unwrap();
     let commit = last.lock().clone();
     assert_eq!(recovered::<false>(&host, commit, on_commit).1, first);
+}
+
+#[test]
+fn rollback_in_its_own_transaction_keeps_earlier_commands_of_the_batch() {
+    let host = Host::new();
+    // No time passes before the third entry, so only the open batch requires a commit before it.
+    let log = log_of([open(), apply(1, 1, Command::Insert(7)), apply(2, 1, Command::RollBack)]);
+    let machine = run::<true>(&host, Committed::default(), &log, |_, _| {}).unwrap();
+    assert_eq!(machine.view::<Tables>().rows, [7]);
 }

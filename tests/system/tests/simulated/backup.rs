@@ -6,7 +6,10 @@ use std::{
 };
 
 use quorate::{Group, recovery::Backup};
-use quorate_simulator::os::{self, Link, fs};
+use quorate_simulator::{
+    disk::Unsynced,
+    os::{self, Link, fs},
+};
 
 use crate::support::{files::exists, repeated::Repeated, *};
 
@@ -182,4 +185,16 @@ fn a_backup_shows_all_groups_at_one_instant() {
             assert!(second > 0 && (second..=second + 1).contains(&first), "{first} and {second} at once");
         });
     }
+}
+
+#[test]
+fn completed_backup_survives_a_power_failure() {
+    simulate(|| {
+        let _servers = cluster_on_machines::<Words>(|builder| builder);
+        let machine = machine(4);
+        let back_up = || admin(&ON_MACHINES).backup(FILE).wait(TIMEOUT).unwrap();
+        machine.start_process("backup").spawn("main", back_up).join().unwrap();
+        machine.power_off(Unsynced::Lost);
+        machine.start_process("verify").spawn("main", || verify(&[])).join().unwrap();
+    });
 }

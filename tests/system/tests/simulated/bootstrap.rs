@@ -251,3 +251,19 @@ fn a_bootstrap_reports_a_full_disk_and_succeeds_when_there_is_room() {
         cluster_id(start_member(&machine, &ON_MACHINES[..1])).unwrap();
     });
 }
+
+/// The other members may already have created the cluster for which this one was prepared.
+#[test]
+fn prepared_member_rejects_another_list_after_a_power_failure() {
+    let was_rejected = Cell::new(false);
+    at_each_moment(|machines, _| {
+        for machine in machines {
+            machine.power_off(Unsynced::Lost);
+        }
+        if !was_rejected.get() {
+            let result = cluster_id(start_member(&machines[0], &ON_MACHINES[..1]));
+            was_rejected.set(matches!(result, Err(ServerError::Join(JoinError::ListChanged { .. }))));
+        }
+    });
+    assert!(was_rejected.get(), "the member never stored that it was prepared");
+}

@@ -176,3 +176,18 @@ fn a_leader_whose_sync_hangs_hands_over_and_says_why() {
         eventually("the condition ends", || stalled().is_none().then_some(()));
     });
 }
+
+#[test]
+fn compaction_waits_for_the_sync_that_it_has_started() {
+    simulate(|| {
+        let server = start_alone();
+        let hold = Step::Sync.hold(&directory(ADDRESS));
+        // One large command makes the compaction due before the periodic sync starts.
+        server.call(add(&"x".repeat(10_000))).unwrap();
+        sleep(SECOND / 2);
+        assert_eq!(hold.calls(), 1);
+        assert_eq!(snapshots(&server), 0);
+        drop(hold);
+        wait_until("the log is compacted", || snapshots(&server) > 0);
+    });
+}
