@@ -84,10 +84,14 @@ impl<S: State> Group<S> {
         }
     }
 
-    /// Returns a handle to the named group `name`, which uses the same connections.
+    /// Returns a handle to the named group `name`, which uses the same connections and options.
     pub(super) fn sibling<T: State>(&self, name: String) -> Group<T> {
         let route = GroupRoute::new(GroupRef::new(name, None), Arc::clone(&self.route.pool), None);
-        Group::new(route, self.timeout, self.barrier.clone())
+        Group {
+            reads: self.reads,
+            reads_from_followers: self.reads_from_followers,
+            ..Group::new(route, self.timeout, self.barrier.clone())
+        }
     }
 
     fn write<T: 'static>(&self, command: Vec<u8>, decode: fn(Reply) -> Result<T, CallError>) -> Pending<T> {

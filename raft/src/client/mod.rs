@@ -116,7 +116,8 @@ impl<S: State> Client<S> {
         Self { main: self.main.with_follower_reads() }
     }
 
-    /// Returns a handle to the [group](crate::Server::group) with this name.
+    /// Returns a handle to the [group](crate::Server::group) with this name. It inherits what the `with_*`
+    /// methods have set.
     ///
     /// The handle looks up the group at its first request. If the group has served a request and is removed
     /// after that, all further requests fail, even if a new group is created with the same name.

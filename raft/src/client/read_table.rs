@@ -33,7 +33,7 @@ const WATCH_BYTES_MAX: usize = 12 << 20;
 /// What a server charges for a request besides its bytes.
 const WATCH_OVERHEAD: usize = 2 << 10;
 
-/// The maximum number of batched reads in flight, and of reads that are sent alone. Without a limit, a burst
+/// The maximum number of batched reads in flight, and of the reads in a [`Lane`]. Without a limit, a burst
 /// would expire in the server's queue, and be retried again and again.
 const WINDOW: usize = 1_024;
 
@@ -43,13 +43,15 @@ pub(super) struct ReadTable {
     /// All reads that have not ended, by their numbers. The lists below may also have the numbers of reads
     /// that were dropped.
     slots: BTreeMap<u64, QueuedRead>,
-    /// The ready reads of each [`Mode`].
+    /// The ready reads with [`Mode::Batched`] and [`Mode::Watch`].
     batched: VecDeque<u64>,
-    alone: VecDeque<u64>,
     watches: VecDeque<u64>,
+    /// The reads with [`Mode::Alone`]. Slow background reads have their own lane, so that they delay no others.
+    foreground: Lane,
+    background: Lane,
+    /// The ready reads that wait for a change on the local replica. That takes seconds, so they have no window.
+    local_waits: VecDeque<u64>,
     paused: BTreeSet<u64>,
-    /// The reads in flight that were sent alone, and count against their [`WINDOW`].
-    alone_in_flight: BTreeSet<u64>,
     batched_in_flight: usize,
     /// The batched reads for which the next batch waits. Reset when it has waited too long.
     awaited: usize,
@@ -57,6 +59,24 @@ pub(super) struct ReadTable {
     pub(super) batch_deadline: Option<Instant>,
     /// What the watches in flight count for [`WATCH_BYTES_MAX`].
     watch_bytes: usize,
+}
+
+/// Reads that are sent alone, and share a [`WINDOW`].
+#[derive(Default)]
+struct Lane {
+    ready: VecDeque<u64>,
+    in_flight: BTreeSet<u64>,
+}
+
+impl Lane {
+    fn take_next(&mut self, slots: &BTreeMap<u64, QueuedRead>) -> Option<ReadBatch> {
+        if self.in_flight.len() >= WINDOW {
+            return None;
+        }
+        let batch = take_next(&mut self.ready, slots)?;
+        self.in_flight.insert(batch.first_number());
+        Some(batch)
+    }
 }
 
 /// A read in the queue.
@@ -116,6 +136,10 @@ impl ReadBatch {
         &self.readers[0].1
     }
 
+    fn first_number(&self) -> u64 {
+        self.readers[0].0
+    }
+
     pub(super) fn prefers_leader(&self) -> bool {
         self.first().preference == Preference::Leader
     }
@@ -152,7 +176,7 @@ impl ReadTable {
         let consistency = reader.options.consistency;
         let slot = QueuedRead { reader, caller, consistency, mode, attempt: Attempt::First };
         self.slots.insert(number, slot);
-        self.make_ready(number, mode);
+        self.make_ready(number);
         (number, ticket)
     }
 
@@ -165,36 +189,36 @@ impl ReadTable {
     /// Frees the place in the window of a read that was sent alone. A dropped read keeps its place until its
     /// attempt has ended, so that the window also limits reads for which nobody waits.
     pub(super) fn release(&mut self, number: u64) {
-        self.alone_in_flight.remove(&number);
+        self.foreground.in_flight.remove(&number);
+        self.background.in_flight.remove(&number);
     }
 
     /// Makes the paused reads ready, the oldest first.
     pub(super) fn resume(&mut self) {
         for number in mem::take(&mut self.paused) {
-            if let Some(slot) = self.slots.get(&number) {
-                self.make_ready(number, slot.mode);
-            }
+            self.make_ready(number);
         }
     }
 
-    fn make_ready(&mut self, number: u64, mode: Mode) {
-        match mode {
-            Mode::Batched => self.batched.push_back(number),
-            Mode::Alone => self.alone.push_back(number),
-            Mode::Watch => self.watches.push_back(number),
-        }
+    fn make_ready(&mut self, number: u64) {
+        let Some(slot) = self.slots.get(&number) else { return };
+        let ready = match slot.mode {
+            Mode::Batched => &mut self.batched,
+            Mode::Watch => &mut self.watches,
+            Mode::Alone if slot.reader.may_wait_locally() => &mut self.local_waits,
+            Mode::Alone if slot.reader.options.in_background => &mut self.background.ready,
+            Mode::Alone => &mut self.foreground.ready,
+        };
+        ready.push_back(number);
     }
 
     /// Returns the reads for the next request, if one is due.
     pub(super) fn take_batch(&mut self) -> Option<ReadBatch> {
-        if self.alone_in_flight.len() < WINDOW
-            && let Some(batch) = take_next(&mut self.alone, &self.slots)
-        {
-            let (number, reader) = &batch.readers[0];
-            if !reader.may_wait_locally() {
-                self.alone_in_flight.insert(*number);
-            }
-            return Some(batch);
+        let alone = take_next(&mut self.local_waits, &self.slots)
+            .or_else(|| self.foreground.take_next(&self.slots))
+            .or_else(|| self.background.take_next(&self.slots));
+        if alone.is_some() {
+            return alone;
         }
         if self.watch_bytes < WATCH_BYTES_MAX
             && let Some(batch) = take_next(&mut self.watches, &self.slots)
@@ -247,7 +271,7 @@ impl ReadTable {
                 self.awaited = self.awaited.saturating_sub(batch.readers.len());
             }
             Mode::Watch => self.watch_bytes -= batch.watch_bytes(),
-            Mode::Alone => self.release(batch.readers[0].0),
+            Mode::Alone => self.release(batch.first_number()),
         }
         let mut outcomes = outcomes.into_iter();
         batch
@@ -294,7 +318,7 @@ impl ReadTable {
             }
         };
         self.slots.get_mut(&number)?.mode = mode;
-        self.make_ready(number, mode);
+        self.make_ready(number);
         None
     }
 }

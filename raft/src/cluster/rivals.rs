@@ -7,11 +7,11 @@
 //! - Another cluster answers at one of the configured addresses.
 //! - Servers of another cluster keep dialing this one as their member.
 //!
-//! Both need a successful authentication. A predecessor is no rival, because this cluster replaces it.
+//! With a secret or TLS, only authenticated peers count. A predecessor is no rival, because this cluster replaces it.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use super::{CHECK_INTERVAL, MetadataStore, PROBE_TIMEOUT, Peers};
+use super::{MetadataStore, PROBE_TIMEOUT, Peers};
 use crate::{
     client::{ConnectionPool, RpcError, expand_seeds},
     group::GroupId,
@@ -19,7 +19,11 @@ use crate::{
     protocol::GroupRequest,
     task::{join_all, sleep},
     tcp::{internals::ConnectError, internals::TransportExt as _},
+    util::backoff::BackoffRange,
 };
+
+/// Rivals usually appear right after a start. Later checks are rarer, because each one dials all seeds.
+const BACKOFF: BackoffRange = BackoffRange { min: Duration::from_millis(200), max: Duration::from_secs(3) };
 
 /// A server of another cluster at one of the configured addresses.
 pub(crate) struct Rival {
@@ -41,6 +45,7 @@ impl RivalDetector {
 
     /// `seeds` are the addresses that were passed to `cluster` or `join`.
     pub(crate) async fn run(&self, seeds: &[String]) {
+        let mut backoff = BACKOFF.start();
         loop {
             let message = self.find_evidence(seeds).await.map(|evidence| {
                 format!(
@@ -49,7 +54,7 @@ impl RivalDetector {
                 )
             });
             self.conditions.set(Kind::RivalCluster, message);
-            sleep(CHECK_INTERVAL).await;
+            sleep(backoff.next()).await;
         }
     }
 

@@ -1,7 +1,8 @@
 //! Futures without an async runtime.
 //!
 //! A thread runs one future with [`block_on`], and many with a [`TaskSet`]. Both poll a future only on that thread,
-//! and only when it is woken. Periodic work waits for a [timer](sleep). The one exception is in [`inline`].
+//! and only when it is woken. Periodic work waits for a [timer](sleep), or is woken by the tick of its thread. The
+//! one exception is in [`inline`].
 
 mod inline;
 mod set;

@@ -38,6 +38,7 @@ use crate::{
 /// - `quorate-n1-sync`, which exists only while a state on disk [syncs](StateMachine::begin_sync).
 ///
 /// If one of the parts panics, the node stops, and the reason names that part. Other nodes are not affected.
+#[must_use = "dropping a node stops it"]
 pub struct Node<S> {
     handle: Handle<S>,
     /// `None` after the node was told to stop.

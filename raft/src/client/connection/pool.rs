@@ -262,7 +262,7 @@ impl ConnectionPool {
         let mut addresses = Vec::new();
         for seed in (self.dialer.seeds)() {
             if let Some(servers) = self.dialer.expanded_seeds.lock().get(&seed) {
-                addresses.extend(servers.iter().filter(|server| **server != seed).cloned());
+                addresses.extend(servers.iter().cloned());
             }
             addresses.push(seed);
         }
@@ -306,7 +306,10 @@ impl Dialer {
     fn refresh_seed(&self, address: &String) {
         if (self.seeds)().contains(address) {
             let servers = expand_seed(address);
-            self.expanded_seeds.lock().insert(address.clone(), servers);
+            // A failed lookup returns only the name, and must not erase the known addresses.
+            if servers.len() > 1 {
+                self.expanded_seeds.lock().insert(address.clone(), servers);
+            }
         }
     }
 

@@ -230,7 +230,8 @@ impl Rebuilder {
 }
 
 /// Makes sure that `replica` commits nothing by itself any more, and returns its commit index. A leader becomes a
-/// follower. A sole voter cannot, so it pauses commands instead.
+/// follower. A sole voter cannot, so it pauses commands instead. Commands that a learner forwards bypass that
+/// pause, and can still make the copy fail (`docs/guide/limits.md`).
 fn stop_committing(replica: &Replica) -> Result<LogIndex, RebuildError> {
     let node = &replica.node;
     let commit = retry(replica, CATCH_UP_TIMEOUT, |rest| {
@@ -239,7 +240,8 @@ fn stop_committing(replica: &Replica) -> Result<LogIndex, RebuildError> {
             return Some(Ok(core.hard_state.commit));
         }
         let Some(successor) = core.membership.voters.nodes().find(|voter| *voter != core.id) else {
-            return block_on(timeout(rest, node.pause_commands(CATCH_UP_TIMEOUT)))?.applied().map(Ok);
+            // The pause must also outlast the wait for the source.
+            return block_on(timeout(rest, node.pause_commands(2 * CATCH_UP_TIMEOUT)))?.applied().map(Ok);
         };
         // The next attempt checks who leads.
         block_on(timeout(rest, node.transfer_leader(successor)));
