@@ -167,8 +167,8 @@ fn part(text: &str, first: &str, last: &str) -> String {
 #[test]
 fn the_readmes_and_the_documentation_show_the_same_server() {
     let program = |path| part(&read(path), "use quorate::{Replicated, Server};", "```");
-    assert_eq!(program("README.md"), program("raft/README.md"));
-    assert_eq!(program("README.md"), program("raft/src/lib.rs"));
+    assert_eq!(program("README.md"), program("raft/server/README.md"));
+    assert_eq!(program("README.md"), program("raft/server/src/lib.rs"));
 }
 
 /// Rustdoc does not compile these excerpts. Each must be a sequence of whole lines of the example, apart from indentation.

@@ -7,7 +7,7 @@ use super::{
     source::{Source, sources},
 };
 
-/// The modules in `raft/src`, from the lowest layer to the highest. A module may import only earlier ones.
+/// The modules in `raft/server/src`, from the lowest layer to the highest. A module may import only earlier ones.
 const SERVER_LAYERS: &str = "task sessions state metadata protocol error data_dir backup recovery repair replica client admin cluster rpc \
     dashboard server group_api internals";
 
@@ -90,7 +90,7 @@ fn upward_paths(folder: &str, layers: &str) -> Vec<String> {
 #[test]
 fn a_module_imports_only_lower_layers() {
     assert_eq!(roots("{a::b,\n c::{d, e}}; f, g"), ["a", "c"]);
-    let mut offences = upward_paths("raft/src/", SERVER_LAYERS);
+    let mut offences = upward_paths("raft/server/src/", SERVER_LAYERS);
     offences.extend(upward_paths("raft/node/src/", NODE_LAYERS));
     expect_none(
         &offences,

@@ -59,9 +59,9 @@ fn every_file_starts_with_a_module_doc_comment() {
 fn every_module_is_listed_in_architecture_md() {
     let map = std::fs::read_to_string(repository().join("docs/ARCHITECTURE.md")).unwrap();
     let files = sources();
-    // Only the folders directly in `raft/src` count. Each of them explains its own files.
+    // Only the folders directly in `raft/server/src` count. Each of them explains its own files.
     let folders =
-        files.iter().filter_map(|file| file.path.strip_prefix("raft/src/")?.strip_suffix("/mod.rs"));
+        files.iter().filter_map(|file| file.path.strip_prefix("raft/server/src/")?.strip_suffix("/mod.rs"));
     let is_on_map =
         |folder: &str| map.contains(&format!("{folder}/")) || map.contains(&format!("`{folder}`"));
     let missing = folders.filter(|folder| !folder.contains('/') && !is_on_map(folder));

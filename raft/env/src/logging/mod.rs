@@ -91,7 +91,7 @@ pub fn to_stderr(least: Level) -> Logger {
 /// `tracing` passes each event on to `log`:
 ///
 /// ```toml
-/// quorate = { path = "../quorate/raft", features = ["tracing"] }
+/// quorate = { path = "../quorate/raft/server", features = ["tracing"] }
 /// tracing = { version = "0.1", features = ["log"] } # only for programs that use `log`
 /// ```
 #[cfg(feature = "tracing")]

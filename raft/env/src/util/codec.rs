@@ -7,7 +7,7 @@
 //! | the rest | the value, in the [wire format of postcard](https://postcard.jamesmunns.com/wire-format) |
 //!
 //! Postcard knows fields and variants by their position, and does not limit the depth. So **no type that is
-//! encoded here may contain itself**, and `raft/src/server/format_tests.rs` pins the bytes of each.
+//! encoded here may contain itself**, and `raft/server/src/server/format_tests.rs` pins the bytes of each.
 
 use bytes::Bytes;
 use postcard::ser_flavors::Size;

@@ -1,4 +1,4 @@
-//! Commands of client sessions, and the sessions in a snapshot: see `raft/tests/formats`.
+//! Commands of client sessions, and the sessions in a snapshot: see `raft/server/tests/formats`.
 
 use super::*;
 use crate::{server::format_tests::files, sessions::stamp};

@@ -2,7 +2,7 @@
 //!
 //! `files/` holds an example of each version of each format. The tests read all of them, and check that
 //! today's bytes equal those of the latest version. `tests/README.md` explains how to add a version. The
-//! formats that only servers know are tested in `raft/src/server/format_tests.rs`, and in the modules that
+//! formats that only servers know are tested in `raft/server/src/server/format_tests.rs`, and in the modules that
 //! use it.
 
 #![expect(clippy::unwrap_used, clippy::panic, reason = "a test that cannot go on has failed")]

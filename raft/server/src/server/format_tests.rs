@@ -1,5 +1,5 @@
 //! Tests that all versions of requests, responses, system commands, the metadata and the file `identity` can
-//! be read: see `raft/tests/formats`. They are unit tests because the types are private. Other modules use
+//! be read: see `raft/server/tests/formats`. They are unit tests because the types are private. Other modules use
 //! [`check`] for their own formats.
 
 #[path = "../../tests/formats/files.rs"]

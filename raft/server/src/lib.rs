@@ -41,7 +41,7 @@
 //! the other two continue. In `Cargo.toml`:
 //!
 //! ```toml
-//! quorate = { path = "../quorate/raft" } # in your clone; there is no release yet
+//! quorate = { path = "../quorate/raft/server" } # in your clone; there is no release yet
 //! serde = { version = "1", features = ["derive"] }
 //! ```
 //!

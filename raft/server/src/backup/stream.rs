@@ -1,7 +1,7 @@
 //! Writes and reads a backup from its first byte to its last, with at most one member in memory.
 //!
 //! The writer and the reader both build the [`Manifest`] from the members that pass. The writer appends it,
-//! and the reader compares it with its own. [backup-format.md](../../../docs/backup-format.md) specifies the
+//! and the reader compares it with its own. [backup-format.md](../../../../docs/backup-format.md) specifies the
 //! format.
 
 use std::io::{self, BufWriter, Read, Write};
