@@ -111,7 +111,7 @@ mod tests {
     fn a_tracer_sees_the_calls_after_it_was_added() {
         let mut node = node();
         let (tracer, calls) = channel();
-        node.add_tracer(Box::new(tracer));
+        add_tracer(&mut node, Box::new(tracer));
         node.tick();
         let _ready = node.ready().unwrap();
         assert!(calls.try_iter().any(|is_ready| is_ready));

@@ -52,7 +52,7 @@ fn configs(arguments: &mut Arguments<'_>, count: usize) -> Result<Vec<Config>> {
         "pre-vote" => pre_vote,
         "check-quorum" => check_quorum,
         "lease-reads" => lease_reads,
-        "priority" => priority,
+        "priority" => election_priority,
         "forward" => forward_proposals,
         "max-message" => max_message_bytes,
         "max-inflight" => max_inflight_messages,

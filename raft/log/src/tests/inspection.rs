@@ -4,7 +4,8 @@ use std::fs;
 
 use super::{files::*, *};
 use crate::{
-    DiskReader, LocalFileSystem, SegmentCondition, contents::LogContents, inspect, internals::OfflineLog,
+    DiskReader, LocalFileSystem, SegmentCondition, contents::LogContents, disk_reader::ReaderRepair as _,
+    inspect, internals::OfflineLog, repair::LogRepair as _,
 };
 
 /// Creates a log with at least three segments that was compacted once.

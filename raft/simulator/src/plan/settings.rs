@@ -90,7 +90,14 @@ macro_rules! settings {
             #[must_use]
             pub fn options(&self) -> Options {
                 let overrides = Overrides { $($runtime: self.$runtime.into(),)* ..Overrides::default() };
-                Options { overrides, leader_timeout: None, $($option: self.$option,)* }
+                Options {
+                    overrides,
+                    leader_timeout: None,
+                    sync_commit_index: false,
+                    monitor_state_machine: true,
+                    monitor_members: true,
+                    $($option: self.$option,)*
+                }
             }
         }
     };

@@ -20,7 +20,9 @@ use crate::{
     health::Conditions,
     log::{
         DiskLog, DiskOptions, DiskReader, DiskStorage, OpenError,
+        internals::LogRepair as _,
         internals::Overrides,
+        internals::ReaderRepair as _,
         internals::open_log,
         internals::{LogSummary, OnDamage},
     },

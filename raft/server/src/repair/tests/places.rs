@@ -6,7 +6,11 @@ use std::{
 };
 
 use super::*;
-use crate::{consensus::Term, repair::Scrubber};
+use crate::{
+    consensus::Term,
+    log::{internals::LogRepair as _, internals::ReaderRepair as _},
+    repair::Scrubber,
+};
 
 pub(super) const OTHER: GroupId = GroupId(1);
 

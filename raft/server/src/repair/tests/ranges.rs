@@ -6,7 +6,7 @@ use super::{
     places::{OTHER, busy_log, check_heals, segments, structure},
     *,
 };
-use crate::consensus::Term;
+use crate::{consensus::Term, log::internals::LogRepair as _};
 
 /// Changes these bytes of a segment.
 type Fault = fn(&mut [u8], Range<usize>);
