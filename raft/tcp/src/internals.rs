@@ -30,6 +30,9 @@ pub trait TransportExt: Sized {
     /// Accepts callers that are not nodes, and passes them to `client_acceptor`.
     fn accept_clients(&self, client_acceptor: Arc<dyn ClientAcceptor>);
 
+    /// Returns the addresses in use for the peers, including those that peers have announced in a handshake.
+    fn peer_addresses(&self) -> Vec<String>;
+
     /// Returns another cluster that has dialed this server as one of its members.
     fn claimed_by(&self) -> Option<u64>;
 
@@ -49,6 +52,10 @@ impl TransportExt for TcpTransport {
 
     fn accept_clients(&self, client_acceptor: Arc<dyn ClientAcceptor>) {
         *self.running.0.client_acceptor.write() = Some(client_acceptor);
+    }
+
+    fn peer_addresses(&self) -> Vec<String> {
+        self.running.0.peers.read().values().map(|peer| peer.address()).collect()
     }
 
     fn claimed_by(&self) -> Option<u64> {

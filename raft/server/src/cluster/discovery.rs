@@ -79,6 +79,8 @@ pub(crate) async fn discover(
 ) -> Option<BTreeSet<String>> {
     let known = metadata.latest_addresses().into_values().chain(metadata.listed_addresses().into_values());
     addresses.extend(known.filter_map(|address| address.0));
+    // A server that has moved and connected to this one may have told only the transport its address.
+    addresses.extend(pool.transport_addresses());
     addresses.retain(|address| !own.is(address));
     let request = &rpc::Announce(metadata.server, own.clone()).into();
     let mut hints = BTreeSet::new();

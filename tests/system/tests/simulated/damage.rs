@@ -62,6 +62,30 @@ fn previous_snapshot_replaces_a_damaged_one_on_all_servers() {
 }
 
 #[test]
+fn damaged_server_is_repaired_by_a_peer_that_has_moved() {
+    // The outage decides whether the peer's transport or its discovery reaches the damaged server first.
+    for outage in [3, 7, 11] {
+        simulate(|| {
+            let [old, learner, new] = addresses::<3>();
+            let start_learner = || server(&learner).join(&old).learner().start(Words::default()).unwrap();
+            let voter = server(&old).start(Words::default()).unwrap();
+            let damaged = start_learner();
+            for number in 0..5 {
+                damaged.call(add(&long(number))).unwrap();
+            }
+            sleep(SECOND);
+            drop((damaged, voter));
+            let (segment, at) = files::find_in_log(&directory(&learner), "<2>");
+            Process::current().machine().disk().flip_bit(&segment, at as u64, 0).unwrap();
+
+            let _voter = server_in(&directory(&old), &new).start(Words::default()).unwrap();
+            sleep(outage * SECOND);
+            assert_eq!(start_learner().read(|words| words.counts.len()), Ok(5));
+        });
+    }
+}
+
+#[test]
 fn running_replica_gets_past_a_damaged_entry_that_others_compacted() {
     simulate(|| {
         let addresses = addresses::<4>();

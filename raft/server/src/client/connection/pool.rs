@@ -35,7 +35,7 @@ use crate::{
     task::timeout,
     tcp::{
         Role, TcpOptions, TcpTransport,
-        internals::{ConnectError, ServerConnection, Socket},
+        internals::{ConnectError, ServerConnection, Socket, TransportExt as _},
     },
     util::backoff::Backoff,
 };
@@ -267,6 +267,11 @@ impl ConnectionPool {
             addresses.push(seed);
         }
         addresses
+    }
+
+    /// Returns the addresses that the transport of this pool's server uses.
+    pub(crate) fn transport_addresses(&self) -> Vec<String> {
+        self.dialer.transport.upgrade().map(|transport| transport.peer_addresses()).unwrap_or_default()
     }
 
     pub(crate) fn members(&self) -> Vec<String> {
