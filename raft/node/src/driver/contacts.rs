@@ -10,6 +10,8 @@ use crate::consensus::{Envelope, LogIndex, Message, NodeId, RawNode, StateRole};
 pub(crate) struct Contacts {
     /// Former members are not removed, because there are only few.
     heard: Vec<Contact>,
+    /// The members that this leader has never heard, each with the tick in which it noticed them.
+    unheard: Vec<(NodeId, u64)>,
     /// The tick in which the leader, or its term, last changed.
     leadership_since: u64,
     /// How far the log is committed, according to the last leader that this node has heard.
@@ -29,6 +31,24 @@ struct Contact {
 impl Contacts {
     pub(super) fn on_leadership(&mut self, now: u64) {
         self.leadership_since = now;
+    }
+
+    /// Starts the timeout of each new member.
+    pub(super) fn on_tick(&mut self, raw: &RawNode, now: u64) {
+        if raw.role() != StateRole::Leader {
+            return;
+        }
+        let mut unheard = Vec::new();
+        for node in raw.membership().members() {
+            if node != raw.id() && self.last(node).is_none() {
+                unheard.push((node, self.unheard_since(node).unwrap_or(now)));
+            }
+        }
+        self.unheard = unheard;
+    }
+
+    fn unheard_since(&self, node: NodeId) -> Option<u64> {
+        self.unheard.iter().find(|(unheard, _)| *unheard == node).map(|(_, since)| *since)
     }
 
     /// Records that a message has arrived.
@@ -90,7 +110,8 @@ impl Contacts {
             return Vec::new();
         }
         let is_silent = |node: &NodeId| {
-            let since = self.last(*node).unwrap_or_default().max(self.leadership_since);
+            let Some(since) = self.last(*node).or_else(|| self.unheard_since(*node)) else { return false };
+            let since = since.max(self.leadership_since);
             // Every member answers each heartbeat. So after two election timeouts without an answer,
             // something is wrong.
             *node != raw.id() && context.now() > since + 2 * context.election_ticks

@@ -165,6 +165,7 @@ impl Driver {
         self.transfers.on_tick(context.now());
         self.snapshots.compaction.on_tick(context.options.tick);
         self.snapshots.copies.on_tick();
+        self.contacts.on_tick(raw, context.now());
         context.check_conditions(raw, &self.contacts, &self.writes);
         if let Some(attempt) = self.writes.retry_if_full(context) {
             if attempt == 1 {

@@ -1,6 +1,7 @@
 //! The exact text of a node's status.
 
 use super::*;
+use crate::consensus::{ChangeStep, ConfChange};
 
 fn text(cluster: &mut Cluster, node: usize) -> String {
     cluster.node(node).status().to_string()
@@ -66,6 +67,18 @@ fn a_new_leader_gives_members_time_to_answer() {
     cluster.settle();
     let status = cluster.node(2).status();
     assert_eq!((status.core.role, status.silent_members), (StateRole::Leader, vec![]));
+}
+
+#[test]
+fn new_member_gets_time_to_answer() {
+    let mut cluster = healthy();
+    cluster.tick(100);
+    cluster.cut_off.insert(4);
+    let _ticket = cluster.change(1, &ConfChange::single(ChangeStep::AddLearner(NodeId(4))));
+    cluster.tick(5);
+    assert_eq!(cluster.node(1).status().silent_members, []);
+    cluster.tick(40);
+    assert_eq!(cluster.node(1).status().silent_members, [NodeId(4)]);
 }
 
 #[test]
