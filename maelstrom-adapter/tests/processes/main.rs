@@ -3,7 +3,7 @@
 //! Most of these tests wait for time to pass or for another process. They are in one program, so that they
 //! wait at the same time.
 
-#![expect(clippy::unwrap_used, clippy::panic, reason = "a test that cannot start a process fails")]
+#![expect(clippy::unwrap_used, reason = "a test that cannot start a process fails")]
 
 mod counter;
 mod lin_kv;

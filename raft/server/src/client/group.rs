@@ -265,7 +265,8 @@ impl<S: State> Group<S> {
     /// # Errors
     /// [`CallError::WaitTimedOut`] if the answer has not changed until the timeout: in that case, call this
     /// again. Otherwise the same as [`query`](Self::query). An unavailable cluster is reported only if it has
-    /// not answered during the whole timeout, so a failover does not end the loop above.
+    /// not answered during the whole timeout, so a failover that is shorter than the timeout does not end the
+    /// loop above.
     pub fn watch(&self, query: impl Borrow<S::Query>, seen: &S::Answer) -> Result<S::Answer, CallError> {
         self.watch_async(query, seen).wait(self.timeout)
     }

@@ -112,7 +112,6 @@ impl<S: State> TestCluster<S> {
     ///
     /// # Panics
     /// If there is no such server, or it is stopped.
-    #[must_use]
     #[track_caller]
     #[expect(clippy::expect_used, reason = "a mistake in a test should fail that test")]
     pub fn server(&self, index: usize) -> &Server<S> {

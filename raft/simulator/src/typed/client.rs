@@ -102,7 +102,11 @@ impl<S: State> SimulatedClient<S> {
             let state = type_name::<T>();
             fail(&format!("there is no group {number} with the state `{state}`: see `Simulation::groups`"));
         }
-        SimulatedClient { timeout: self.timeout, ..SimulatedClient::new(Rc::clone(&self.thread), number) }
+        SimulatedClient {
+            timeout: self.timeout,
+            consistency: self.consistency,
+            ..SimulatedClient::new(Rc::clone(&self.thread), number)
+        }
     }
 
     /// Returns the number of this client. They are counted from 0, beginning with those of the first group.

@@ -44,6 +44,8 @@ fn status_names_a_disk_that_is_too_slow_for_elections() {
     simulate(|| {
         let servers = cluster_on_machines::<Words>(|builder| builder);
         let admin = admin(&ON_MACHINES);
+        // Unlike real locks, simulated ones are unfair, so the writes of a startup could starve the disk probe.
+        sleep(5 * SECOND);
         for (fsync, is_too_slow) in [(1_900, false), (2_100, true), (1, false)] {
             set_fsync_time(&servers, fsync * MILLISECOND);
             sleep(12 * SECOND);

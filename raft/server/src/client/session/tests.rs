@@ -28,7 +28,7 @@ enum Event {
     /// The cluster has ended the command's session.
     SessionEnded,
     /// The command is refused for a reason that only an operator can remove.
-    DiskFull,
+    Stopped,
     /// All servers belong to another cluster now.
     OtherCluster,
     /// The leader is unknown.
@@ -70,7 +70,7 @@ impl Remote {
             (Event::OtherCluster, _) => return Err(other_cluster(false)),
             (Event::NoLeader, _) => return Err(refused(RefusalReason::NoLeader)),
             (Event::VersionPending, _) => return Err(refused(RefusalReason::VersionPending)),
-            (Event::DiskFull, _) => return Err(refused(RefusalReason::StorageFull)),
+            (Event::Stopped, _) => return Err(refused(RefusalReason::Stopped)),
             (Event::RequestLost, _) => return Err(CallError::UNANSWERED),
             (Event::SessionEnded, SessionCommand::Apply { session, .. }) => {
                 assert_eq!(replica.apply(&SessionCommand::Close(*session)), SessionResponse::Closed);
@@ -301,14 +301,14 @@ fn a_long_queue_of_commands_that_are_answered_at_once_needs_no_deep_stack() {
 /// Whatever has happened to a command that is kept, later commands go on, and its result stays right.
 #[test]
 fn a_command_that_nobody_waits_for_holds_up_no_later_one() {
-    use Event::{AnswerLost, DiskFull, RequestLost, SessionEnded, Unreachable};
+    use Event::{AnswerLost, RequestLost, SessionEnded, Stopped, Unreachable};
     let cases: [(&[Event], &[_]); 6] = [
         (&[Unreachable], &[Ok(())]),
         (&[RequestLost], &[Ok(())]),
         (&[AnswerLost], &[Ok(()), Err(CallError::AlreadyReturned)]),
         (&[AnswerLost, SessionEnded], &[Err(UNDECIDED)]),
-        (&[DiskFull], &[Err(refused(RefusalReason::StorageFull)), Ok(())]),
-        (&[AnswerLost, DiskFull], &[Err(UNDECIDED), Err(UNDECIDED)]),
+        (&[Stopped], &[Err(refused(RefusalReason::Stopped)), Ok(())]),
+        (&[AnswerLost, Stopped], &[Err(UNDECIDED), Err(UNDECIDED)]),
     ];
     for (events, results) in cases {
         let (remote, session) = open(2);
@@ -326,7 +326,7 @@ fn a_command_that_nobody_waits_for_holds_up_no_later_one() {
 #[test]
 fn waiting_again_on_an_undecided_command_returns_its_original_reply() {
     let (remote, session) = open(2);
-    remote.events.lock().extend([Event::AnswerLost, Event::DiskFull]);
+    remote.events.lock().extend([Event::AnswerLost, Event::Stopped]);
     let mut kept = session.call("kept".into());
     assert_eq!([(); 2].map(|()| count(kept.wait(PATIENCE))), [Err(UNDECIDED), Ok(2)]);
     assert_eq!(remote.replica.lock().times("kept"), 1);

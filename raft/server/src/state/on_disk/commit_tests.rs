@@ -226,8 +226,9 @@ fn retry_after_a_restart_gets_the_reply_of_the_rejected_commit() {
 #[test]
 fn a_batch_must_not_be_rejected() {
     let (host, log) = (Host::new(), log_of([open(), apply(1, 1, Command::InsertOrphan)]));
-    let error = run::<true>(&host, Committed::default(), &log, |_, _| {}).err().unwrap();
-    assert!(error.contains("not in a batch of `BATCH_COMMITS`"), "{error}");
+    let mut machine = run::<true>(&host, Committed::default(), &log, |_, _| {}).unwrap();
+    let failure = machine.extension().unwrap().failure().unwrap();
+    assert!(failure.message.contains("not in a batch of `BATCH_COMMITS`"), "{failure}");
 }
 
 #[test]

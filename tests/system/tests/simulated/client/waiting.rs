@@ -146,9 +146,9 @@ fn failover_ends_no_watch_loop() {
             });
             let leader = &servers.iter().find(|server| server.run(leads)).unwrap().process;
             if is_killed {
-                leader.kill()
+                leader.kill();
             } else {
-                leader.pause()
+                leader.pause();
             }
             sleep(TIMEOUT);
             writer.call(add("a")).unwrap();
