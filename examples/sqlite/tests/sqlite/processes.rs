@@ -21,7 +21,7 @@ use quorate::{
 use quorate_simulator::Random;
 use sqlite_example::{Command, Database, Sql, Value};
 
-use crate::{execute, query, text};
+use crate::query;
 
 pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
 

@@ -44,11 +44,10 @@ fn status_names_a_disk_that_is_too_slow_for_elections() {
     simulate(|| {
         let servers = cluster_on_machines::<Words>(|builder| builder);
         let admin = admin(&ON_MACHINES);
-        // Unlike real locks, simulated ones are unfair, so the writes of a startup could starve the disk probe.
-        sleep(5 * SECOND);
         for (fsync, is_too_slow) in [(1_900, false), (2_100, true), (1, false)] {
             set_fsync_time(&servers, fsync * MILLISECOND);
-            sleep(12 * SECOND);
+            // Two probes must be slow, and each one first waits for the slow writes of the log.
+            sleep(30 * SECOND);
             let problems = admin.status().unwrap().health.problems.join("\n");
             assert_eq!(problems.contains("the disk is too slow"), is_too_slow, "{fsync} ms: {problems}");
         }
