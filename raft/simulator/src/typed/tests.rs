@@ -76,7 +76,8 @@ impl TypedWorkload for Counting {
     }
 
     fn run_client(&self, client: &SimulatedClient<Counter>, random: &mut Random) -> TaskResult {
-        if random.per_mille(330) {
+        // A short run has only a few tasks, and `check_end` needs one query.
+        if random.per_mille(330) || self.looks.get() == 0 {
             client.query(Query::Show)?;
             self.looks.update(|looks| looks + 1);
             return Ok(());
