@@ -73,7 +73,7 @@ struct Member {
 type Group = BTreeMap<NodeId, Member>;
 
 const VOTERS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 fn main() -> Result<()> {
     let data = env::temp_dir().join(format!("three_nodes-{}", process::id()));
@@ -98,7 +98,7 @@ fn main() -> Result<()> {
     // The node begins with an empty state. It applies its log again, and then gets what it has missed.
     join(&mut group, leader, start(leader, &data.join(leader.to_string()), &secret)?);
     // A query is not written to the log, but is still linearizable on every node.
-    let total = group[&leader].node.handle().query(()).wait(PATIENCE)?.applied().ok_or("no leader")?;
+    let total = group[&leader].node.handle().query(()).wait(TIMEOUT)?.applied().ok_or("no leader")?;
     println!("{leader} is started again, and answers: {total}");
     assert_eq!(total, 16);
 
@@ -158,10 +158,10 @@ fn wait_for_leader(group: &Group) -> NodeId {
 /// Adds to the total through a member, and returns the new total.
 fn add(member: &Member, amount: i64) -> Result<i64> {
     loop {
-        match member.node.handle().propose(amount.to_string()).wait(PATIENCE)? {
+        match member.node.handle().propose(amount.to_string()).wait(TIMEOUT)? {
             Outcome::Applied(total) => return total.ok_or_else(|| "the total is out of range".into()),
             // The command certainly had no effect, so it is safe to retry it when there is a new leader.
-            Outcome::Refused(refusal) => println!("  {refusal}"),
+            Outcome::Rejected(rejection) => println!("  {rejection}"),
             // The command may have taken effect, so a retry could add the amount twice. A `Server` retries
             // safely.
             Outcome::Unknown(reason) => return Err(reason.to_string().into()),

@@ -15,7 +15,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with:
-          # `.ci/rolling-update` needs the latest release.
+          # `.ci/rolling-upgrade` needs the latest release.
           fetch-depth: 0
       - run: .ci/prepare-ubuntu
       # It takes several hours. GitHub ends a job after six, so stop in time to upload the failed runs.

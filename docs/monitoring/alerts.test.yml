@@ -81,7 +81,7 @@ tests:
   - interval: 1m
     input_series:
       - { series: 'quorate_commands_total{job="jobs", outcome="applied"}', values: "0+98x20" }
-      - { series: 'quorate_commands_total{job="jobs", outcome="refused"}', values: "0+2x20" }
+      - { series: 'quorate_commands_total{job="jobs", outcome="rejected"}', values: "0+2x20" }
     alert_rule_test:
       - alertname: QuorateCommandsFail
         eval_time: 15m
@@ -94,8 +94,8 @@ tests:
   # Two servers report the same difference, until the third is rebuilt.
   - interval: 1m
     input_series:
-      - { series: 'quorate_replicas_differ{job="jobs", instance="a", group="orders", servers="n1 n2 | n3", entries="5 to 9"}', values: "1 1 1 stale" }
-      - { series: 'quorate_replicas_differ{job="jobs", instance="b", group="orders", servers="n1 n2 | n3", entries="5 to 9"}', values: "1 1 1 stale" }
+      - { series: 'quorate_replicas_diverged{job="jobs", instance="a", group="orders", servers="n1 n2 | n3", entries="5 to 9"}', values: "1 1 1 stale" }
+      - { series: 'quorate_replicas_diverged{job="jobs", instance="b", group="orders", servers="n1 n2 | n3", entries="5 to 9"}', values: "1 1 1 stale" }
     alert_rule_test:
       - alertname: QuorateReplicasDiffer
         eval_time: 1m

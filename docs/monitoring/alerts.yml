@@ -69,7 +69,7 @@ groups:
           description: "Start the servers that are down. If they are not to come back, remove them from the cluster."
 
       - alert: QuorateReplicasDiffer
-        expr: max by (job, group, servers, entries) (quorate_replicas_differ) == 1
+        expr: max by (job, group, servers, entries) (quorate_replicas_diverged) == 1
         labels: { severity: page }
         annotations:
           summary: "The replicas of the group {{ $labels.group }} in {{ $labels.job }} differ ({{ $labels.servers }}) since an entry from {{ $labels.entries }}"

@@ -14,11 +14,11 @@ use quorate::{
 
 use super::{ledger::Query, *};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns a server that syncs the database, and compacts its log, after every few postings.
 fn builder(directory: &Path) -> ServerBuilder<OnDisk<Ledger>> {
-    Server::builder(directory).logger(logging::discard()).timeout(PATIENCE).configure(|config| {
+    Server::builder(directory).logger(logging::discard()).timeout(TIMEOUT).configure(|config| {
         config.disk.segment_bytes = 1 << 20;
         config.raft.max_log_bytes_in_memory = 1;
         config.node.compact_after_bytes = 2_000;
@@ -26,7 +26,7 @@ fn builder(directory: &Path) -> ServerBuilder<OnDisk<Ledger>> {
 }
 
 fn start(builder: ServerBuilder<OnDisk<Ledger>>) -> Result<Server<OnDisk<Ledger>>, ServerError> {
-    Ok(builder.start(OnDisk::new(Ledger::open))?.with_timeout(PATIENCE))
+    Ok(builder.start(OnDisk::new(Ledger::open))?.with_timeout(TIMEOUT))
 }
 
 fn post(server: &Server<OnDisk<Ledger>>, amount: i64) -> i64 {
@@ -38,7 +38,7 @@ fn post(server: &Server<OnDisk<Ledger>>, amount: i64) -> i64 {
 fn wait_until(what: &str, is_so: impl Fn() -> bool) {
     let begin = Instant::now();
     while !is_so() {
-        assert!(begin.elapsed() < PATIENCE, "waited in vain until {what}");
+        assert!(begin.elapsed() < TIMEOUT, "waited in vain until {what}");
         thread::sleep(Duration::from_millis(10));
     }
 }
@@ -54,7 +54,7 @@ fn the_ledger_survives_restarts_and_loses_nothing_that_was_not_committed() {
             balance += amount;
             assert_eq!(post(&server, amount), balance);
         }
-        wait_until("the log is cut", || server.status().unwrap().counters.snapshots_made > 0);
+        wait_until("the log is cut", || server.status().unwrap().counters.snapshots_created > 0);
     }
 }
 
@@ -126,7 +126,7 @@ fn a_backup_of_the_ledger_is_restored() {
     let [old, file, new] = ["old", "backup", "new"].map(|name| directory.path().join(name));
     let server = start(builder(&old)).unwrap();
     post(&server, 7);
-    server.admin().backup(&file).wait(PATIENCE).unwrap();
+    server.admin().backup(&file).wait(TIMEOUT).unwrap();
     recovery::Backup::open(&file).unwrap().restore(&new, |_| {}).unwrap();
     assert_eq!(post(&start(builder(&new)).unwrap(), 1), 8);
 }

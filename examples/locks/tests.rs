@@ -65,7 +65,7 @@ impl File {
 #[derive(Default)]
 struct Totals {
     writes: AtomicU64,
-    refused: AtomicU64,
+    rejected: AtomicU64,
 }
 
 /// Processes that acquire the lock again and again.
@@ -97,7 +97,7 @@ impl<S: AnyLocks> Processes<S> {
     /// Returns whether the file has admitted it.
     fn increment(&self, client: &SimulatedClient<S>, token: Token, random: &mut Random) -> bool {
         let Some(number) = self.file.borrow_mut().read(token) else {
-            self.totals.refused.fetch_add(1, Ordering::Relaxed);
+            self.totals.rejected.fetch_add(1, Ordering::Relaxed);
             return false;
         };
         self.unwritten.borrow_mut().insert(client.number(), (token, number + 1));
@@ -109,7 +109,7 @@ impl<S: AnyLocks> Processes<S> {
     fn write(&self, process: usize) -> bool {
         let Some((token, number)) = self.unwritten.borrow_mut().remove(&process) else { return true };
         let is_admitted = self.file.borrow_mut().write(token, number);
-        let total = if is_admitted { &self.totals.writes } else { &self.totals.refused };
+        let total = if is_admitted { &self.totals.writes } else { &self.totals.rejected };
         total.fetch_add(1, Ordering::Relaxed);
         is_admitted
     }
@@ -187,9 +187,9 @@ fn no_change_is_lost_although_holders_pause_and_crash() {
         || typed(processes(Locks::default(), Fencing::Always, &totals)),
     );
     // The simulations must have caused enough faults and requests.
-    let [writes, refused] = [&totals.writes, &totals.refused].map(|total| total.load(Ordering::Relaxed));
-    println!("{writes} writes, {refused} refused accesses\n{checked}");
-    assert!(checked.counts.faults() > 3 && writes > 10 && refused > 0, "{checked}");
+    let [writes, rejected] = [&totals.writes, &totals.rejected].map(|total| total.load(Ordering::Relaxed));
+    println!("{writes} writes, {rejected} refused accesses\n{checked}");
+    assert!(checked.counts.faults() > 3 && writes > 10 && rejected > 0, "{checked}");
 }
 
 /// A bug of the state.

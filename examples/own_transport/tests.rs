@@ -61,7 +61,7 @@ fn each_number_is_given_out_once_while_leaders_are_killed() -> Result {
 
     cluster.kill(4)?;
     assert!(has_snapshot(&cluster, 4)?, "node 4 has made no snapshot, but has received one");
-    check_that_empty_disks_are_refused(&mut cluster, fourth)?;
+    check_that_empty_disks_are_rejected(&mut cluster, fourth)?;
     println!("{kills} kills: the clients got exactly the numbers 1 to {count}, and all four nodes agree");
     Ok(())
 }
@@ -97,7 +97,7 @@ fn has_snapshot(cluster: &Cluster, id: u64) -> Result<bool> {
 }
 
 /// Node 4 is down. So after a restart, node 1 knows its address and incarnation only from the snapshot.
-fn check_that_empty_disks_are_refused(cluster: &mut Cluster, fourth: Member) -> Result {
+fn check_that_empty_disks_are_rejected(cluster: &mut Cluster, fourth: Member) -> Result {
     let witness = [cluster.founders[0].clone()];
     cluster.compact()?;
     cluster.kill(1)?;

@@ -21,7 +21,7 @@ OPEN_SESSION, SESSION_COMMAND, CLOSE_SESSION = 0x31, 0x32, 0x33
 # The variants of responses, and of their fields.
 APPLIED, READ_RESULT, TOPOLOGY_RESULT, REFUSED, UNKNOWN, FAILED, NO_MEMBER, NO_REPLICA = 0, 1, 2, 3, 4, 5, 7, 14
 PERMANENT_RESPONSES = {6: "not understood", 15: "group removed", 16: "forbidden"}
-SESSION_APPLIED, SESSION_OPENED, SESSION_REFUSED = 0, 1, 4
+SESSION_APPLIED, SESSION_OPENED, SESSION_REJECTED = 0, 1, 4
 SESSION_EXPIRED, USER_REPLY, READ_VALUE = 0, 0, 0
 PERMANENT_REASONS = {2: "too large", 3: "unknown command"}
 STATE_MACHINE_FAILED = 12
@@ -88,7 +88,7 @@ class Client:
             if (result, variant) == (SESSION_APPLIED, USER_REPLY):
                 self.session_used_at = time.time()
                 return decode(response.bytes())
-            if (result, variant) != (SESSION_REFUSED, SESSION_EXPIRED):
+            if (result, variant) != (SESSION_REJECTED, SESSION_EXPIRED):
                 raise Error(f"the command has no reply: result {result}, variant {variant}")
             self.session = None
             # A new session would not recognize the command, so it could take effect twice.

@@ -99,7 +99,7 @@ class ClientTest(unittest.TestCase):
             time.sleep(0.1)
         self.fail("the cluster has no leader")
 
-    def test_wrong_secret_is_refused(self):
+    def test_wrong_secret_is_rejected(self):
         stranger = self.connect(self.addresses, create_secrets(self.folder / "other"))
         with self.assertRaisesRegex(Error, "another secret"):
             stranger.put("lock", "stolen")
@@ -149,7 +149,7 @@ class ClientTest(unittest.TestCase):
         other.session = client.session
         other.close()
 
-    def test_address_without_a_port_is_refused(self):
+    def test_address_without_a_port_is_rejected(self):
         with self.assertRaisesRegex(Error, "host:port"):
             Client(["localhost"], self.store.client.secret)
 

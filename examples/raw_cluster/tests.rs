@@ -80,7 +80,7 @@ fn a_file_from_an_interrupted_compaction_is_ignored() {
 }
 
 #[test]
-fn a_damaged_first_record_is_an_error_and_not_an_empty_log() {
+fn a_corrupt_first_record_is_an_error_and_not_an_empty_log() {
     let data = tempfile::tempdir().unwrap();
     fs::write(data.path().join("log"), [0; 100]).unwrap();
     assert!(FileStorage::open(data.path(), &Membership::default()).is_err());

@@ -91,7 +91,7 @@ struct Programs {
     seen: Rc<RefCell<Seen>>,
     bug: Option<Bug>,
     /// How often a group has refused a key that it does not have.
-    refusals: Arc<AtomicU64>,
+    rejections: Arc<AtomicU64>,
 }
 
 impl Programs {
@@ -110,7 +110,7 @@ impl Programs {
         }
         let answer = group.call(request)?;
         if let (Request::Use(..), (None, _)) = (request, &answer) {
-            self.refusals.fetch_add(1, Ordering::Relaxed);
+            self.rejections.fetch_add(1, Ordering::Relaxed);
         }
         Ok(answer)
     }
@@ -159,7 +159,7 @@ impl TypedWorkload for Programs {
         let read = |group, query| {
             let answer = client.group::<Planted>(group).query(query)?;
             if answer.is_none() {
-                self.refusals.fetch_add(1, Ordering::Relaxed);
+                self.rejections.fetch_add(1, Ordering::Relaxed);
             }
             Ok(answer)
         };
@@ -259,22 +259,22 @@ fn short(simulation: Simulation) -> Simulation {
 }
 
 /// Programs that use all shards. `refusals` counts how often a program looked for a key in the wrong group.
-fn programs(bug: Option<Bug>, refusals: &Arc<AtomicU64>) -> Typed {
-    typed(Programs { seen: Rc::default(), bug, refusals: Arc::clone(refusals) })
+fn programs(bug: Option<Bug>, rejections: &Arc<AtomicU64>) -> Typed {
+    typed(Programs { seen: Rc::default(), bug, rejections: Arc::clone(rejections) })
 }
 
 #[test]
 fn no_write_is_lost_while_slots_move() {
-    let refusals = Arc::default();
+    let rejections = Arc::default();
     let checked = Simulation::check(
         1..=4,
         |simulation| short(simulation).restores().extreme_arguments(),
-        || programs(None, &refusals),
+        || programs(None, &rejections),
     );
-    let refusals = refusals.load(Ordering::Relaxed);
-    println!("{checked}; {refusals} requests came to a group that did not have the key");
+    let rejections = rejections.load(Ordering::Relaxed);
+    println!("{checked}; {rejections} requests came to a group that did not have the key");
     // The simulations must have caused enough faults and requests.
-    assert!(checked.counts.faults() > 3 && refusals > 30, "{checked}, {refusals} refusals");
+    assert!(checked.counts.faults() > 3 && rejections > 30, "{checked}, {rejections} refusals");
 }
 
 #[test]

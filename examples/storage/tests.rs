@@ -43,7 +43,7 @@ fn node_resumes_from_its_storage_after_a_restart() {
         let books =
             (0..10).map(|visitor| sign(visitor).wait(Duration::from_secs(60)).unwrap().applied().unwrap());
         assert_eq!(books.map(|book| book.len() as u64).max(), Some(run * 10));
-        snapshots += node.handle().status().counters.snapshots_made;
+        snapshots += node.handle().status().counters.snapshots_created;
         node.stop().unwrap();
     }
     assert!(snapshots > 0, "the log was never cut");

@@ -102,13 +102,13 @@ struct Office<S> {
     /// The leader that has started the worker with this number.
     started: RefCell<BTreeMap<(String, Number), FencingToken>>,
     /// The number of calls that were refused, because their worker had been replaced.
-    refused: Arc<AtomicU64>,
+    rejected: Arc<AtomicU64>,
 }
 
 impl<S: Default> Office<S> {
-    fn new(refused: &Arc<AtomicU64>) -> Self {
+    fn new(rejected: &Arc<AtomicU64>) -> Self {
         let (state, trees, lines, started) = Default::default();
-        Self { state, trees, lines, started, refused: Arc::clone(refused) }
+        Self { state, trees, lines, started, rejected: Arc::clone(rejected) }
     }
 }
 
@@ -188,7 +188,7 @@ impl<S: Replicated<Command = Command, Reply = Option<Turn>>> TypedWorkload for O
                 Ok(turn)
             }
             Ok(None) => {
-                self.refused.fetch_add(1, Ordering::Relaxed);
+                self.rejected.fetch_add(1, Ordering::Relaxed);
                 Err("another worker has taken over".to_owned())
             }
             Err(error) => Err(error.to_string()),
@@ -223,15 +223,15 @@ fn short(simulation: Simulation) -> Simulation {
 
 #[test]
 fn no_two_workers_do_the_same_task() {
-    let refused = Arc::default();
+    let rejected = Arc::default();
     let checked = Simulation::check(
         1..=4,
         |simulation| short(simulation.restores().extreme_arguments()),
-        || typed(Office::<Tasks>::new(&refused)),
+        || typed(Office::<Tasks>::new(&rejected)),
     );
-    let refused = refused.load(Ordering::Relaxed);
-    println!("{checked}; {refused} calls of workers that had been replaced");
-    assert!(refused > 0, "only {refused} calls of workers that had been replaced");
+    let rejected = rejected.load(Ordering::Relaxed);
+    println!("{checked}; {rejected} calls of workers that had been replaced");
+    assert!(rejected > 0, "only {rejected} calls of workers that had been replaced");
 }
 
 /// A state with a bug: it accepts the steps of replaced workers.

@@ -166,12 +166,12 @@ impl Node {
                     // out.
                     Ok(Proposed::Appended(_)) => {}
                     Ok(Proposed::Forwarded(id)) => drop(self.forwards.insert(id, message)),
-                    Err(refusal) => reply(&message, error(TEMPORARILY_UNAVAILABLE, refusal))?,
+                    Err(rejection) => reply(&message, error(TEMPORARILY_UNAVAILABLE, rejection))?,
                 }
             }
             Ok(Body::Read { .. }) => match self.raw.read_index() {
                 Ok(id) => drop(self.reads.insert(id, message)),
-                Err(refusal) => reply(&message, error(TEMPORARILY_UNAVAILABLE, refusal))?,
+                Err(rejection) => reply(&message, error(TEMPORARILY_UNAVAILABLE, rejection))?,
             },
             Ok(Body::Init { .. }) => reply(&message, json!({ "type": "init_ok" }))?,
             Err(why) if message.body["msg_id"].is_u64() => reply(&message, error(MALFORMED_REQUEST, why))?,
@@ -213,7 +213,7 @@ impl Node {
             match forward.outcome {
                 // The command may still be applied, so an error would be a lie.
                 ForwardOutcome::Appended(_) | ForwardOutcome::Unknown => {}
-                ForwardOutcome::Refused | ForwardOutcome::StorageFull => {
+                ForwardOutcome::Rejected | ForwardOutcome::StorageFull => {
                     reply(&request, error(TEMPORARILY_UNAVAILABLE, "the leader has refused it"))?;
                 }
             }

@@ -100,8 +100,8 @@ const COMMAND_BYTES_MAX: usize = 16 << 20;
 impl NodeOptions {
     /// Checks what the argument parser cannot check, before `init` arrives.
     pub(crate) fn validate(&self) -> maelstrom::Result {
-        let refuse = |error: ConfigError| Error::new(ErrorCode::MalformedRequest, error.to_string());
-        self.config(NodeId(1), 0, 1).validate().map_err(refuse)
+        let reject = |error: ConfigError| Error::new(ErrorCode::MalformedRequest, error.to_string());
+        self.config(NodeId(1), 0, 1).validate().map_err(reject)
     }
 
     /// Returns the seed of the command line, or a random one.

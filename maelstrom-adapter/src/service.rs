@@ -16,7 +16,7 @@ use maelstrom::{
     raw::{Handler, Message, Outbox, ReturnAddress},
 };
 use quorate_node::{
-    Handle, Node, Outcome, RefusalReason, Replicated,
+    Handle, Node, Outcome, RejectionReason, Replicated,
     consensus::{Envelope, MemStorage, SnapshotStatus, StorageWriter},
     transport::Inbox as _,
     typed::encode,
@@ -105,12 +105,14 @@ impl OpenRequest {
 fn result<T>(outcome: Outcome<Result<T>>) -> Result<T> {
     match outcome {
         Outcome::Applied(result) => result,
-        Outcome::Refused(refusal) => {
-            let is_malformed =
-                matches!(refusal.reason, RefusalReason::TooLarge { .. } | RefusalReason::UnknownCommand);
+        Outcome::Rejected(rejection) => {
+            let is_malformed = matches!(
+                rejection.reason,
+                RejectionReason::TooLarge { .. } | RejectionReason::UnknownCommand
+            );
             let code =
                 if is_malformed { ErrorCode::MalformedRequest } else { ErrorCode::TemporarilyUnavailable };
-            Err(Error::new(code, refusal.reason.to_string()))
+            Err(Error::new(code, rejection.reason.to_string()))
         }
         Outcome::Unknown(reason) => Err(crash(&reason)),
     }

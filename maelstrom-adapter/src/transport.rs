@@ -271,7 +271,9 @@ impl Serialize for Body<'_> {
             Message::ProposeAccepted { sequences, .. } => {
                 body.serialize_entry("accepted", &sequences.len())?;
             }
-            Message::ProposeRefused { sequences, .. } => body.serialize_entry("refused", &sequences.len())?,
+            Message::ProposeRejected { sequences, .. } => {
+                body.serialize_entry("refused", &sequences.len())?
+            }
             // The token only has a meaning for the reader, so it is left out.
             Message::ReadIndexResponse { index, .. } => {
                 body.serialize_entry("index", &index.0)?;

@@ -19,7 +19,7 @@ use quorate_node::{
 use crate::{Failure, counter::Counter, load::Load};
 
 /// How long a cluster may take to elect its leader, or to answer a request.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Three nodes. One of them is the leader.
 pub struct Cluster {
@@ -67,7 +67,7 @@ impl Cluster {
     /// # Errors
     /// Fails if a command was not applied.
     pub fn replicate(&self, command: &Bytes, batch: usize) -> Result<(), Failure> {
-        self.leader.propose_all(iter::repeat_n(command.clone(), batch)).wait(PATIENCE)?.into_result()?;
+        self.leader.propose_all(iter::repeat_n(command.clone(), batch)).wait(TIMEOUT)?.into_result()?;
         Ok(())
     }
 
@@ -106,7 +106,7 @@ impl Cluster {
                 under_way.push_back((now, self.leader.propose_all(iter::repeat_n(Bytes::new(), size))));
             }
             let Some((asked, oldest)) = under_way.pop_front() else { break };
-            oldest.wait(PATIENCE)?.into_result()?;
+            oldest.wait(TIMEOUT)?.into_result()?;
             now = Instant::now();
             load.record_batch(now - asked, size);
         }
@@ -133,7 +133,7 @@ impl Cluster {
         load: &mut Load,
     ) -> Result<Instant, Failure> {
         let Some((asked, oldest)) = under_way.pop_front() else { return Ok(Instant::now()) };
-        oldest.wait(PATIENCE)?.into_result()?;
+        oldest.wait(TIMEOUT)?.into_result()?;
         let now = Instant::now();
         load.record(now - asked);
         while let Some(outcome) = under_way.front_mut().and_then(|(_, next)| next.try_take()) {
@@ -155,7 +155,7 @@ impl Cluster {
 
 fn elect(nodes: &[Node<Counter>]) -> Result<Handle<Counter>, Failure> {
     let begin = Instant::now();
-    while begin.elapsed() < PATIENCE {
+    while begin.elapsed() < TIMEOUT {
         let mut handles = nodes.iter().map(Node::handle);
         if let Some(leader) = handles.find(|handle| handle.status().core.role == StateRole::Leader) {
             return Ok(leader);

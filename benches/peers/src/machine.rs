@@ -98,7 +98,7 @@ pub fn file_system_of(directory: &Path) -> String {
 
 /// How much processor time a process has used, in seconds; nothing if it is gone.
 #[must_use]
-pub fn processor_seconds(process: &str) -> Option<f64> {
+pub fn cpu_seconds(process: &str) -> Option<f64> {
     let stat = fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
     // The name comes second, in brackets, and may hold anything. After it, time in user mode is the 12th field.
     let (_, fields) = stat.rsplit_once(')')?;

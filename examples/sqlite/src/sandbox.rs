@@ -4,12 +4,12 @@
 //! |---|---|
 //! | `random()`, `randomblob()`, `'now'`, `CURRENT_TIMESTAMP` | They are computed from the command, also in defaults, triggers and views |
 //! | `changes()`, `last_insert_rowid()` | They begin at 0 in each command |
-//! | `total_changes()`, `'localtime'`, `'utc'` | Refused: they depend on the connection or the machine |
-//! | `fts3_tokenizer()` | Refused: it reads and sets addresses in the server's memory |
-//! | `BEGIN`, `COMMIT`, `ROLLBACK` | Refused: the command is atomic by itself. Savepoints work |
-//! | `ATTACH`, temporary and virtual tables, `ANALYZE`, `VACUUM`, most `PRAGMA`s | Refused: they are not part of the replicated rows |
+//! | `total_changes()`, `'localtime'`, `'utc'` | Rejected: they depend on the connection or the machine |
+//! | `fts3_tokenizer()` | Rejected: it reads and sets addresses in the server's memory |
+//! | `BEGIN`, `COMMIT`, `ROLLBACK` | Rejected: the command is atomic by itself. Savepoints work |
+//! | `ATTACH`, temporary and virtual tables, `ANALYZE`, `VACUUM`, most `PRAGMA`s | Rejected: they are not part of the replicated rows |
 //! | the tables `sqlite_…` and `quorate_…`, `EXPLAIN`, `PRAGMA integrity_check` | Only in queries, because servers lay out their files differently |
-//! | the greatest possible rowid | Refused: SQLite would choose the next ones at random |
+//! | the greatest possible rowid | Rejected: SQLite would choose the next ones at random |
 //! | a statement that does not end | It fails after a number of steps, which is the same on every server |
 //!
 //! All servers must run the same release of SQLite, because another one may visit rows in another order.
@@ -83,7 +83,7 @@ struct Running {
     now: Value,
     random: Pcg64,
     steps_left: u32,
-    refusal: Option<&'static str>,
+    rejection: Option<&'static str>,
 }
 
 impl Shared {
@@ -99,8 +99,8 @@ impl Shared {
     }
 
     /// Makes the client's SQL fail. Returns whether any is running.
-    fn refuse(&self, reason: &'static str) -> bool {
-        self.with(|running| running.refusal.get_or_insert(reason).len()).is_ok()
+    fn reject(&self, reason: &'static str) -> bool {
+        self.with(|running| running.rejection.get_or_insert(reason).len()).is_ok()
     }
 }
 
@@ -117,8 +117,8 @@ impl Sandbox {
         connection.set_limit(Limit::SQLITE_LIMIT_LENGTH, BYTES as i32)?;
         replace_functions(&connection, &running)?;
         let [authorizer, progress, updates] = [(); 3].map(|()| running.clone());
-        connection.authorizer(Some(move |context: AuthContext<'_>| match refusal(context, is_writer) {
-            Some(reason) if authorizer.refuse(reason) => Authorization::Deny,
+        connection.authorizer(Some(move |context: AuthContext<'_>| match rejection(context, is_writer) {
+            Some(reason) if authorizer.reject(reason) => Authorization::Deny,
             _ => Authorization::Allow,
         }))?;
         let is_exhausted = |running: &mut Running| {
@@ -126,12 +126,12 @@ impl Sandbox {
             running.steps_left == 0
         };
         let on_progress = move || {
-            progress.with(is_exhausted).unwrap_or(false) && progress.refuse("the SQL takes too many steps")
+            progress.with(is_exhausted).unwrap_or(false) && progress.reject("the SQL takes too many steps")
         };
         connection.progress_handler(1_000, Some(on_progress))?;
         connection.update_hook(Some(move |_, _: &str, _: &str, rowid| {
             if rowid == i64::MAX {
-                updates.refuse("the greatest possible rowid cannot be used");
+                updates.reject("the greatest possible rowid cannot be used");
             }
         }))?;
         Ok(Self { connection, running, is_writer })
@@ -161,10 +161,10 @@ impl Sandbox {
             now: Value::Real((sql.now_ms as f64 + 210_866_760_000_000.0) / 86_400_000.0),
             random: Pcg64::seed_from_u64(sql.seed),
             steps_left: if self.is_writer { COMMAND_STEPS } else { QUERY_STEPS },
-            refusal: None,
+            rejection: None,
         });
         let result = self.run_statements(sql);
-        if let Some(reason) = self.running.lock().take().and_then(|running| running.refusal) {
+        if let Some(reason) = self.running.lock().take().and_then(|running| running.rejection) {
             return Ok(Some(Err(reason.to_owned())));
         }
         use ErrorCode::{
@@ -240,7 +240,7 @@ fn find_reserved_name(sql: &str) -> Option<String> {
 }
 
 /// Returns why a client may not do this.
-fn refusal(context: AuthContext<'_>, is_writer: bool) -> Option<&'static str> {
+fn rejection(context: AuthContext<'_>, is_writer: bool) -> Option<&'static str> {
     match context.action {
         AuthAction::Transaction { .. } => {
             Some("each command is one transaction: send its statements without BEGIN and COMMIT")

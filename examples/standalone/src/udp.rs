@@ -97,7 +97,7 @@ fn run(id: u8, socket: &UdpSocket, cluster: &Cluster) -> Result<usize> {
             node.tick();
             next_tick = Instant::now() + TICK;
             if !state.contains(&id) {
-                let _refused_without_leader = node.propose(vec![id]);
+                let _rejected_without_leader = node.propose(vec![id]);
             }
         }
         let before = state.len();

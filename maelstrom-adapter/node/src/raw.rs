@@ -176,7 +176,7 @@ impl<H: Handler> Reader<H> {
         let result = self.read_all(input);
         self.schedule.close();
         self.calls.close();
-        self.refuse_early();
+        self.reject_early();
         self.handler.end();
         // If the writer has already failed, nobody receives this.
         let _ = self.ended.send(Ending::Input(result));
@@ -270,7 +270,7 @@ impl<H: Handler> Reader<H> {
     }
 
     /// Answers requests that were kept, because `init` has never arrived.
-    fn refuse_early(&mut self) {
+    fn reject_early(&mut self) {
         for line in std::mem::take(&mut self.early).split(|byte| *byte == b'\n') {
             let address = Envelope::parse(line).ok().and_then(|early| early.return_address(&self.outbox));
             if let Some(address) = address {

@@ -204,7 +204,7 @@ fn answer_is_not_sent_after_the_client_timeout() {
 }
 
 #[test]
-fn node_that_is_cut_off_after_one_message_refuses_reads_as_soon_as_commands() {
+fn node_that_is_cut_off_after_one_message_rejects_reads_as_soon_as_commands() {
     let names = ["n1", "n2", "n3"];
     let mut peer = Node::start(&[]);
     let init = json!({ "type": "init", "msg_id": 1, "node_id": "n2", "node_ids": names });
@@ -228,7 +228,7 @@ fn node_that_is_cut_off_after_one_message_refuses_reads_as_soon_as_commands() {
 }
 
 #[test]
-fn flags_that_contradict_each_other_are_refused_at_once() {
+fn flags_that_contradict_each_other_are_rejected_at_once() {
     let options = CommandLine::parse_from(["counter", "--heartbeat-ticks", "99"]).options;
     let error = maelstrom_adapter::run_on(Counter::default(), options, std::io::empty(), std::io::sink());
     assert_eq!(error.unwrap_err().code(), ErrorCode::MalformedRequest);

@@ -51,7 +51,7 @@ struct Verdict {
 
 /// Returns an error if the arguments of the nodes contain a directory with data from an earlier run. The
 /// workbench itself uses a new directory for each test.
-fn refuse_used_directory(options: &TestOptions) -> Result<(), Error> {
+fn reject_used_directory(options: &TestOptions) -> Result<(), Error> {
     let flag = options.data_dir_flag.as_deref().unwrap_or(DATA_DIRECTORY_FLAG);
     let mut arguments = options.node_arguments.iter();
     while let Some(argument) = arguments.next() {
@@ -70,7 +70,7 @@ fn refuse_used_directory(options: &TestOptions) -> Result<(), Error> {
 
 /// Runs one test and prints its report.
 fn test(options: &TestOptions, seed: u64, program: &NodeProgram) -> Result<Verdict, Error> {
-    refuse_used_directory(options)?;
+    reject_used_directory(options)?;
     let store = Store::create(Path::new("store"), seed)?;
     console::notice(&format!("seed {seed}, records in {}", store.directory().display()));
 

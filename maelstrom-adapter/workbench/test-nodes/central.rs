@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 /// How long a node waits for the first one. Clients wait for one second.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs a node. The first one changes its state with `serve`, one request at a time. If `are_apart` is true,
 /// each node does so alone, and does not know what the others do.
@@ -42,6 +42,6 @@ pub(crate) fn pass_on<Q: DeserializeOwned>(
     match request["type"].as_str() {
         Some("init" | "topology") => Ok(json!({})),
         _ if are_apart || first == node.name() => serve(serde_json::from_value(request)?),
-        _ => node.call(first, request, PATIENCE),
+        _ => node.call(first, request, TIMEOUT),
     }
 }

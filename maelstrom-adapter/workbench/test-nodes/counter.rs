@@ -16,7 +16,7 @@ pub(crate) enum Bug {
     /// The counter never decreases.
     NeverShrinks,
     /// Some additions are refused, but count anyway.
-    AddsWhatItRefuses,
+    AddsWhatItRejects,
 }
 
 #[derive(Deserialize)]
@@ -32,9 +32,9 @@ pub(crate) fn run(bug: Option<Bug>) -> maelstrom::Result {
             *value += match bug {
                 Some(Bug::CountsTwice) => 2 * delta,
                 Some(Bug::NeverShrinks) => delta.max(0),
-                Some(Bug::KeepsToItself | Bug::AddsWhatItRefuses) | None => delta,
+                Some(Bug::KeepsToItself | Bug::AddsWhatItRejects) | None => delta,
             };
-            if bug == Some(Bug::AddsWhatItRefuses) && delta > 2 {
+            if bug == Some(Bug::AddsWhatItRejects) && delta > 2 {
                 return Err(Error::new(ErrorCode::TemporarilyUnavailable, "that is too much for now"));
             }
             Ok(json!({}))

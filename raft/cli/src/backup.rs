@@ -77,7 +77,7 @@ pub(crate) fn inspect(file: &Path, json: bool) -> Result<(), Failure> {
             if json { print_json(&manifest) } else { print(&manifest) }?;
             manifest.missing().next().map_or(Ok(()), |_| Err(Failure::Unhealthy))
         }
-        Err(error @ RecoveryError::BackupDamaged(..)) => {
+        Err(error @ RecoveryError::BackupCorrupt(..)) => {
             if json { print_json(&serde_json::json!({ "error": error.to_string() })) } else { print(error) }?;
             Err(Failure::Unhealthy)
         }

@@ -5,10 +5,10 @@ use std::{fmt, fs, path::Path};
 use quorate::{
     consensus::HardState,
     log::{
-        Damage, DamagedEntries, GroupReport, Inspection, SegmentCondition, SegmentReport, SnapshotReport,
+        CorruptEntries, Corruption, GroupReport, Inspection, SegmentCondition, SegmentReport, SnapshotReport,
         inspect,
     },
-    recovery::damage_beside_log,
+    recovery::corruption_outside_log,
 };
 use serde::Serialize;
 
@@ -28,9 +28,9 @@ const REPAIRED: &str =
 /// The contents of a server's directory.
 #[derive(Serialize)]
 struct Report {
-    is_damaged: bool,
+    is_corrupt: bool,
     /// Why the server would not start although its log can be opened.
-    damage_beside_log: Option<String>,
+    corruption_outside_log: Option<String>,
     states: Vec<String>,
     #[serde(flatten)]
     inspection: Inspection,
@@ -46,20 +46,21 @@ pub(crate) fn run(directory: &Path, json: bool) -> Result<(), Failure> {
             directory.display()
         )));
     }
-    let beside = inspection.log.as_ref().ok().and_then(|log| damage_beside_log(directory, log.incarnation));
-    let is_damaged = inspection.is_damaged() || beside.is_some();
-    let report = Report { is_damaged, damage_beside_log: beside, states: states(directory), inspection };
+    let beside =
+        inspection.log.as_ref().ok().and_then(|log| corruption_outside_log(directory, log.incarnation));
+    let is_corrupt = inspection.is_corrupt() || beside.is_some();
+    let report = Report { is_corrupt, corruption_outside_log: beside, states: states(directory), inspection };
     if json { print_json(&report) } else { print(report.to_string().trim_end()) }?;
-    if is_damaged { Err(Failure::Unhealthy) } else { Ok(()) }
+    if is_corrupt { Err(Failure::Unhealthy) } else { Ok(()) }
 }
 
 /// Returns the directories of states that are durable by themselves. The log only has checkpoint markers
 /// instead of their snapshots.
 fn states(directory: &Path) -> Vec<String> {
     let entries = fs::read_dir(directory.join("states")).into_iter().flatten().flatten();
-    let folders = entries.filter(|entry| entry.path().is_dir());
+    let directories = entries.filter(|entry| entry.path().is_dir());
     let mut names: Vec<_> =
-        folders.map(|folder| format!("states/{}", folder.file_name().to_string_lossy())).collect();
+        directories.map(|directory| format!("states/{}", directory.file_name().to_string_lossy())).collect();
     names.sort();
     names
 }
@@ -68,7 +69,7 @@ impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { inspection, states, .. } = self;
         for segment in &inspection.segments {
-            write_segment(f, segment, &inspection.damage)?;
+            write_segment(f, segment, &inspection.corruption)?;
         }
         for SnapshotReport { path, group, last, bytes: size, .. } in &inspection.snapshots {
             writeln!(f, "{}", name(path))?;
@@ -92,15 +93,15 @@ impl fmt::Display for Report {
         for group in &log.groups {
             write_group(f, group)?;
         }
-        if inspection.is_damaged() {
+        if inspection.is_corrupt() {
             writeln!(f, "{NOT_REPAIRED}")?;
-        } else if !inspection.damage.is_empty() {
+        } else if !inspection.corruption.is_empty() {
             writeln!(f, "{REPAIRED}")?;
         }
-        self.damage_beside_log.iter().try_for_each(|damage| {
+        self.corruption_outside_log.iter().try_for_each(|corruption| {
             writeln!(
                 f,
-                "\nDAMAGED: {damage}. The server does not start; `quorate recover` can still use its log"
+                "\nCORRUPT: {corruption}. The server does not start; `quorate recover` can still use its log"
             )
         })
     }
@@ -116,10 +117,10 @@ fn write_group(f: &mut fmt::Formatter<'_>, group: &GroupReport) -> fmt::Result {
         Some(last) => writeln!(f, "  snapshot {last}, {}", group.membership)?,
         None => writeln!(f, "  no snapshot, initial members: {}", group.membership)?,
     }
-    if group.is_snapshot_damaged {
+    if group.is_snapshot_corrupt {
         writeln!(f, "  DAMAGED: the snapshot")?;
     }
-    group.damaged.iter().try_for_each(|&DamagedEntries { first, last, is_unconfirmed, .. }| {
+    group.corrupt.iter().try_for_each(|&CorruptEntries { first, last, is_unconfirmed, .. }| {
         let entries =
             if first == last { format!("entry {first}") } else { format!("entries {first} to {last}") };
         let cause = if is_unconfirmed { ", in the last write, which a crash may have cut off" } else { "" };
@@ -127,12 +128,16 @@ fn write_group(f: &mut fmt::Formatter<'_>, group: &GroupReport) -> fmt::Result {
     })
 }
 
-fn write_segment(f: &mut fmt::Formatter<'_>, segment: &SegmentReport, damage: &[Damage]) -> fmt::Result {
+fn write_segment(
+    f: &mut fmt::Formatter<'_>,
+    segment: &SegmentReport,
+    corruption: &[Corruption],
+) -> fmt::Result {
     writeln!(f, "{}", name(&segment.path))?;
-    if !matches!(segment.condition, SegmentCondition::Damaged(_)) || segment.frames > 0 {
+    if !matches!(segment.condition, SegmentCondition::Corrupt(_)) || segment.frames > 0 {
         writeln!(f, "  {} frames up to offset {}", segment.frames, segment.end)?;
     }
-    for Damage { offset, what, .. } in damage.iter().filter(|place| place.path == segment.path) {
+    for Corruption { offset, what, .. } in corruption.iter().filter(|place| place.path == segment.path) {
         writeln!(f, "  damaged at offset {offset}: {what}")?;
     }
     writeln!(f, "  {}", segment.condition)

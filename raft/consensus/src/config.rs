@@ -276,7 +276,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn defaults_are_valid_and_invalid_configs_are_refused() {
+    fn defaults_are_valid_and_invalid_configs_are_rejected() {
         let sound = Config::new(NodeId(1), 7);
         assert_eq!(sound.validate(), Ok(()));
         assert_eq!(Config { id: NodeId(0), ..sound }.validate(), Err(ConfigError::ZeroId));

@@ -277,7 +277,7 @@ mod tests {
     /// middle instead of the end, and the follower received entries with a gap.
     /// <https://github.com/logcabin/logcabin/issues/160>
     #[test]
-    fn b5_entries_with_a_gap_are_refused() {
+    fn b5_entries_with_a_gap_are_rejected() {
         assert!(run(&[(1, 1), (1, 3)]).is_err());
         assert!(run(&[(2, 1), (1, 2)]).is_err());
         assert!(run(&[(1, u64::MAX), (1, 0)]).is_err());

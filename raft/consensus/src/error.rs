@@ -206,7 +206,7 @@ pub enum ProposeError {
     },
     /// The proposal is only valid for the leader of a certain term, and this node does not lead that term.
     #[error("this node does not lead term {term}: work the command out anew, from the state as it is now")]
-    TermNotLed {
+    NotLeaderInTerm {
         /// The term that was given.
         term: Term,
     },
@@ -239,7 +239,7 @@ pub enum ProposeError {
 }
 
 crate::debug_with_message! {
-    ProposeError: NoLeader, NotLeader, TermNotLed, TooLarge, TransferringLeadership, StorageFull, Busy
+    ProposeError: NoLeader, NotLeader, NotLeaderInTerm, TooLarge, TransferringLeadership, StorageFull, Busy
 }
 
 /// Why a change of membership was refused. It is in no log.
@@ -466,7 +466,7 @@ pub enum StepError {
         "this node has committed entries which the leader lacks ({ours} here, {theirs} on {leader}), because \
          a node has voted after losing data: stop this node and keep its data, which may be the only copy"
     )]
-    CommittedDiffers {
+    CommittedLogDiverged {
         /// The leader.
         leader: NodeId,
         /// The entry of the leader.
@@ -474,12 +474,12 @@ pub enum StepError {
         /// The committed entry of this node.
         ours: EntryId,
     },
-    /// The leader's view of [`CommittedDiffers`](Self::CommittedDiffers).
+    /// The leader's view of [`CommittedLogDiverged`](Self::CommittedLogDiverged).
     #[error(
         "{from} has committed entries which the leader lacks (such as {theirs}), because a node has voted \
          after losing data: stop {from} and keep its data, which may be the only copy"
     )]
-    FollowerDiffers {
+    FollowerLogDiverged {
         /// The follower.
         from: NodeId,
         /// The committed entry of the follower.
@@ -505,6 +505,6 @@ pub enum StepError {
 
 crate::debug_with_message! {
     StepError: Misdirected, BeyondLastTerm, MalformedSnapshot, SnapshotWithoutVoters, SecondLeader,
-    OtherCluster, MalformedAppend, MatchedBeyondLog, CommittedDiffers, FollowerDiffers, CommitBeyondLog,
+    OtherCluster, MalformedAppend, MatchedBeyondLog, CommittedLogDiverged, FollowerLogDiverged, CommitBeyondLog,
     Storage
 }

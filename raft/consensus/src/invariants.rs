@@ -354,7 +354,7 @@ fn check_message(raft: &Raft, envelope: &Envelope) {
         | Message::HeartbeatResponse { .. }
         | Message::Propose { .. }
         | Message::ProposeAccepted { .. }
-        | Message::ProposeRefused { .. }
+        | Message::ProposeRejected { .. }
         | Message::TransferRequest
         | Message::TimeoutNow
         | Message::SnapshotWanted { .. }

@@ -190,7 +190,7 @@ pub enum Message {
         first: LogIndex,
     },
     /// *Leader → follower.* The leader has refused these proposals, and will never append them.
-    ProposeRefused {
+    ProposeRejected {
         /// Their sequence numbers ([`ForwardId`](super::ForwardId)).
         sequences: Vec<u64>,
         /// Whether the leader's storage has no room, so that it refuses all proposals.
@@ -243,7 +243,7 @@ impl Message {
             | Self::HeartbeatResponse { .. }
             | Self::Propose { .. }
             | Self::ProposeAccepted { .. }
-            | Self::ProposeRefused { .. }
+            | Self::ProposeRejected { .. }
             | Self::TransferRequest
             | Self::TimeoutNow
             | Self::ReadIndex { .. }
@@ -270,7 +270,7 @@ impl Message {
             Self::CommitNotice { .. } => "commit_notice",
             Self::Propose { .. } => "propose",
             Self::ProposeAccepted { .. } => "propose_accepted",
-            Self::ProposeRefused { .. } => "propose_refused",
+            Self::ProposeRejected { .. } => "propose_rejected",
             Self::TransferRequest => "transfer_request",
             Self::TimeoutNow => "timeout_now",
             Self::ReadIndex { .. } => "read_index",
@@ -327,7 +327,7 @@ impl fmt::Display for Message {
             Self::CommitNotice { commit } => write!(f, "CommitNotice commit={commit}"),
             Self::Propose { proposals, .. } => write!(f, "Propose count={}", proposals.len()),
             Self::ProposeAccepted { first, .. } => write!(f, "ProposeAccepted first={first}"),
-            Self::ProposeRefused { sequences, .. } => write!(f, "ProposeRefused count={}", sequences.len()),
+            Self::ProposeRejected { sequences, .. } => write!(f, "ProposeRejected count={}", sequences.len()),
             Self::TransferRequest => f.write_str("TransferRequest"),
             Self::TimeoutNow => f.write_str("TimeoutNow"),
             Self::ReadIndex { .. } => f.write_str("ReadIndex"),

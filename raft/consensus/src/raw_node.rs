@@ -406,11 +406,11 @@ impl RawNode {
     /// [`propose`](Self::propose) would not notice.
     ///
     /// # Errors
-    /// [`ProposeError::TermNotLed`], or the reason for which [`propose`](Self::propose) would refuse the
+    /// [`ProposeError::NotLeaderInTerm`], or the reason for which [`propose`](Self::propose) would refuse the
     /// command. The command is then in no log, and never will be.
     pub fn propose_in_term(&mut self, term: Term, data: impl Into<Bytes>) -> Result<Proposed, ProposeError> {
         if !self.raft.is_leader() || term != self.raft.term {
-            return Err(ProposeError::TermNotLed { term });
+            return Err(ProposeError::NotLeaderInTerm { term });
         }
         self.propose(data)
     }

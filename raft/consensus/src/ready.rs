@@ -191,7 +191,7 @@ pub enum ForwardOutcome {
     /// committed: it is either this one, or another one that has replaced it.
     Appended(EntryId),
     /// It will never be committed: the leader has refused it, or a later leader has continued without it.
-    Refused,
+    Rejected,
     /// The leader has refused it because its storage is full: see
     /// [`ProposeError::StorageFull`](super::ProposeError::StorageFull).
     StorageFull,

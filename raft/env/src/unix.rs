@@ -20,7 +20,7 @@ static LOCKED_DIRECTORIES: Mutex<BTreeMap<PathBuf, Weak<fs::File>>> = Mutex::new
 
 /// The number of attempts to take a lock, and the time between two of them.
 const LOCK_ATTEMPTS: u32 = 50;
-const LOCK_PAUSE: Duration = Duration::from_millis(10);
+const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Only their owner may use the files and directories that the library creates, because they contain the
 /// whole state.
@@ -94,7 +94,7 @@ impl FileSystem for LocalFileSystem {
             if attempts == 0 || !matches!(error, fs::TryLockError::WouldBlock) {
                 return Err(error.into());
             }
-            thread::sleep(LOCK_PAUSE);
+            thread::sleep(LOCK_RETRY_INTERVAL);
         }
         let directory = path.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."));
         let open = Arc::new(fs::File::open(directory)?);
@@ -230,7 +230,7 @@ mod tests {
         let path = directory.path().join("lock");
         let held = LocalFileSystem.lock(&path).unwrap();
         thread::spawn(move || {
-            thread::sleep(5 * LOCK_PAUSE);
+            thread::sleep(5 * LOCK_RETRY_INTERVAL);
             drop(held);
         });
         assert!(LocalFileSystem.lock(&path).is_ok());
@@ -249,7 +249,7 @@ mod tests {
         fs::write(&victim, "victim").unwrap();
         assert!(LocalFileSystem.lock(&link).is_err());
         let error = LocalFileSystem.open(&link, OpenMode::ReadWrite).err().unwrap();
-        assert!(!crate::util::resource_errors::is_damage(&error), "{error}");
+        assert!(!crate::util::resource_errors::is_corruption(&error), "{error}");
         assert!(LocalFileSystem.open(&link, OpenMode::Read).is_ok());
     }
 

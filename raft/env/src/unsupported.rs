@@ -7,7 +7,7 @@ use std::{
 
 use crate::{File, FileSystem, LocalFileSystem, OpenMode};
 
-fn refuse<T>() -> io::Result<T> {
+fn reject<T>() -> io::Result<T> {
     let advice =
         "durable files need a Unix system: keep the log in memory, or supply a `FileSystem` of your own";
     Err(io::Error::new(io::ErrorKind::Unsupported, advice))
@@ -15,30 +15,30 @@ fn refuse<T>() -> io::Result<T> {
 
 impl FileSystem for LocalFileSystem {
     fn create_directories(&self, _: &Path) -> io::Result<()> {
-        refuse()
+        reject()
     }
 
     fn list(&self, _: &Path) -> io::Result<Vec<PathBuf>> {
-        refuse()
+        reject()
     }
 
     fn open(&self, _: &Path, _: OpenMode) -> io::Result<Box<dyn File>> {
-        refuse()
+        reject()
     }
 
     fn rename(&self, _: &Path, _: &Path) -> io::Result<()> {
-        refuse()
+        reject()
     }
 
     fn remove(&self, _: &Path) -> io::Result<()> {
-        refuse()
+        reject()
     }
 
     fn sync_directory(&self, _: &Path) -> io::Result<()> {
-        refuse()
+        reject()
     }
 
     fn lock(&self, _: &Path) -> io::Result<Box<dyn Send + Sync>> {
-        refuse()
+        reject()
     }
 }

@@ -15,7 +15,7 @@ use crate::{
     group::GroupId,
     groups::GroupLog,
     inspect::GroupReport,
-    options::OnDamage,
+    options::OnCorruption,
 };
 
 /// What a server would find in its log if it started now.
@@ -55,7 +55,7 @@ impl LogContents {
     pub fn read(files: &dyn FileSystem, directory: &Path) -> Result<Self, OpenError> {
         let listing = Listing::read(files, directory)?;
         let mut found = Replay::read(files, &listing, ReadOptions::READ_ONLY, &mut |_, _| {})?;
-        found.check(files, directory, OnDamage::Repair)?;
+        found.check(files, directory, OnCorruption::Repair)?;
         Ok(Self {
             groups: found.groups.iter().map(|log| (log.id, GroupContents::of(log))).collect(),
             has_lost_copies: found.needed().any(|findings| findings.has_lost_copies),
@@ -69,7 +69,7 @@ impl GroupContents {
         let report = GroupReport::of(log);
         let state = log.state.read();
         let entry = |index| {
-            let place = if state.damaged.contains_key(&index) { None } else { state.place(index) };
+            let place = if state.corrupt.contains_key(&index) { None } else { state.place(index) };
             let place =
                 place.map(|(segment, position)| (segment.path.clone(), position.offset()..position.end()));
             Some(StoredEntry { id: EntryId { index, term: state.term(index).ok()? }, place })

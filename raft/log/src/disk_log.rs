@@ -4,7 +4,7 @@ use std::{fmt, sync::Arc};
 
 use super::{
     disk_storage::DiskStorage,
-    error::{Damage, OpenError},
+    error::{Corruption, OpenError},
     format::record::{Change, Frame, GroupFrame, LogStart},
     groups::GroupLog,
     log_state::LogState,
@@ -144,8 +144,8 @@ impl DiskLog {
             return Err(OpenError::OtherReplica { group, held, replica });
         }
         let log = match held {
-            Some(log) if log.state.read().is_damaged() => {
-                return Err(Damage::new(
+            Some(log) if log.state.read().is_corrupt() => {
+                return Err(Corruption::new(
                     &self.open.shared.directory,
                     0,
                     format!("{group} is not repaired yet"),
@@ -182,15 +182,15 @@ impl DiskLog {
     pub fn remove_group(&self, group: GroupId, replica: NodeId) -> Result<(), StorageError> {
         let mut writer = self.open.writer()?;
         let held = writer.groups.get(group).map(Arc::clone);
-        let refusal = "group 0 cannot be removed separately: remove the log's directory instead";
-        require(group != GroupId::DEFAULT, refusal)?;
-        let refusal = "this group is in use: stop its node before you remove it";
-        require(held.as_ref().is_none_or(|log| !log.is_open()), refusal)?;
+        let rejection = "group 0 cannot be removed separately: remove the log's directory instead";
+        require(group != GroupId::DEFAULT, rejection)?;
+        let rejection = "this group is in use: stop its node before you remove it";
+        require(held.as_ref().is_none_or(|log| !log.is_open()), rejection)?;
         if writer.groups.removed(group) >= Some(replica) {
             return Ok(());
         }
-        let refusal = "the log has another replica of this group: start each server with its own directory";
-        require(held_replica(&writer, group).is_none_or(|held| held == replica), refusal)?;
+        let rejection = "the log has another replica of this group: start each server with its own directory";
+        require(held_replica(&writer, group).is_none_or(|held| held == replica), rejection)?;
         writer.write_alone(|writer| writer.stage_frame(Frame::Remove(group, replica), std::iter::empty()))?;
         if let Some(log) = held {
             writer.background.remove_snapshots(group, log.take_snapshots());

@@ -8,11 +8,11 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    error::Damage,
+    error::Corruption,
     format::{codec::to_usize, entry::Position},
     groups::GroupLog,
     log_state::LogState,
-    options::OnDamage,
+    options::OnCorruption,
     segment::Segment,
     shared::Shared,
     summary::LogSummary,
@@ -79,7 +79,7 @@ impl DiskReader {
             if is_exhausted(&error) {
                 return Err(StorageError::Full(error));
             }
-            if self.shared.on_damage == OnDamage::Refuse {
+            if self.shared.on_corruption == OnCorruption::Reject {
                 return Err(error.into());
             }
             let rest = range.entries.iter().skip(entries.len() - before);
@@ -93,8 +93,8 @@ impl DiskReader {
                 break;
             }
         }
-        if entries.is_empty() && self.shared.on_damage == OnDamage::Repair {
-            return Err(StorageError::Damaged(first));
+        if entries.is_empty() && self.shared.on_corruption == OnCorruption::Repair {
+            return Err(StorageError::Corrupt(first));
         }
         Entries::try_from(entries).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error).into())
     }
@@ -115,7 +115,7 @@ impl DiskReader {
         };
         if self.group.state.write().set_readable(id.index, (segment, position), is_readable) {
             segment.is_suspect.store(true, Ordering::Release);
-            self.shared.may_be_damaged.store(true, Ordering::Release);
+            self.shared.may_be_corrupt.store(true, Ordering::Release);
         }
         Ok(entries.pop())
     }
@@ -150,8 +150,8 @@ impl Storage for DiskReader {
     fn snapshot(&self) -> Result<Option<Snapshot>, StorageError> {
         let snapshot = self.current_snapshot();
         let state = self.group.state.read();
-        if state.is_snapshot_damaged() {
-            Err(StorageError::Damaged(state.start.snapshot.index))
+        if state.is_snapshot_corrupt() {
+            Err(StorageError::Corrupt(state.start.snapshot.index))
         } else {
             snapshot
         }
@@ -172,8 +172,8 @@ fn read_ranges(
     if first > state.last_id().index {
         return Err(StorageError::Unavailable(first));
     }
-    let damaged = state.damaged.range(first..).next().map(|(index, _)| index.previous());
-    let last = last.min(damaged.unwrap_or(state.last_id().index));
+    let corrupt = state.corrupt.range(first..).next().map(|(index, _)| index.previous());
+    let last = last.min(corrupt.unwrap_or(state.last_id().index));
     let mut next = first;
     let mut bytes = 0_usize;
     let mut ranges = Vec::<ReadRange>::new();
@@ -220,14 +220,14 @@ impl ReadRange {
         let buffer = Bytes::from(buffer);
         for &(id, position) in &self.entries {
             let bytes = buffer.slice(to_usize(position.offset() - start)..to_usize(position.end() - start));
-            let damaged = || {
-                Damage::new(
+            let corrupt = || {
+                Corruption::new(
                     path,
                     position.offset(),
                     format!("entry {} does not match its checksum", id.index),
                 )
             };
-            entries.push(self.segment.codec(group).decode(id, &bytes).ok_or_else(damaged)?);
+            entries.push(self.segment.codec(group).decode(id, &bytes).ok_or_else(corrupt)?);
         }
         Ok(())
     }
@@ -242,7 +242,7 @@ pub trait ReaderRepair {
     fn summary(&self) -> LogSummary;
 
     /// Reads the damaged entries again, in case the error was temporary.
-    fn read_damaged_again(&self);
+    fn reread_corrupt(&self);
 
     /// Like [`snapshot`](crate::consensus::Storage::snapshot), but from the disk, and not from the cache of
     /// the operating system.
@@ -259,9 +259,9 @@ impl ReaderRepair for DiskReader {
         LogSummary::of(&self.group.state.read())
     }
 
-    fn read_damaged_again(&self) {
-        let damaged: Vec<_> = self.group.state.read().damaged.keys().copied().collect();
-        for index in damaged {
+    fn reread_corrupt(&self) {
+        let corrupt: Vec<_> = self.group.state.read().corrupt.keys().copied().collect();
+        for index in corrupt {
             self.read_again(index);
         }
     }

@@ -8,7 +8,7 @@ use std::{
 use crate::{
     consensus::{NodeId, StorageError},
     group::GroupId,
-    util::resource_errors::{is_damage, is_exhausted, lacks_descriptor},
+    util::resource_errors::{is_corruption, is_exhausted, lacks_descriptor},
 };
 
 /// Why a log on disk could not be opened. Opening has changed nothing on disk, unless the error came from a
@@ -88,16 +88,16 @@ pub enum OpenError {
         "{0}; check the disk. If the other nodes can do without this one, remove it from the cluster, and \
          add it again with an empty directory and a new id"
     )]
-    Damaged(Damage),
+    Corrupt(Corruption),
 }
 
 quorate_consensus::debug_with_message! {
-    OpenError: InUse, GroupInUse, GroupRemoved, OtherReplica, SegmentSize, Gone, Io, Version, Damaged
+    OpenError: InUse, GroupInUse, GroupRemoved, OtherReplica, SegmentSize, Gone, Io, Version, Corrupt
 }
 
-impl From<Damage> for OpenError {
-    fn from(error: Damage) -> Self {
-        Self::Damaged(error)
+impl From<Corruption> for OpenError {
+    fn from(error: Corruption) -> Self {
+        Self::Corrupt(error)
     }
 }
 
@@ -120,11 +120,11 @@ impl OpenError {
 
     /// Returns whether this error of a read shows that the data are bad or gone, so that another copy would
     /// help. The segments have the version of this program, so a snapshot with another one is damaged too.
-    pub fn is_damage(&self) -> bool {
+    pub fn is_corruption(&self) -> bool {
         if let Self::Io { cause, .. } = self {
-            is_damage(cause)
+            is_corruption(cause)
         } else {
-            matches!(self, Self::Damaged(_) | Self::Version { .. })
+            matches!(self, Self::Corrupt(_) | Self::Version { .. })
         }
     }
 
@@ -149,7 +149,7 @@ impl OpenError {
         let kind = match &self {
             Self::Io { cause, .. } => cause.kind(),
             Self::Gone(_) => io::ErrorKind::NotFound,
-            Self::Damaged(_) | Self::Version { .. } => io::ErrorKind::InvalidData,
+            Self::Corrupt(_) | Self::Version { .. } => io::ErrorKind::InvalidData,
             Self::InUse(_) | Self::GroupInUse(_) => io::ErrorKind::WouldBlock,
             Self::SegmentSize(_) | Self::GroupRemoved { .. } | Self::OtherReplica { .. } => {
                 io::ErrorKind::InvalidInput
@@ -162,7 +162,7 @@ impl OpenError {
 /// A damaged place in a log: data that was durable is not what was written.
 #[derive(Clone, PartialEq, Eq, serde::Serialize, thiserror::Error)]
 #[error("{} is damaged at offset {offset}: {what}", path.display())]
-pub struct Damage {
+pub struct Corruption {
     /// The file.
     pub path: PathBuf,
     /// The position in the file, in bytes.
@@ -171,17 +171,17 @@ pub struct Damage {
     pub what: String,
 }
 
-quorate_consensus::debug_with_message!(Damage);
+quorate_consensus::debug_with_message!(Corruption);
 
-impl Damage {
+impl Corruption {
     pub(super) fn new(path: &Path, offset: u64, what: impl Into<String>) -> Self {
         Self { path: path.to_owned(), offset, what: what.into() }
     }
 }
 
-impl From<Damage> for io::Error {
-    fn from(damage: Damage) -> Self {
-        Self::new(io::ErrorKind::InvalidData, damage)
+impl From<Corruption> for io::Error {
+    fn from(corruption: Corruption) -> Self {
+        Self::new(io::ErrorKind::InvalidData, corruption)
     }
 }
 

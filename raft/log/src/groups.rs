@@ -124,8 +124,8 @@ impl Groups {
     }
 
     /// Returns whether an entry of any group is damaged.
-    pub(super) fn has_damaged_entries(&self) -> bool {
-        self.iter().any(|log| !log.state.read().damaged.is_empty())
+    pub(super) fn has_corrupt_entries(&self) -> bool {
+        self.iter().any(|log| !log.state.read().corrupt.is_empty())
     }
 
     /// Adds a group whose first frame is staged.

@@ -9,13 +9,13 @@ use std::{
 use serde::{Serialize, Serializer};
 
 use super::{
-    error::{Damage, OpenError},
+    error::{Corruption, OpenError},
     format::{entry::Defect, file_names::FileName, record::Frame},
     groups::GroupLog,
-    options::OnDamage,
+    options::OnCorruption,
     recovery::{Listing, ReadOptions, Replay, walk::Write},
     snapshot::file::{Owner, SnapshotFile},
-    summary::{DamagedEntries, LogSummary},
+    summary::{CorruptEntries, LogSummary},
 };
 use crate::{
     consensus::{EntryId, HardState, LogIndex, Membership, NodeId},
@@ -36,7 +36,7 @@ pub struct Inspection {
     pub others: Vec<PathBuf>,
     /// The damaged places in the segments. Entries that are no longer in the log are not repaired, so they
     /// are listed until their segment is removed.
-    pub damage: Vec<Damage>,
+    pub corruption: Vec<Corruption>,
     /// The result that opening the log would have for a `Server`, which repairs damaged entries and
     /// snapshots.
     #[serde(serialize_with = "value_or_error")]
@@ -47,8 +47,8 @@ pub struct Inspection {
 impl Inspection {
     /// Returns whether the log cannot be opened, or has damage that is not repaired yet.
     #[must_use]
-    pub fn is_damaged(&self) -> bool {
-        let is_intact = |group: &GroupReport| group.damaged.is_empty() && !group.is_snapshot_damaged;
+    pub fn is_corrupt(&self) -> bool {
+        let is_intact = |group: &GroupReport| group.corrupt.is_empty() && !group.is_snapshot_corrupt;
         self.has_lost_copies || !self.log.as_ref().is_ok_and(|log| log.groups.iter().all(is_intact))
     }
 }
@@ -85,9 +85,9 @@ pub struct GroupReport {
     /// The membership in that snapshot or, without one, when the group was created.
     pub membership: Membership,
     /// The entries that cannot be read and are not repaired yet, in ascending order.
-    pub damaged: Vec<DamagedEntries>,
+    pub corrupt: Vec<CorruptEntries>,
     /// Whether the current snapshot cannot be read.
-    pub is_snapshot_damaged: bool,
+    pub is_snapshot_corrupt: bool,
 }
 
 /// One segment.
@@ -119,7 +119,7 @@ pub enum SegmentCondition {
     /// and nothing of it was acknowledged.
     Torn,
     /// The file cannot be read, or acknowledged data is missing and no record says what it was.
-    Damaged(String),
+    Corrupt(String),
 }
 
 /// One snapshot.
@@ -156,11 +156,11 @@ pub fn inspect_in(files: &dyn FileSystem, directory: &Path) -> Result<Inspection
     const ATTEMPTS: usize = 5;
     let mut inspection = inspect_once(files, directory)?;
     for _ in 1..ATTEMPTS {
-        if inspection.damage.is_empty() && !inspection.is_damaged() {
+        if inspection.corruption.is_empty() && !inspection.is_corrupt() {
             break;
         }
         let before = std::mem::replace(&mut inspection, inspect_once(files, directory)?);
-        if !before.damage.is_empty() && before.damage == inspection.damage {
+        if !before.corruption.is_empty() && before.corruption == inspection.corruption {
             break;
         }
     }
@@ -185,8 +185,9 @@ fn inspect_once(files: &dyn FileSystem, directory: &Path) -> Result<Inspection, 
         });
     }
     for (sequence, gap) in &replay.gaps {
-        let what = if let OpenError::Damaged(damage) = gap { damage.to_string() } else { gap.to_string() };
-        segments.entry(*sequence).and_modify(|report| report.condition = SegmentCondition::Damaged(what));
+        let what =
+            if let OpenError::Corrupt(corruption) = gap { corruption.to_string() } else { gap.to_string() };
+        segments.entry(*sequence).and_modify(|report| report.condition = SegmentCondition::Corrupt(what));
     }
     let snapshot = |&(group, last): &(GroupId, EntryId)| {
         let path = FileName::Snapshot(group, last).path(directory);
@@ -201,9 +202,9 @@ fn inspect_once(files: &dyn FileSystem, directory: &Path) -> Result<Inspection, 
         segments: segments.into_values().collect(),
         snapshots: listing.snapshots.iter().map(snapshot).collect(),
         others: spares.chain(listing.unfinished.iter().cloned()).collect(),
-        damage: replay.needed().flat_map(|findings| findings.damage.clone()).collect(),
+        corruption: replay.needed().flat_map(|findings| findings.corruption.clone()).collect(),
         has_lost_copies,
-        log: replay.check(files, directory, OnDamage::Repair).map(|incarnation| {
+        log: replay.check(files, directory, OnCorruption::Repair).map(|incarnation| {
             let groups = replay.groups.iter().map(|log| GroupReport::of(log)).collect();
             LogReport { incarnation, is_closed: replay.is_closed, groups }
         }),
@@ -221,8 +222,8 @@ impl GroupReport {
             last: state.last_id(),
             snapshot: state.start.snapshot(),
             membership: state.start.membership.clone(),
-            damaged: LogSummary::of(&state).damaged,
-            is_snapshot_damaged: state.is_snapshot_damaged(),
+            corrupt: LogSummary::of(&state).corrupt,
+            is_snapshot_corrupt: state.is_snapshot_corrupt(),
         }
     }
 }
@@ -260,7 +261,7 @@ impl fmt::Display for SegmentCondition {
             Self::Closed => f.write_str("closed"),
             Self::Open => f.write_str("open"),
             Self::Torn => f.write_str("ends with a write that was cut off"),
-            Self::Damaged(error) => write!(f, "DAMAGED: {error}"),
+            Self::Corrupt(error) => write!(f, "DAMAGED: {error}"),
         }
     }
 }

@@ -132,10 +132,10 @@ pub use self::{
     disk_log::{DiskLog, DiskUsage},
     disk_reader::DiskReader,
     disk_storage::DiskStorage,
-    error::{Damage, OpenError},
+    error::{Corruption, OpenError},
     inspect::{GroupReport, Inspection, LogReport, SegmentCondition, SegmentReport, SnapshotReport, inspect},
     options::DiskOptions,
-    summary::DamagedEntries,
+    summary::CorruptEntries,
 };
 
 /// What only the crate `quorate` needs, to repair and to recover logs. It may change in every version.
@@ -148,7 +148,7 @@ pub mod internals {
         inspect::inspect_in,
         offline::OfflineLog,
         open::open_log,
-        options::{OnDamage, Overrides},
+        options::{OnCorruption, Overrides},
         repair::{LogRepair, SegmentCheck},
         summary::{LogSummary, describe_entries},
     };

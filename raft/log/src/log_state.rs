@@ -51,9 +51,9 @@ pub(super) struct LogState {
     /// The entries, in order.
     extents: VecDeque<Extent>,
     /// The entries that cannot be read.
-    pub(super) damaged: BTreeMap<LogIndex, Defect>,
+    pub(super) corrupt: BTreeMap<LogIndex, Defect>,
     /// The last entry of a snapshot that cannot be read.
-    pub(super) damaged_snapshot: Option<EntryId>,
+    pub(super) corrupt_snapshot: Option<EntryId>,
 }
 
 /// Consecutive entries in one segment, of which there is at least one.
@@ -90,7 +90,7 @@ impl LogState {
         let mut replaced = None;
         match &frame.change {
             Change::Install(start) => {
-                let new = Self { damaged_snapshot: self.damaged_snapshot, ..Self::new(start.clone()) };
+                let new = Self { corrupt_snapshot: self.corrupt_snapshot, ..Self::new(start.clone()) };
                 replaced = Some(mem::replace(self, new));
             }
             Change::Compact(start) => {
@@ -107,7 +107,7 @@ impl LogState {
             let defect = defects.get(&position.offset()).copied();
             // A copy of the log must not lose entries if a crash cuts it off.
             let original = replaced.as_ref().filter(|old| defect.is_some() && old.contains(id));
-            match original.map(|old| (old.damaged.get(&id.index), old.place(id.index))) {
+            match original.map(|old| (old.corrupt.get(&id.index), old.place(id.index))) {
                 Some((None, Some((segment, position)))) => self.push(id, segment, position, None),
                 Some((defect, _)) => self.push(id, segment, position, defect.copied()),
                 None => self.push(id, segment, position, defect),
@@ -156,7 +156,7 @@ impl LogState {
             }),
         }
         if let Some(defect) = defect {
-            self.damaged.insert(id.index, defect);
+            self.corrupt.insert(id.index, defect);
         }
         Ok(())
     }
@@ -188,7 +188,7 @@ impl LogState {
         while self.terms.back().is_some_and(|run| run.index >= first) {
             self.terms.pop_back();
         }
-        self.damaged.split_off(&first);
+        self.corrupt.split_off(&first);
     }
 
     fn compact(&mut self, base: EntryId) -> Result<(), Inconsistency> {
@@ -207,7 +207,7 @@ impl LogState {
         while self.terms.get(1).is_some_and(|run| run.index <= base.index) {
             self.terms.pop_front();
         }
-        self.damaged = self.damaged.split_off(&base.index.next());
+        self.corrupt = self.corrupt.split_off(&base.index.next());
         Ok(())
     }
 
@@ -289,12 +289,12 @@ impl LogState {
     }
 
     /// Returns whether an entry or the current snapshot is damaged.
-    pub(super) fn is_damaged(&self) -> bool {
-        self.is_snapshot_damaged() || !self.damaged.is_empty()
+    pub(super) fn is_corrupt(&self) -> bool {
+        self.is_snapshot_corrupt() || !self.corrupt.is_empty()
     }
 
-    pub(super) fn is_snapshot_damaged(&self) -> bool {
-        self.damaged_snapshot == Some(self.start.snapshot)
+    pub(super) fn is_snapshot_corrupt(&self) -> bool {
+        self.corrupt_snapshot == Some(self.start.snapshot)
     }
 
     /// Records whether the entry at `index` could be read at this place, unless it was replaced or copied
@@ -308,13 +308,13 @@ impl LogState {
         let is_current = |(segment, at): (&Arc<Segment>, Position)| {
             segment.sequence() == place.0.sequence() && at == place.1
         };
-        if !self.place(index).is_some_and(is_current) || is_readable != self.damaged.contains_key(&index) {
+        if !self.place(index).is_some_and(is_current) || is_readable != self.corrupt.contains_key(&index) {
             return false;
         }
         if is_readable {
-            self.damaged.remove(&index);
+            self.corrupt.remove(&index);
         } else {
-            self.damaged.insert(index, Defect::Damaged);
+            self.corrupt.insert(index, Defect::Corrupt);
         }
         !is_readable
     }

@@ -7,7 +7,7 @@ use super::{
     error::OpenError,
     groups::{GroupLog, Groups},
     log_state::LogState,
-    options::OnDamage,
+    options::OnCorruption,
     recovery::{Listing, ReadOptions, Replay, check_group},
     shared::Shared,
     snapshot::file::{Owner, SnapshotFile},
@@ -28,7 +28,7 @@ pub struct OfflineLog {
     is_end_known: bool,
     /// The files of snapshots, ordered by group.
     snapshots: Vec<(GroupId, EntryId)>,
-    damage: Option<OpenError>,
+    corruption: Option<OpenError>,
 }
 
 /// One group in an [`OfflineLog`].
@@ -39,7 +39,7 @@ pub struct OfflineGroup {
     pub is_end_known: bool,
     /// Damage that affects only this group, and that the server cannot repair. Damaged entries are in the
     /// [summary](DiskReader::summary) of their part instead.
-    pub damage: Option<OpenError>,
+    pub corruption: Option<OpenError>,
 }
 
 impl OfflineLog {
@@ -57,15 +57,15 @@ impl OfflineLog {
         let options = ReadOptions { expected, ..ReadOptions::READ_ONLY };
         let mut replay = Replay::read(&*files, &listing, options, &mut |_, _| {})?;
         let is_end_known = replay.end().is_some();
-        let (log, damage) = match (replay.log, replay.take_gap(directory)) {
-            (None, Some(damage)) => return Err(damage),
-            (log, damage) => (log.unwrap_or_default(), damage),
+        let (log, corruption) = match (replay.log, replay.take_gap(directory)) {
+            (None, Some(corruption)) => return Err(corruption),
+            (log, corruption) => (log.unwrap_or_default(), corruption),
         };
-        let mut parts = if damage.is_some() { replay.earlier } else { Vec::new() };
+        let mut parts = if corruption.is_some() { replay.earlier } else { Vec::new() };
         parts.push(replay.groups);
         let conditions = Conditions::new(logging::discard());
-        let shared = Shared::new(files, directory.to_owned(), log, OnDamage::Repair, conditions);
-        Ok(Self { shared, parts, is_end_known, snapshots: listing.snapshots, damage })
+        let shared = Shared::new(files, directory.to_owned(), log, OnCorruption::Repair, conditions);
+        Ok(Self { shared, parts, is_end_known, snapshots: listing.snapshots, corruption })
     }
 
     /// Returns the id of the log.
@@ -74,14 +74,14 @@ impl OfflineLog {
     }
 
     /// Returns the damage because of which the server cannot open this log.
-    pub const fn damage(&self) -> Option<&OpenError> {
-        self.damage.as_ref()
+    pub const fn corruption(&self) -> Option<&OpenError> {
+        self.corruption.as_ref()
     }
 
     /// Returns the ids of the groups.
     pub fn groups(&self) -> BTreeSet<GroupId> {
         let mut groups: BTreeSet<_> = self.parts.iter().flat_map(Groups::iter).map(|log| log.id).collect();
-        if self.damage.is_some() {
+        if self.corruption.is_some() {
             // All frames of a group may have been in gaps.
             groups.extend(self.snapshots.iter().map(|(group, _)| *group));
         }
@@ -91,12 +91,12 @@ impl OfflineLog {
     /// Returns what the log has of a group, which may be nothing.
     pub fn group(&self, group: GroupId) -> OfflineGroup {
         let mut parts = Vec::new();
-        let mut damage = None;
+        let mut corruption = None;
         for log in self.parts.iter().filter_map(|part| part.get(group)) {
             // This also completes the replay. A part between gaps is not expected to pass.
             let checked = check_group(&self.shared.directory, log);
-            if self.damage.is_none() {
-                damage = checked.err();
+            if self.corruption.is_none() {
+                corruption = checked.err();
             }
             parts.push(DiskReader { shared: Arc::clone(&self.shared), group: Arc::clone(log) });
         }
@@ -104,9 +104,13 @@ impl OfflineLog {
             let state = log.state.read();
             state.last_id().index > state.base().index
         };
-        let is_in_last_part = self.damage.is_none()
+        let is_in_last_part = self.corruption.is_none()
             || self.parts.last().and_then(|part| part.get(group)).is_some_and(has_entries);
-        OfflineGroup { parts, is_end_known: self.is_end_known && is_in_last_part && damage.is_none(), damage }
+        OfflineGroup {
+            parts,
+            is_end_known: self.is_end_known && is_in_last_part && corruption.is_none(),
+            corruption,
+        }
     }
 
     /// Verifies all snapshots of a group, including the one before the current one. Returns the intact ones.
@@ -118,7 +122,7 @@ impl OfflineLog {
             let file = SnapshotFile::open(&**files, directory, Owner { log: *log, group }, last);
             match file.and_then(|file| file.check()) {
                 Ok(_) => intact.push(self.snapshot(group, last)?),
-                Err(error) if error.is_damage() => {}
+                Err(error) if error.is_corruption() => {}
                 Err(error) => return Err(error),
             }
         }

@@ -12,7 +12,7 @@ use slog::{Logger, debug, info, warn};
 
 use super::{
     disk_log::DiskLog,
-    error::{Damage, IoContext, OpenError},
+    error::{Corruption, IoContext, OpenError},
     format::{
         codec::PAGE,
         entry::Defect,
@@ -20,7 +20,7 @@ use super::{
         record::Offsets,
     },
     groups::Groups,
-    options::{DiskOptions, OnDamage},
+    options::{DiskOptions, OnCorruption},
     recovery::{FIRST_SEQUENCE, Listing, ReadOptions, Replay, walk::Findings},
     segment::{Header, SpareFile, remove_if_there},
     shared::Shared,
@@ -43,7 +43,7 @@ impl DiskLog {
     /// Opens the log in `directory`, or creates one if there is none.
     ///
     /// # Errors
-    /// Returns an [`OpenError`]. After [`OpenError::Damaged`], the server must not start with the remaining
+    /// Returns an [`OpenError`]. After [`OpenError::Corrupt`], the server must not start with the remaining
     /// data.
     pub fn open(
         directory: impl Into<PathBuf>,
@@ -51,7 +51,7 @@ impl DiskLog {
         logger: Logger,
     ) -> Result<Self, OpenError> {
         let conditions = Conditions::new(logging::non_blocking(logger));
-        let opened = Self::open_with(&directory.into(), options, OnDamage::Refuse, conditions);
+        let opened = Self::open_with(&directory.into(), options, OnCorruption::Reject, conditions);
         logging::flush();
         opened
     }
@@ -59,7 +59,7 @@ impl DiskLog {
     fn open_with(
         directory: &Path,
         mut options: DiskOptions,
-        on_damage: OnDamage,
+        on_corruption: OnCorruption,
         conditions: Conditions,
     ) -> Result<Self, OpenError> {
         if !(DiskOptions::SEGMENT_BYTES_MIN..=DiskOptions::SEGMENT_BYTES_MAX).contains(&options.segment_bytes)
@@ -93,7 +93,7 @@ impl DiskLog {
             }
             listing = Listing::read(files, directory)?;
         }
-        let mut open = OpenLog::new(recover(&listing, &options, on_damage, conditions)?, lock);
+        let mut open = OpenLog::new(recover(&listing, &options, on_corruption, conditions)?, lock);
         if options.overrides.log_seed.is_none() {
             open.start_thread().context("start a thread for", directory)?;
         }
@@ -113,18 +113,18 @@ impl DiskLog {
 fn recover(
     listing: &Listing,
     options: &DiskOptions,
-    on_damage: OnDamage,
+    on_corruption: OnCorruption,
     conditions: Conditions,
 ) -> Result<LogWriter, OpenError> {
     let files = &*options.file_system;
     let directory = &*listing.directory;
-    let read_options = ReadOptions { mode: OpenMode::ReadWrite, on_damage, expected: None };
+    let read_options = ReadOptions { mode: OpenMode::ReadWrite, on_corruption, expected: None };
     let mut replay = Replay::read(files, listing, read_options, &mut |_, _| {})?;
-    let log = replay.check(files, directory, on_damage)?;
+    let log = replay.check(files, directory, on_corruption)?;
     let (last, end) =
-        replay.end().ok_or_else(|| Damage::new(directory, 0, "the end of the log is missing"))?;
+        replay.end().ok_or_else(|| Corruption::new(directory, 0, "the end of the log is missing"))?;
     let segment = Arc::clone(&last.segment);
-    let may_clear = !replay.groups.has_damaged_entries();
+    let may_clear = !replay.groups.has_corrupt_entries();
     let mut staged = StagedWrite::new(end, Arc::clone(&segment));
     staged.is_blocked = !may_clear && last.unreadable.contains(&(end.data / PAGE));
     let is_confirmed = replay.is_confirmed && !last.is_torn;
@@ -150,7 +150,7 @@ fn recover(
     }
     let (spares, next_number) = reusable_spares(files, listing, options.segment_bytes);
     let shared =
-        Shared::new(Arc::clone(&options.file_system), directory.to_owned(), log, on_damage, conditions);
+        Shared::new(Arc::clone(&options.file_system), directory.to_owned(), log, on_corruption, conditions);
     let background = BackgroundWorker::new(Arc::clone(&shared), options.segment_bytes, spares, next_number);
     let segments = findings.into_iter().map(|findings| findings.segment).collect();
     let segment_gc = SegmentGc::default();
@@ -164,7 +164,7 @@ fn plan_placeholders(findings: &mut Findings, groups: &Groups) {
     if findings.end.is_some() && findings.unreadable.is_empty() {
         for log in groups.iter() {
             let state = log.state.read();
-            for (&index, _) in state.damaged.iter().filter(|(_, defect)| **defect == Defect::Unconfirmed) {
+            for (&index, _) in state.corrupt.iter().filter(|(_, defect)| **defect == Defect::Unconfirmed) {
                 if let (Some((segment, position)), Ok(term)) = (state.place(index), state.term(index))
                     && Arc::ptr_eq(segment, &findings.segment)
                 {
@@ -183,11 +183,11 @@ fn log_findings(conditions: &Conditions, findings: &Findings) {
     if findings.has_lost_copies {
         findings.report(conditions);
     }
-    if let Some(damage) = findings.damage.last() {
+    if let Some(corruption) = findings.corruption.last() {
         info!(
             logger,
-            "recovery has got past {} invalid places, and the last one is: {damage}",
-            findings.damage.len()
+            "recovery has got past {} invalid places, and the last one is: {corruption}",
+            findings.corruption.len()
         );
     }
     if let Some(end) = findings.end
@@ -280,8 +280,8 @@ fn reusable_spares(
 pub fn open_log(
     directory: &Path,
     options: DiskOptions,
-    on_damage: OnDamage,
+    on_corruption: OnCorruption,
     conditions: Conditions,
 ) -> Result<DiskLog, OpenError> {
-    DiskLog::open_with(directory, options, on_damage, conditions)
+    DiskLog::open_with(directory, options, on_corruption, conditions)
 }

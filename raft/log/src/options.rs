@@ -54,9 +54,9 @@ impl Default for DiskOptions {
 
 /// What a log does about damaged entries and snapshots.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum OnDamage {
+pub enum OnCorruption {
     /// Opening or reading it fails, because its owner cannot repair it.
-    Refuse,
+    Reject,
     /// It remembers them until they are repaired. Until then, their groups cannot be opened.
     Repair,
 }

@@ -17,7 +17,7 @@ use super::{
         record::{Change, GroupFrame, LogStart},
     },
     groups::GroupLog,
-    options::OnDamage,
+    options::OnCorruption,
     recovery::walk::{Step, Walk},
     segment::Segment,
     snapshot,
@@ -73,11 +73,11 @@ pub trait LogRepair {
 
     /// Returns the groups with damaged entries or snapshots. If there are none, this does not wait for the
     /// disk.
-    fn damaged_groups(&self) -> Result<Vec<GroupId>, StorageError>;
+    fn corrupt_groups(&self) -> Result<Vec<GroupId>, StorageError>;
 
     /// Returns whether the group has damaged entries or a damaged snapshot. Until they are repaired, it
     /// cannot be opened.
-    fn is_damaged(&self, group: GroupId) -> bool;
+    fn is_corrupt(&self, group: GroupId) -> bool;
 
     /// Returns a reader of the group, which need not be open. Returns `None` if the group is not in the log.
     fn reader(&self, group: GroupId) -> Result<Option<DiskReader>, StorageError>;
@@ -134,20 +134,20 @@ impl LogRepair for DiskLog {
         self.open.writer().map(|writer| (writer.staged.segment().path.clone(), writer.staged.end().both()))
     }
 
-    fn damaged_groups(&self) -> Result<Vec<GroupId>, StorageError> {
-        let may_be_damaged = &self.open.shared.may_be_damaged;
-        if !may_be_damaged.swap(false, Ordering::AcqRel) {
+    fn corrupt_groups(&self) -> Result<Vec<GroupId>, StorageError> {
+        let may_be_corrupt = &self.open.shared.may_be_corrupt;
+        if !may_be_corrupt.swap(false, Ordering::AcqRel) {
             return Ok(Vec::new());
         }
         let writer = self.open.writer()?;
-        let damaged = writer.groups.iter().filter(|log| log.state.read().is_damaged());
-        let damaged: Vec<_> = damaged.map(|log| log.id).collect();
-        may_be_damaged.fetch_or(!damaged.is_empty(), Ordering::AcqRel);
-        Ok(damaged)
+        let corrupt = writer.groups.iter().filter(|log| log.state.read().is_corrupt());
+        let corrupt: Vec<_> = corrupt.map(|log| log.id).collect();
+        may_be_corrupt.fetch_or(!corrupt.is_empty(), Ordering::AcqRel);
+        Ok(corrupt)
     }
 
-    fn is_damaged(&self, group: GroupId) -> bool {
-        matches!(self.reader(group), Ok(Some(reader)) if reader.group.state.read().is_damaged())
+    fn is_corrupt(&self, group: GroupId) -> bool {
+        matches!(self.reader(group), Ok(Some(reader)) if reader.group.state.read().is_corrupt())
     }
 
     fn reader(&self, group: GroupId) -> Result<Option<DiskReader>, StorageError> {
@@ -189,7 +189,7 @@ impl LogRepair for DiskLog {
             let log = writer.groups.get(group);
             let is_new =
                 log.is_some_and(|log| log.state.write().set_readable(id.index, (&segment, position), false));
-            shared.may_be_damaged.fetch_or(is_new, Ordering::AcqRel);
+            shared.may_be_corrupt.fetch_or(is_new, Ordering::AcqRel);
         }
         if !writer.segments.iter().any(|needed| Arc::ptr_eq(needed, &segment)) {
             return Ok(());
@@ -204,7 +204,7 @@ impl LogRepair for DiskLog {
         if Arc::ptr_eq(writer.staged.segment(), &segment) {
             findings.restore_end(writer.staged.end(), writer.staged.end(), [true; 2]);
         }
-        let written = findings.write_patches(!writer.groups.has_damaged_entries());
+        let written = findings.write_patches(!writer.groups.has_corrupt_entries());
         written.map_err(|error| shared.postpone_or_fail(error))
     }
 
@@ -277,7 +277,7 @@ impl LogRepair for DiskLog {
             group.read_again(entry.id.index);
         }
         let is_kept =
-            entries.iter().all(|entry| !group.group.state.read().damaged.contains_key(&entry.id.index));
+            entries.iter().all(|entry| !group.group.state.read().corrupt.contains_key(&entry.id.index));
         require(is_kept, "the disk has not kept the repaired entries: replace it")
     }
 
@@ -353,7 +353,7 @@ impl LogRepair for DiskLog {
             let frame = GroupFrame::new(log.id, hard_state, Change::Install(start));
             writer.write_alone(|writer| writer.stage(frame, entries.iter()))?;
         }
-        self.forget_damaged_snapshot(log, old);
+        self.forget_corrupt_snapshot(log, old);
         Ok(())
     }
 
@@ -373,15 +373,15 @@ impl DiskLog {
         let end = segments.next().map_or(writer.staged.end(), |next| next.header.previous_end).data;
         drop(writer);
         segment.file.evict(0, end);
-        let walk = Walk::new(&segment, Some(end), OnDamage::Repair);
+        let walk = Walk::new(&segment, Some(end), OnCorruption::Repair);
         let walk = walk.inspect_err(|_| segment.is_suspect.store(true, Ordering::Release))?;
         let offset = segment.zones().first_write().data;
         Ok(Some(SegmentCheck { segment, walk, offset, invalid: Vec::new(), has_gap: false }))
     }
 
     /// Records that the snapshot up to `old` was replaced.
-    fn forget_damaged_snapshot(&self, log: &GroupLog, old: EntryId) {
-        log.state.write().damaged_snapshot = None;
+    fn forget_corrupt_snapshot(&self, log: &GroupLog, old: EntryId) {
+        log.state.write().corrupt_snapshot = None;
         if old.index > log.state.read().start.snapshot.index {
             // The node may make a snapshot at that entry again, and must not find the damaged file.
             log.remove_snapshot(old);

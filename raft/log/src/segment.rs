@@ -16,7 +16,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    error::{Damage, IoContext, OpenError},
+    error::{Corruption, IoContext, OpenError},
     format::{
         codec::{self, FileType, PAGE, ZEROS, seed, to_usize},
         entry::EntryCodec,
@@ -109,18 +109,18 @@ impl Header {
             let (header, _) = SEGMENT.read_header::<Self>(file, path, offset)?;
             let sizes = DiskOptions::SEGMENT_BYTES_MIN..=DiskOptions::SEGMENT_BYTES_MAX;
             if header.sequence != sequence || !sizes.contains(&header.size) {
-                return Err(Damage::new(path, offset, "the header belongs to another file").into());
+                return Err(Corruption::new(path, offset, "the header belongs to another file").into());
             }
             Ok(header)
         };
         match (read(0), read(Zones::of(size).start.data)) {
             (Ok(first), Ok(second)) if first != second => {
-                Err(Damage::new(path, 0, "the two copies of the header differ").into())
+                Err(Corruption::new(path, 0, "the two copies of the header differ").into())
             }
             (Ok(header), _) | (_, Ok(header)) => Ok(header),
             (Err(_), Err(error)) if error.is_exhausted() => Err(error),
-            (Err(error @ OpenError::Io { .. }), Err(_)) if error.is_damage() => {
-                Err(Damage::new(path, 0, format!("both copies of the header are lost ({error})")).into())
+            (Err(error @ OpenError::Io { .. }), Err(_)) if error.is_corruption() => {
+                Err(Corruption::new(path, 0, format!("both copies of the header are lost ({error})")).into())
             }
             (Err(error), Err(_)) => Err(error),
         }
@@ -166,7 +166,7 @@ impl Segment {
         for start in (range.start / PAGE..range.end.div_ceil(PAGE)).map(|page| page * PAGE) {
             let read = || codec::read(&*self.file, &self.path, start, PAGE);
             let mut page = match read().or_else(|_| read()).or_else(|_| read()) {
-                Err(error) if may_clear && error.is_damage() => {
+                Err(error) if may_clear && error.is_corruption() => {
                     has_cleared = true;
                     ZEROS.to_vec()
                 }

@@ -13,7 +13,7 @@ use slog::{Logger, error};
 
 use super::{
     error::{IoContext, OpenError},
-    options::OnDamage,
+    options::OnCorruption,
 };
 use crate::{consensus::StorageError, env::FileSystem, health::Conditions};
 
@@ -23,9 +23,9 @@ pub(super) struct Shared {
     pub(super) directory: PathBuf,
     /// The id of the log.
     pub(super) log: u64,
-    pub(super) on_damage: OnDamage,
+    pub(super) on_corruption: OnCorruption,
     /// Set after damage was recorded in a group.
-    pub(super) may_be_damaged: AtomicBool,
+    pub(super) may_be_corrupt: AtomicBool,
     pub(super) logger: Logger,
     pub(super) conditions: Conditions,
     /// The number of snapshots that were started. It gives each temporary file its own name.
@@ -40,7 +40,7 @@ impl Shared {
         files: Arc<dyn FileSystem>,
         directory: PathBuf,
         log: u64,
-        on_damage: OnDamage,
+        on_corruption: OnCorruption,
         conditions: Conditions,
     ) -> Arc<Self> {
         let snapshots_begun = AtomicU64::new(0);
@@ -49,8 +49,8 @@ impl Shared {
             files,
             directory,
             log,
-            on_damage,
-            may_be_damaged: AtomicBool::new(true),
+            on_corruption,
+            may_be_corrupt: AtomicBool::new(true),
             logger: conditions.logger().clone(),
             conditions,
             snapshots_begun,

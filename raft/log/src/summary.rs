@@ -22,14 +22,14 @@ pub struct LogSummary {
     /// The index of the last entry in the current snapshot, or 0.
     pub snapshot: u64,
     /// Whether the current snapshot cannot be read.
-    pub is_snapshot_damaged: bool,
+    pub is_snapshot_corrupt: bool,
     /// In ascending order.
-    pub damaged: Vec<DamagedEntries>,
+    pub corrupt: Vec<CorruptEntries>,
 }
 
 /// Consecutive entries that cannot be read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct DamagedEntries {
+pub struct CorruptEntries {
     /// The index of the first entry.
     pub first: u64,
     /// The index of the last entry.
@@ -48,14 +48,14 @@ impl LogSummary {
     pub(super) fn of(state: &LogState) -> Self {
         let base = state.base();
         let terms = std::iter::once(base).chain(state.terms().filter(|first| first.term > base.term));
-        let mut damaged: Vec<DamagedEntries> = Vec::new();
-        for (index, defect) in &state.damaged {
+        let mut corrupt: Vec<CorruptEntries> = Vec::new();
+        for (index, defect) in &state.corrupt {
             let is_unconfirmed = *defect == Defect::Unconfirmed;
-            match damaged.last_mut() {
+            match corrupt.last_mut() {
                 Some(run) if run.last + 1 == index.0 && run.is_unconfirmed == is_unconfirmed => {
                     run.last = index.0;
                 }
-                _ => damaged.push(DamagedEntries { first: index.0, last: index.0, is_unconfirmed }),
+                _ => corrupt.push(CorruptEntries { first: index.0, last: index.0, is_unconfirmed }),
             }
         }
         Self {
@@ -66,8 +66,8 @@ impl LogSummary {
             last: state.last_id().index.0,
             terms: terms.map(|id| (id.index.0, id.term.0)).collect(),
             snapshot: state.start.snapshot.index.0,
-            is_snapshot_damaged: state.is_snapshot_damaged(),
-            damaged,
+            is_snapshot_corrupt: state.is_snapshot_corrupt(),
+            corrupt,
         }
     }
 
@@ -92,7 +92,7 @@ impl LogSummary {
 
     /// Returns whether the log has an intact entry with this index and term.
     pub fn has_intact(&self, index: u64, term: u64) -> bool {
-        let runs = self.damaged.partition_point(|run| run.last < index);
-        self.contains(index, term) && self.damaged.get(runs).is_none_or(|run| run.first > index)
+        let runs = self.corrupt.partition_point(|run| run.last < index);
+        self.contains(index, term) && self.corrupt.get(runs).is_none_or(|run| run.first > index)
     }
 }

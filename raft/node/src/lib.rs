@@ -31,7 +31,7 @@
 //! [`Config::max_applying_bytes`](crate::consensus::Config::max_applying_bytes) at a time.
 //!
 //! **A full disk does not stop a node.** A node whose storage is full refuses commands with
-//! [`StorageFull`](RefusalReason::StorageFull). It still votes and answers queries, and tries to transfer
+//! [`StorageFull`](RejectionReason::StorageFull). It still votes and answers queries, and tries to transfer
 //! leadership to a node that has room. Entries that it had accepted before wait, and are not acknowledged.
 //! When there is room again, the node continues by itself.
 //!
@@ -84,7 +84,7 @@ pub use self::{
     options::{Options, OptionsError},
     request::{
         consistency::Consistency,
-        outcome::{MembershipError, Outcome, Refusal, RefusalReason, RequestError, UnknownReason},
+        outcome::{MembershipError, Outcome, Rejection, RejectionReason, RequestError, UnknownReason},
         ticket::{Completion, StillPending, Ticket, WakeUp},
     },
     state_machine::{StateMachine, SyncFn, extension},

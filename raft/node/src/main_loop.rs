@@ -161,8 +161,8 @@ impl Driver {
         if is_append && self.dispatch.is_backlog_full(&self.context) {
             return Ok(());
         }
-        if let Some(refusal) = self.proposals.remove_unknown(&mut envelope, &self.raw, &self.context) {
-            self.outbox.push(refusal);
+        if let Some(rejection) = self.proposals.remove_unknown(&mut envelope, &self.raw, &self.context) {
+            self.outbox.push(rejection);
         }
         if let Some(log_clock) = &mut self.log_clock {
             log_clock.stamp_forwarded(&mut envelope, &self.raw, clock);

@@ -16,7 +16,7 @@ pub struct Options {
 
     /// The maximum number of commands and queries in the node's queue. The same limit applies to the commands
     /// that wait for their outcome, and to the queries that wait for their answer. Beyond it, requests are
-    /// refused with [`Busy`](crate::RefusalReason::Busy). Default: 16,384.
+    /// refused with [`Busy`](crate::RejectionReason::Busy). Default: 16,384.
     ///
     /// Commands that were [proposed together](crate::Handle::propose_all) count as one request while they are
     /// in the queue. The node accepts or refuses them as a whole, so they may exceed the limit.
@@ -41,7 +41,7 @@ pub struct Options {
     pub request_timeout: Option<Duration>,
 
     /// How long a command or a query waits for a leader if none is known. After that, it is refused with
-    /// [`NoLeader`](crate::RefusalReason::NoLeader). Set this if your clients cannot ask another node. A query
+    /// [`NoLeader`](crate::RejectionReason::NoLeader). Set this if your clients cannot ask another node. A query
     /// never waits longer than its [`request_timeout`](Self::request_timeout).
     ///
     /// With the default `None`, a query waits for the whole [`request_timeout`](Self::request_timeout). A

@@ -79,7 +79,7 @@ pub enum ServerError {
     },
     /// The cluster cannot have the group, for example on the servers that were named.
     #[error("the group {group} cannot be created: {reason}")]
-    GroupRefused {
+    GroupRejected {
         /// The name of the group.
         group: String,
         /// The answer of the cluster.
@@ -113,7 +113,7 @@ pub enum ServerError {
          to version {supported}: start a program that supports version {needed}",
         name_group(group.as_deref())
     )]
-    ProgramTooOld {
+    ApplicationTooOld {
         /// The name of the group, or `None` for the main group.
         group: Option<String>,
         /// The active version of the state.
@@ -147,7 +147,7 @@ pub enum ServerError {
     },
     /// A file in the directory is damaged or missing, or belongs to another server.
     #[error("{} {problem}. {TAKE_OVER}", path.display())]
-    Damaged {
+    Corrupt {
         /// The file or the directory.
         path: PathBuf,
         /// What is wrong with it.
@@ -204,8 +204,8 @@ pub enum ServerError {
 
 quorate_consensus::debug_with_message! {
     ServerError: InvalidSetting, DirectoryInUse, DirectoryNotEmpty, Join, RivalCluster, TimedOut, GroupTimedOut,
-    GroupRefused, GroupRemoved, TypeMismatch, WouldDeadlock, ProgramTooOld, UnknownFormat, Removed, Directory,
-    Damaged, NotRepaired, Listen, Thread, Signals, Secret, Network, Log, Node, Stopped
+    GroupRejected, GroupRemoved, TypeMismatch, WouldDeadlock, ApplicationTooOld, UnknownFormat, Removed, Directory,
+    Corrupt, NotRepaired, Listen, Thread, Signals, Secret, Network, Log, Node, Stopped
 }
 
 impl From<OpenError> for ServerError {
@@ -287,7 +287,7 @@ pub enum JoinError {
     },
     /// The cluster does not accept this server for another reason.
     #[error("{address} does not let this server join the cluster: {reason}")]
-    Refused {
+    Rejected {
         /// The address of the other server.
         address: String,
         /// Its answer.
@@ -305,7 +305,7 @@ pub enum JoinError {
 
 quorate_consensus::debug_with_message! {
     JoinError: ListChanged, ClusterExists, DataLost, MemberEmptied, MemberJoins, ClockSkew, AddressTaken,
-    Refused, Handshake
+    Rejected, Handshake
 }
 
 fn name_group(group: Option<&str>) -> String {
@@ -319,15 +319,15 @@ impl VersionSupport {
         if known >= needed {
             return Ok(());
         }
-        Err(ServerError::ProgramTooOld { group: None, needed, supported: known })
+        Err(ServerError::ApplicationTooOld { group: None, needed, supported: known })
     }
 }
 
 /// Describes an error of the log. For damage, it gives the advice for a server instead of that for a single
 /// node.
 fn describe(error: &OpenError) -> String {
-    if let OpenError::Damaged(damage) = error {
-        format!("{damage}; check the disk. {TAKE_OVER}")
+    if let OpenError::Corrupt(corruption) = error {
+        format!("{corruption}; check the disk. {TAKE_OVER}")
     } else if let OpenError::Io { cause, .. } = error {
         format!("{error}; {}", remedy(cause, "check the disk, its free space and the permissions"))
     } else {

@@ -29,7 +29,7 @@ pub const fn unobserved_metrics<S>(server: &Server<S>) -> &Metrics {
 /// The commands of sessions and their responses, for tests that send them as bytes.
 pub mod sessions {
     pub use crate::sessions::{
-        FormatError, Reply, SessionCommand, SessionId, SessionOptions, SessionRefusal, SessionResponse,
+        FormatError, Reply, SessionCommand, SessionId, SessionOptions, SessionRejection, SessionResponse,
     };
 }
 

@@ -100,7 +100,7 @@ impl Faults {
             | Fault::FullDisk
             | Fault::FailSync
             | Fault::EmptyDirectory
-            | Fault::DamageDirectory { .. }
+            | Fault::CorruptDirectory { .. }
             | Fault::DeleteDirectory
             | Fault::CopyDirectory
             | Fault::RestoreDirectory => self.disks,

@@ -462,7 +462,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "nodes is 0")]
-    fn a_cluster_without_nodes_is_refused() {
+    fn a_cluster_without_nodes_is_rejected() {
         Simulation::new(1).nodes(0).run(bounded::<0>);
     }
 

@@ -64,11 +64,11 @@ impl ConnectError {
 
     /// Returns whether the problem lasts until an operator changes something.
     pub const fn is_permanent(&self) -> bool {
-        self.is_of_credentials() || matches!(self.refusal(), ConnectionRefusal::Version)
+        self.is_credentials_error() || matches!(self.refusal(), ConnectionRefusal::Version)
     }
 
     /// Returns whether one side has not accepted the secret or the certificate of the other, or has none.
-    pub const fn is_of_credentials(&self) -> bool {
+    pub const fn is_credentials_error(&self) -> bool {
         matches!(
             self.refusal(),
             ConnectionRefusal::Secret | ConnectionRefusal::SecurityMode | ConnectionRefusal::Certificate
@@ -82,8 +82,8 @@ impl From<io::Error> for ConnectError {
         // Operating systems report a timeout with two different kinds.
         if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut) {
             ConnectionRefusal::TimedOut.error("it did not introduce itself in time")
-        } else if error.get_ref().is_some_and(|cause| cause.is::<Damaged>()) {
-            ConnectionRefusal::Damaged.error("its hello was damaged on the network")
+        } else if error.get_ref().is_some_and(|cause| cause.is::<Corrupt>()) {
+            ConnectionRefusal::Corrupt.error("its hello was damaged on the network")
         } else if error.kind() == io::ErrorKind::InvalidData {
             // Only TLS reports this kind of error.
             ConnectionRefusal::Certificate.error(format!(
@@ -99,10 +99,10 @@ impl From<io::Error> for ConnectError {
 /// A hello or an encrypted record was changed in transit, or a record was replayed from another connection.
 #[derive(Debug, thiserror::Error)]
 #[error("the received data was changed on the network")]
-pub(super) struct Damaged;
+pub(super) struct Corrupt;
 
-impl From<Damaged> for io::Error {
-    fn from(damaged: Damaged) -> Self {
-        Self::new(io::ErrorKind::InvalidData, damaged)
+impl From<Corrupt> for io::Error {
+    fn from(corrupt: Corrupt) -> Self {
+        Self::new(io::ErrorKind::InvalidData, corrupt)
     }
 }

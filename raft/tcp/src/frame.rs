@@ -31,7 +31,7 @@ pub enum Kind {
     /// continues from there.
     SnapshotWanted = 5,
     /// The receiver does not accept the snapshot.
-    SnapshotRefused = 6,
+    SnapshotRejected = 6,
     /// The next piece of the snapshot's data, and its offset.
     SnapshotChunk = 7,
     /// The whole snapshot was delivered to the node.
@@ -62,7 +62,7 @@ impl Kind {
             3 => Self::Pong,
             4 => Self::SnapshotHead,
             5 => Self::SnapshotWanted,
-            6 => Self::SnapshotRefused,
+            6 => Self::SnapshotRejected,
             7 => Self::SnapshotChunk,
             8 => Self::SnapshotReceived,
             9 => Self::SnapshotEnd,
@@ -106,7 +106,7 @@ pub enum FrameError {
     },
     /// The checksum does not match.
     #[error("the checksum of a frame does not match: it was damaged on the network")]
-    Damaged,
+    Corrupt,
     /// This version of the library does not know the kind of the frame.
     #[error("a frame has the unknown kind {0}")]
     UnknownKind(u8),
@@ -115,7 +115,7 @@ pub enum FrameError {
     Misplaced(Kind),
 }
 
-quorate_consensus::debug_with_message!(FrameError: Broken, TooLarge, Damaged, UnknownKind, Misplaced);
+quorate_consensus::debug_with_message!(FrameError: Broken, TooLarge, Corrupt, UnknownKind, Misplaced);
 
 impl From<io::Error> for FrameError {
     fn from(error: io::Error) -> Self {
@@ -166,7 +166,7 @@ pub fn size_of_first(bytes: &[u8], max: usize) -> Result<Option<usize>, FrameErr
 pub fn first_of(bytes: &[u8], max: usize) -> Result<Option<First<'_>>, FrameError> {
     let Some(frame) = size_of_first(bytes, max)?.and_then(|size| bytes.get(..size)) else { return Ok(None) };
     if crc32fast::hash(&frame[CHECKSUM_LENGTH..]).to_be_bytes() != frame[..CHECKSUM_LENGTH] {
-        return Err(FrameError::Damaged);
+        return Err(FrameError::Corrupt);
     }
     let kind = frame[HEADER_LENGTH - 1];
     Ok(Some((Kind::of(kind).ok_or(FrameError::UnknownKind(kind))?, &frame[HEADER_LENGTH..], frame.len())))
@@ -235,9 +235,9 @@ mod tests {
     fn any_bit_that_flips_is_noticed() {
         let whole = encode(Kind::Message, b"body");
         for bit in 0..8 * whole.len() {
-            let mut damaged = whole.clone();
-            damaged[bit / 8] ^= 1 << (bit % 8);
-            assert!(!matches!(first_of(&damaged, 1 << 20), Ok(Some(_))), "bit {bit}");
+            let mut corrupt = whole.clone();
+            corrupt[bit / 8] ^= 1 << (bit % 8);
+            assert!(!matches!(first_of(&corrupt, 1 << 20), Ok(Some(_))), "bit {bit}");
         }
     }
 
@@ -255,7 +255,7 @@ mod tests {
         );
         assert!(matches!(first_of(&buffer, 3), Err(FrameError::TooLarge { bytes: 4, max: 3 })));
         buffer[HEADER_LENGTH] ^= 1;
-        assert!(matches!(first_of(&buffer, 4), Err(FrameError::Damaged)));
+        assert!(matches!(first_of(&buffer, 4), Err(FrameError::Corrupt)));
     }
 
     #[test]

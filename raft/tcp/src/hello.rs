@@ -12,7 +12,7 @@ use std::{
 use bytes::{Buf as _, BufMut as _};
 
 use super::{
-    connect_error::{ConnectError, Damaged},
+    connect_error::{ConnectError, Corrupt},
     statistics::ConnectionRefusal,
 };
 use crate::consensus::NodeId;
@@ -170,7 +170,7 @@ impl Hello {
     pub(super) fn read(reader: &mut impl Read) -> Result<Self, ConnectError> {
         let bytes = read_first_bytes(reader, SecurityMode::None)?;
         if crc32fast::hash(&bytes[..CHECKSUM_OFFSET]).to_be_bytes() != bytes[CHECKSUM_OFFSET..] {
-            return Err(io::Error::from(Damaged).into());
+            return Err(io::Error::from(Corrupt).into());
         }
         let mut fields = &bytes[IDENTITY_OFFSET..];
         let cluster = fields.get_u64();
@@ -276,7 +276,7 @@ mod tests {
             let expected = match at {
                 0..VERSION_OFFSET => ConnectionRefusal::WrongProtocol,
                 VERSION_OFFSET..CODE_OFFSET => ConnectionRefusal::Version,
-                _ => ConnectionRefusal::Damaged,
+                _ => ConnectionRefusal::Corrupt,
             };
             assert_eq!(Hello::read(&mut &bytes[..]).unwrap_err().refusal(), expected, "byte {at}");
         }

@@ -45,7 +45,7 @@ reasons! {
         /// The other side does not speak this protocol.
         WrongProtocol = 4 "wrong_protocol",
         /// The hello was damaged on the network.
-        Damaged = 5 "damaged",
+        Corrupt = 5 "corrupt",
         /// The releases support no common version of the protocol.
         Version = 6 "version",
         /// The nodes belong to different clusters.
@@ -142,7 +142,7 @@ impl ConnectionRefusal {
             | Self::Broken
             | Self::TimedOut
             | Self::WrongProtocol
-            | Self::Damaged => "its log says why",
+            | Self::Corrupt => "its log says why",
         }
     }
 }

@@ -59,8 +59,8 @@ impl Handshakes {
             "the connection stays open"
         );
         // A refusal consists of the magic bytes, the version and a reason.
-        let is_refusal = answer.len() <= HELLO_BYTES && answer.iter().skip(11).all(|byte| *byte == 0);
-        assert!(is_refusal || !has_secret, "a stranger has got {answer:02x?}");
+        let is_rejection = answer.len() <= HELLO_BYTES && answer.iter().skip(11).all(|byte| *byte == 0);
+        assert!(is_rejection || !has_secret, "a stranger has got {answer:02x?}");
         bystander.call(()).expect("other clients are served");
         // The transport catches the panics of its threads, so only this counter shows them.
         let metrics = server.metrics().render();

@@ -106,7 +106,7 @@ impl Known {
                 if count == 2 {
                     Message::ProposeAccepted { sequences, first: self.index(choices).max(LogIndex(1)) }
                 } else {
-                    Message::ProposeRefused { sequences, is_storage_full: count == 3 }
+                    Message::ProposeRejected { sequences, is_storage_full: count == 3 }
                 }
             }
             20 => Message::TransferRequest,
@@ -183,7 +183,7 @@ impl Known {
                 if self.last.index.0 % 2 == 1 {
                     (term, Message::ProposeAccepted { sequences, first: self.last.index })
                 } else {
-                    (term, Message::ProposeRefused { sequences, is_storage_full: false })
+                    (term, Message::ProposeRejected { sequences, is_storage_full: false })
                 }
             }
             (Message::TransferRequest, true) => (term, Message::TimeoutNow),

@@ -20,7 +20,7 @@ const LAST: u64 = 1;
 
 /// The responses that a client may get.
 const RESPONSES: [&str; 9] =
-    ["Applied", "Read", "Topology", "Group", "NoGroup", "NoReplica", "Refused", "Unknown", "Failed"];
+    ["Applied", "Read", "Topology", "Group", "NoGroup", "NoReplica", "Rejected", "Unknown", "Failed"];
 
 /// A state that records what the library has told it. Its commands do nothing.
 #[derive(Clone, Default, Serialize, Deserialize)]

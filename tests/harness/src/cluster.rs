@@ -15,7 +15,7 @@ pub struct Cluster {
     /// Messages of these kinds are lost when they are sent.
     pub(crate) lost_kinds: Vec<&'static str>,
     /// The errors with which nodes refused messages, in order.
-    pub refused: Vec<StepError>,
+    pub rejected: Vec<StepError>,
 }
 
 impl Cluster {
@@ -79,7 +79,7 @@ impl Cluster {
     /// Creates a cluster of these nodes, whose ids must be 1, 2, 3 and so on.
     #[must_use]
     pub fn from_nodes(nodes: Vec<Node>) -> Self {
-        Self { nodes, network: Network::default(), lost_kinds: Vec::new(), refused: Vec::new() }
+        Self { nodes, network: Network::default(), lost_kinds: Vec::new(), rejected: Vec::new() }
     }
 
     /// Returns one node.
@@ -189,7 +189,7 @@ impl Cluster {
             && self.at(to).is_up()
             && let Err(error) = self.on(to, |raw| raw.step(message))
         {
-            self.refused.push(error);
+            self.rejected.push(error);
         }
     }
 

@@ -17,7 +17,7 @@ fn election_of_either_kind() {
             cluster.propose(leader, "a");
             cluster.pass(2);
             cluster.assert_agreement(cluster.ids());
-            assert!(cluster.refused.is_empty(), "{mixture}: {:?}", cluster.refused);
+            assert!(cluster.rejected.is_empty(), "{mixture}: {:?}", cluster.rejected);
         }
     }
 }
@@ -37,7 +37,7 @@ fn election_by_timeout() {
 
 /// A node with an older log is refused by nodes of either kind, and one with a newer log wins.
 #[test]
-fn vote_refused_to_shorter_log() {
+fn vote_rejected_to_shorter_log() {
     for mixture in ["oto", "tot"] {
         let mut cluster = Cluster::with_logs(mixture, &[&[1, 1], &[1, 1, 2], &[1, 1, 2]]);
         cluster.on(1, |node| node.campaign());

@@ -164,7 +164,7 @@ fn nodes_are_imported_into_disk_logs() {
 
 /// If the node skipped the changes that it cannot read, it would lead alone.
 #[test]
-fn log_that_is_copied_field_by_field_is_refused() {
+fn log_that_is_copied_field_by_field_is_rejected() {
     for program in [Program::V1, Program::V2] {
         let mut cluster =
             Cluster::build("ttt", 1, &[1], &[], |_, _| Settings { program, ..Settings::default() });

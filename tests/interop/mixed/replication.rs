@@ -209,7 +209,7 @@ fn entries_of_earlier_leaders_are_committed_by_either() {
 /// With `batch_append`, raft-rs can send entries that do not follow the index of the append. Our nodes refuse them, and
 /// continue.
 #[test]
-fn append_that_does_not_follow_is_refused() {
+fn append_that_does_not_follow_is_rejected() {
     let mut cluster = Cluster::of("tot");
     cluster.elect(1);
     cluster.propose(1, "a");
@@ -219,7 +219,7 @@ fn append_that_does_not_follow_is_refused() {
     append.set_entries(vec![entry].into());
     let bytes = append.write_to_bytes().unwrap().into();
     cluster.deliver(&Packet { from: 1, to: 2, bytes });
-    assert_eq!(cluster.refused.len(), 1, "{:?}", cluster.refused);
+    assert_eq!(cluster.rejected.len(), 1, "{:?}", cluster.rejected);
     assert!(cluster.network.in_flight.is_empty(), "nothing is acknowledged");
     cluster.propose(1, "b");
     cluster.pass(2);

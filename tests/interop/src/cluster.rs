@@ -22,7 +22,7 @@ pub struct Cluster {
     /// All messages that were ever sent, in order.
     pub sent: Vec<Packet>,
     /// The errors with which nodes refused messages, in order.
-    pub refused: Vec<String>,
+    pub rejected: Vec<String>,
     /// The reads that were answered, each with its ticket and index.
     pub answered: Vec<(u64, u64)>,
     random: Pcg64Mcg,
@@ -108,7 +108,7 @@ impl Cluster {
             nodes,
             network: Network::default(),
             sent: Vec::new(),
-            refused: Vec::new(),
+            rejected: Vec::new(),
             answered: Vec::new(),
             random: Pcg64Mcg::seed_from_u64(seed),
             applied: Machine::default(),
@@ -255,7 +255,7 @@ impl Cluster {
             return self.lose(packet);
         }
         if let Err(error) = self.on(packet.to, |node| node.step(&packet.bytes)) {
-            self.refused.push(error);
+            self.rejected.push(error);
         }
         self.report_snapshot(packet, true);
     }

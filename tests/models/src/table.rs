@@ -152,7 +152,7 @@ impl Table {
                 sent.sort_unstable();
                 Outcome { node: self.intern(id, node, Some((from, step))), sent, failure: None }
             }
-            Ok((_, Err(refused))) => failed(refused),
+            Ok((_, Err(rejected))) => failed(rejected),
             Err(_) => failed("it panics".to_owned()),
         }
     }

@@ -18,14 +18,14 @@ use crate::{
         thread::{Thread, current},
     },
     explore,
-    runtime::{Completion, Outcome, RefusalReason, StillPending, Ticket, UnknownReason, Waiter},
+    runtime::{Completion, Outcome, RejectionReason, StillPending, Ticket, UnknownReason, Waiter},
     util::notifier::Notifier,
 };
 
 /// Longer than any test. No time passes here.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-const STOPPED: Outcome<u32> = Outcome::refused(RefusalReason::Stopped, None);
+const STOPPED: Outcome<u32> = Outcome::rejected(RejectionReason::Stopped, None);
 
 /// Explores one client, which receives the outcome of its request with `wait`, and a thread of the node, which does
 /// `answer`.

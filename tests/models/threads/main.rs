@@ -28,7 +28,7 @@ use quorate_consensus as consensus;
 mod runtime {
     pub(crate) use request::{
         batch::Waiter,
-        outcome::{Outcome, RefusalReason, UnknownReason},
+        outcome::{Outcome, RejectionReason, UnknownReason},
         ticket::{Completion, StillPending, Ticket},
     };
 

@@ -59,7 +59,7 @@ pub(crate) struct Worker {
 enum Outcome {
     Answered(u64),
     /// It certainly has not taken effect.
-    Refused,
+    Rejected,
     /// It may have taken effect, or may do so later.
     Unknown,
 }
@@ -94,7 +94,7 @@ impl Worker {
                 match outcome(self.groups.of(register).query(Query::Read { register }))? {
                     Outcome::Answered(seen) => Operation::answered(client, call, now(), Action::Read(seen)),
                     // A read without an answer is left out of the history.
-                    Outcome::Refused | Outcome::Unknown => continue,
+                    Outcome::Rejected | Outcome::Unknown => continue,
                 }
             } else {
                 self.written += 1;
@@ -107,7 +107,7 @@ impl Worker {
                         Operation::answered(client, call, now(), Action::Swap { value, old: Some(old) })
                     }
                     Outcome::Unknown => Operation::pending(client, call, Action::Swap { value, old: None }),
-                    Outcome::Refused => continue,
+                    Outcome::Rejected => continue,
                 }
             };
             record.push((register, operation));
@@ -120,8 +120,8 @@ impl Worker {
 fn outcome(result: Result<u64, CallError>) -> Result<Outcome, CallError> {
     match result {
         Ok(number) => Ok(Outcome::Answered(number)),
-        Err(CallError::Refused(_) | CallError::Unreachable(_) | CallError::ReadTimedOut(_)) => {
-            Ok(Outcome::Refused)
+        Err(CallError::Rejected(_) | CallError::Unreachable(_) | CallError::ReadTimedOut(_)) => {
+            Ok(Outcome::Rejected)
         }
         Err(CallError::TimedOut | CallError::Unknown(_)) => Ok(Outcome::Unknown),
         Err(error) => Err(error),

@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_that_was_refused_must_not_be_there() {
+    fn a_write_that_was_rejected_must_not_be_there() {
         let mut histories = Histories::default();
         histories.add(vec![swap(7, 0)]);
         // This number was never written.

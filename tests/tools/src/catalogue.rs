@@ -57,12 +57,12 @@ fn advice(count: usize) -> &'static str {
 
 /// Returns all mutants, ordered by topic, and in the order of the catalogue.
 pub(crate) fn load(root: &Path) -> Result<Vec<Mutant>, CatalogueError> {
-    let folder = root.join("tests/tools/mutants/catalogue");
+    let directory = root.join("tests/tools/mutants/catalogue");
     let unreadable = |path: &Path| {
         let path = path.display().to_string();
         move |source| CatalogueError::Unreadable { path, source }
     };
-    let entries = fs::read_dir(&folder).map_err(unreadable(&folder))?;
+    let entries = fs::read_dir(&directory).map_err(unreadable(&directory))?;
     let mut paths: Vec<PathBuf> = entries.filter_map(|entry| Some(entry.ok()?.path())).collect();
     paths.retain(|path| path.extension().is_some_and(|extension| extension == "toml"));
     paths.sort();
@@ -152,7 +152,7 @@ mod tests {
 
     #[test]
     fn every_known_bug_of_a_mutant_is_described_in_a_comment() {
-        let text = ["raft", "tests"].map(|folder| comments(&root().join(folder))).concat();
+        let text = ["raft", "tests"].map(|directory| comments(&root().join(directory))).concat();
         for mutant in load(&root()).unwrap() {
             if let Some(bug) = &mutant.known_bug {
                 assert!(text.contains(&format!(" {bug}: ")), "{}: no comment describes {bug}", mutant.name);

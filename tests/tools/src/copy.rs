@@ -104,9 +104,9 @@ fn tracked_files(root: &Path) -> Result<Vec<String>, Error> {
 }
 
 /// Removes files that an earlier copy had, so that deleted tests do not run.
-fn remove_others(folder: &Path, wanted: &BTreeSet<PathBuf>) -> Result<(), Error> {
-    for entry in fs::read_dir(folder).map_err(Error::at(folder))? {
-        let path = entry.map_err(Error::at(folder))?.path();
+fn remove_others(directory: &Path, wanted: &BTreeSet<PathBuf>) -> Result<(), Error> {
+    for entry in fs::read_dir(directory).map_err(Error::at(directory))? {
+        let path = entry.map_err(Error::at(directory))?.path();
         if path.is_dir() {
             remove_others(&path, wanted)?;
         } else if !wanted.contains(&path) {
@@ -120,8 +120,8 @@ fn write_if_other(path: &Path, contents: &[u8]) -> Result<(), Error> {
     if fs::read(path).is_ok_and(|held| held == contents) {
         return Ok(());
     }
-    if let Some(folder) = path.parent() {
-        fs::create_dir_all(folder).map_err(Error::at(folder))?;
+    if let Some(directory) = path.parent() {
+        fs::create_dir_all(directory).map_err(Error::at(directory))?;
     }
     fs::write(path, contents).map_err(Error::at(path))
 }

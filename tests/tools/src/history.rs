@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn history_persists_across_runs_and_tolerates_a_damaged_file() {
+    fn history_persists_across_runs_and_tolerates_a_corrupt_file() {
         let path = std::env::temp_dir().join(format!("quorate-mutants-{}.txt", std::process::id()));
         fs::write(&path, "damaged").unwrap();
         let mut history = History::open(path.clone());

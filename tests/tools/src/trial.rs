@@ -37,7 +37,7 @@ struct SwitchedProgram {
 }
 
 /// A check counts as hung when it runs this many times as long as for the unchanged code, and [`LIMIT_MARGIN`] more.
-const PATIENCE: u32 = 5;
+const TIMEOUT_FACTOR: u32 = 5;
 /// Is added to each time limit, because the time of a short check depends on how busy the machine is.
 const LIMIT_MARGIN: Duration = Duration::from_secs(30);
 /// The time limit for the unchanged code, which always ends.
@@ -162,7 +162,7 @@ impl<'a> Trials<'a> {
         let limit = if is_sweep {
             LIMIT_UNCHANGED
         } else {
-            LIMIT_MARGIN + PATIENCE * self.run_unchanged(check, test)?
+            LIMIT_MARGIN + TIMEOUT_FACTOR * self.run_unchanged(check, test)?
         };
         let changed = (!has_switch).then(|| self.copy.change(mutant)).transpose()?;
         if changed.is_some() {

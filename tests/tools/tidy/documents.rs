@@ -17,14 +17,14 @@ fn read(path: impl AsRef<Path>) -> String {
 /// Returns all Markdown files, with paths from the root of the repository.
 fn documents() -> Vec<PathBuf> {
     let mut found = Vec::new();
-    let mut folders = vec![PathBuf::new()];
-    while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(repository().join(&folder)).unwrap() {
+    let mut directories = vec![PathBuf::new()];
+    while let Some(directory) = directories.pop() {
+        for entry in fs::read_dir(repository().join(&directory)).unwrap() {
             let entry = entry.unwrap();
-            let (name, path) = (entry.file_name(), folder.join(entry.file_name()));
+            let (name, path) = (entry.file_name(), directory.join(entry.file_name()));
             let is_ours = !name.to_string_lossy().starts_with('.') && name != "target" && name != "store";
             if entry.file_type().unwrap().is_dir() && is_ours {
-                folders.push(path);
+                directories.push(path);
             } else if path.extension().is_some_and(|extension| extension == "md") {
                 found.push(path);
             }
@@ -107,7 +107,7 @@ fn links_between_documents_resolve() {
 
 /// Returns the folder of the package to which a file belongs.
 fn package_of(path: &Path) -> Option<&Path> {
-    path.ancestors().find(|folder| repository().join(folder).join("Cargo.toml").exists())
+    path.ancestors().find(|directory| repository().join(directory).join("Cargo.toml").exists())
 }
 
 #[test]
@@ -134,7 +134,7 @@ fn the_readmes_of_published_crates_link_only_to_their_own_files() {
 /// Rustdoc cannot link to the files of the repository, so comments name them by their paths.
 #[test]
 fn files_that_documents_and_comments_name_exist() {
-    let folders = ["benches/", "docs/", "examples/", "maelstrom-adapter/", "raft/", "tests/"];
+    let directories = ["benches/", "docs/", "examples/", "maelstrom-adapter/", "raft/", "tests/"];
     let pages = documents().into_iter().map(|page| (page.display().to_string(), read(page)));
     let comments = sources().into_iter().map(|file| {
         let comments = file.lines.into_iter().filter(|line| line.trim_start().starts_with("//"));
@@ -142,7 +142,7 @@ fn files_that_documents_and_comments_name_exist() {
     });
     let mut offences = Vec::new();
     for (path, text) in pages.chain(comments) {
-        for quoted in text.split('`').filter(|text| folders.iter().any(|f| text.starts_with(f))) {
+        for quoted in text.split('`').filter(|text| directories.iter().any(|f| text.starts_with(f))) {
             let file = quoted.split_once("::").map_or(quoted, |(file, _)| file);
             // A path may also begin at a package or a module above the text.
             if !Path::new(&path).ancestors().any(|base| repository().join(base).join(file).exists()) {

@@ -64,10 +64,10 @@ fn homes(root: &Source, layers: &[&str]) -> BTreeMap<String, String> {
 }
 
 /// Returns the paths in the crate at `folder` that lead to a higher one of its `layers`.
-fn upward_paths(folder: &str, layers: &str) -> Vec<String> {
+fn upward_paths(directory: &str, layers: &str) -> Vec<String> {
     let layers: Vec<_> = layers.split_whitespace().collect();
     let files = sources();
-    let root = format!("{folder}lib.rs");
+    let root = format!("{directory}lib.rs");
     let homes = homes(files.iter().find(|file| file.path == root).unwrap(), &layers);
     let layer = |name: &str| {
         let module = homes.get(name).map_or(name, String::as_str);
@@ -75,7 +75,7 @@ fn upward_paths(folder: &str, layers: &str) -> Vec<String> {
     };
     let mut offences = Vec::new();
     for file in files.iter().filter(|file| !file.path.contains("tests") && file.path != root) {
-        let Some(path) = file.path.strip_prefix(folder) else { continue };
+        let Some(path) = file.path.strip_prefix(directory) else { continue };
         let module = path.split(['/', '.']).next().unwrap();
         let own = layer(module).unwrap_or_else(|| panic!("the module {module} has no layer"));
         for name in code(file).split("crate::").skip(1).flat_map(roots) {

@@ -60,11 +60,11 @@ fn every_module_is_listed_in_architecture_md() {
     let map = std::fs::read_to_string(repository().join("docs/ARCHITECTURE.md")).unwrap();
     let files = sources();
     // Only the folders directly in `raft/server/src` count. Each of them explains its own files.
-    let folders =
+    let directories =
         files.iter().filter_map(|file| file.path.strip_prefix("raft/server/src/")?.strip_suffix("/mod.rs"));
     let is_on_map =
-        |folder: &str| map.contains(&format!("{folder}/")) || map.contains(&format!("`{folder}`"));
-    let missing = folders.filter(|folder| !folder.contains('/') && !is_on_map(folder));
+        |directory: &str| map.contains(&format!("{directory}/")) || map.contains(&format!("`{directory}`"));
+    let missing = directories.filter(|directory| !directory.contains('/') && !is_on_map(directory));
     let offences: Vec<_> = missing.map(str::to_owned).collect();
     expect_none(&offences, "say in docs/ARCHITECTURE.md what the module is for");
 }

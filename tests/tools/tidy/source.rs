@@ -25,8 +25,8 @@ pub(crate) fn sources() -> Vec<Source> {
     found
 }
 
-fn collect(root: &Path, folder: &Path, found: &mut Vec<Source>) {
-    for entry in std::fs::read_dir(folder).unwrap() {
+fn collect(root: &Path, directory: &Path, found: &mut Vec<Source>) {
+    for entry in std::fs::read_dir(directory).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() {
             // The names of other libraries do not follow our rules.

@@ -18,7 +18,7 @@ use super::{
     failure::{EndToEndError, LoadError},
     load::{Data, Extent, Load, Measured, Operation},
 };
-use crate::machine::{file_system_of, processor_seconds};
+use crate::machine::{file_system_of, cpu_seconds};
 
 pub(super) const SERVERS: usize = 3;
 
@@ -131,9 +131,9 @@ impl Cluster {
     pub(super) fn measure(&mut self, load: &Load) -> Result<Cost, EndToEndError> {
         let leader = self.wait_for_leader()?;
         let clients = self.connect(leader, load).map_err(|error| self.failed(error))?;
-        let before = self.processor_seconds()?;
+        let before = self.cpu_seconds()?;
         let measured = self.runtime.block_on(load.run(&clients)).map_err(|error| self.failed(error))?;
-        let after = self.processor_seconds()?;
+        let after = self.cpu_seconds()?;
         let elections = self.wait_for_leader()?.term - leader.term;
         let [servers, client] = [0, 1].map(|side| (after[side] - before[side]) * 1e6 / measured.answers());
         Ok(Cost { measured, servers, client, elections })
@@ -169,9 +169,9 @@ impl Cluster {
     }
 
     /// Returns the processor time of the servers together, and that of this process.
-    fn processor_seconds(&self) -> Result<[f64; 2], EndToEndError> {
-        let servers = self.processes.iter().map(|process| processor_seconds(&process.id().to_string()));
-        let both = servers.sum::<Option<f64>>().zip(processor_seconds("self"));
+    fn cpu_seconds(&self) -> Result<[f64; 2], EndToEndError> {
+        let servers = self.processes.iter().map(|process| cpu_seconds(&process.id().to_string()));
+        let both = servers.sum::<Option<f64>>().zip(cpu_seconds("self"));
         both.map(Into::into).ok_or(EndToEndError::Died { name: self.store.name() })
     }
 }

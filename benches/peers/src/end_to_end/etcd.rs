@@ -86,8 +86,8 @@ impl Store for Etcd {
 /// Returns the path of etcd, and its version.
 pub(super) fn find() -> Result<(PathBuf, String), Failure> {
     let path = env::var_os("PATH").unwrap_or_default();
-    let folders = env::split_paths(&path).chain([PathBuf::from("/usr/bin")]);
-    let binary = folders.map(|folder| folder.join("etcd")).find(|file| file.is_file());
+    let directories = env::split_paths(&path).chain([PathBuf::from("/usr/bin")]);
+    let binary = directories.map(|directory| directory.join("etcd")).find(|file| file.is_file());
     let binary = binary.ok_or(Omitted::Missing {
         program: "etcd",
         remedy: "on Debian: apt-get install etcd-server, or put etcd 3 from its own releases into PATH",

@@ -16,7 +16,7 @@ use quorate_benches::in_process::Cluster;
 use super::openraft;
 use crate::{
     Failure, Options,
-    machine::processor_seconds,
+    machine::cpu_seconds,
     report::{Better, Row},
 };
 
@@ -71,9 +71,9 @@ impl IdleNodes {
 /// What this process uses, in per cent of a processor, and how much memory more than `before`.
 fn costs(before: f64, time: Duration) -> Result<(f64, f64), Failure> {
     thread::sleep(REST);
-    let (begin, used) = (Instant::now(), processor_seconds("self").ok_or(UNTOLD)?);
+    let (begin, used) = (Instant::now(), cpu_seconds("self").ok_or(UNTOLD)?);
     thread::sleep(time);
-    let used = processor_seconds("self").ok_or(UNTOLD)? - used;
+    let used = cpu_seconds("self").ok_or(UNTOLD)? - used;
     Ok((100.0 * used / begin.elapsed().as_secs_f64(), resident_mebibytes()? - before))
 }
 

@@ -23,7 +23,7 @@ use sqlite_example::{Command, Database, Sql, Value};
 
 use crate::query;
 
-pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A server's process. Dropping it is `kill -9`.
 pub(crate) struct Process(Child);
@@ -92,13 +92,13 @@ pub(crate) fn prompt(flags: &[&str], input: &str) -> Result<String, String> {
 pub(crate) fn wait_until(what: &str, mut is_done: impl FnMut() -> bool) {
     let began = Instant::now();
     while !is_done() {
-        assert!(began.elapsed() < PATIENCE, "waited in vain until {what}");
+        assert!(began.elapsed() < TIMEOUT, "waited in vain until {what}");
         thread::sleep(Duration::from_millis(20));
     }
 }
 
 fn create_schema(addresses: &[String], key_mode: &str) {
-    let client = Client::<OnDisk<Database>>::builder(addresses).timeout(PATIENCE).build();
+    let client = Client::<OnDisk<Database>>::builder(addresses).timeout(TIMEOUT).build();
     let schema = format!(
         "CREATE TABLE parents (id INTEGER PRIMARY KEY); INSERT INTO parents VALUES (1);
         CREATE TABLE rows (number, parent REFERENCES parents {key_mode},
@@ -119,7 +119,7 @@ fn wait_for_equal_digests(addresses: &[String]) {
 
 /// Inserts rows until it is stopped, and returns their numbers. Some commands violate a foreign key.
 fn write(addresses: &[String], writer: i64, written: &AtomicU64, is_over: &AtomicBool) -> Vec<i64> {
-    let client = Client::<OnDisk<Database>>::builder(addresses).timeout(PATIENCE).build();
+    let client = Client::<OnDisk<Database>>::builder(addresses).timeout(TIMEOUT).build();
     let numbers = (0..).map(|number| 10 * number + writer).take_while(|_| !is_over.load(Ordering::Relaxed));
     let insert = |number: &i64| {
         let parent = if number % 7 == 0 { -1 } else { 1 };
@@ -187,7 +187,7 @@ fn a_learner_joins_with_the_secret_and_replaces_a_server() {
 
     let _new_server = start_with(data.path(), 1, &flags);
     wait_until("the learner answers again", || servers() == 2);
-    admin.replace(&old, &new).wait(PATIENCE).unwrap();
+    admin.replace(&old, &new).wait(TIMEOUT).unwrap();
     drop(old_server);
     assert_eq!(prompt(&["--servers", &new, &secret_flag], "SELECT * FROM t;").unwrap(), "7\n8\n");
 }

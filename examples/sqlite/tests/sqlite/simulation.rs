@@ -149,7 +149,7 @@ fn transfers_survive_faults_and_a_rolling_update() {
     let checked = Simulation::check(
         1..=2,
         |simulation| simulation.nodes(3).clients(2).fault_phase(Duration::from_secs(5)),
-        || on_disk(Transfers::default()).updated_from_on_disk(first()),
+        || on_disk(Transfers::default()).upgraded_from_on_disk(first()),
     );
     println!("{checked}");
     assert!(checked.counts.executed("Fault Install") > 0, "{checked}");

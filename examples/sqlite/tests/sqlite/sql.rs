@@ -254,7 +254,7 @@ fn a_backup_contains_what_a_slow_reader_has_kept_in_the_wal() {
     let data = TempDir::new().unwrap();
     let start = |name: &str| {
         let server = Server::builder(data.path().join(name)).start(OnDisk::new(Database::open)).unwrap();
-        server.with_timeout(crate::processes::PATIENCE)
+        server.with_timeout(crate::processes::TIMEOUT)
     };
     let server = start("first");
     server.call(execute("CREATE TABLE t (x)")).unwrap().unwrap();
@@ -265,7 +265,7 @@ fn a_backup_contains_what_a_slow_reader_has_kept_in_the_wal() {
         barrier.wait();
         // The read is running, and neither commands nor the backup wait for it.
         let written = server.call(execute("INSERT INTO t VALUES (1), (2)"));
-        let saved = server.admin().backup(data.path().join("backup")).wait(crate::processes::PATIENCE);
+        let saved = server.admin().backup(data.path().join("backup")).wait(crate::processes::TIMEOUT);
         barrier.wait();
         assert!(written.unwrap().is_ok() && saved.is_ok(), "{saved:?}");
     });
@@ -317,7 +317,7 @@ fn a_server_survives_a_typo_in_a_large_import() {
     let import = execute(&format!("CREATE TABLE t (x); INSRT INTO t VALUES (1); {rows}"));
     for _ in 0..2 {
         let server = Server::builder(data.path()).start(OnDisk::new(Database::open)).unwrap();
-        let server = server.with_timeout(crate::processes::PATIENCE);
+        let server = server.with_timeout(crate::processes::TIMEOUT);
         assert!(server.call(&import).unwrap().unwrap_err().contains("syntax error"));
         server.stop().unwrap();
     }

@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 /// If a test waits longer than this, it fails.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) struct Conversation {
     input: Option<PipeWriter>,
@@ -70,7 +70,7 @@ impl Conversation {
 
     /// Returns the next message of the node.
     pub(crate) fn line(&self) -> Value {
-        self.lines.recv_timeout(PATIENCE).expect("the node says nothing more")
+        self.lines.recv_timeout(TIMEOUT).expect("the node says nothing more")
     }
 
     /// Sends a request as the client `c1`, and returns the answer without its number. It must be the next

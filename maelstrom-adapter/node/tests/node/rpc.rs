@@ -58,8 +58,8 @@ fn an_answer_of_another_node_reaches_the_handler_that_waits() {
     assert_eq!((&answer["type"], &answer["square"]), (&json!("square_ok"), &json!(9)));
     let error = json!({"type": "error", "in_reply_to": number(&one), "code": 22, "text": "no"});
     node.send("n2", &error);
-    let refused = if answer["in_reply_to"] == first { second } else { first };
-    assert_eq!(code(&node.answer_to(refused)), 22, "the error of a call passes on");
+    let rejected = if answer["in_reply_to"] == first { second } else { first };
+    assert_eq!(code(&node.answer_to(rejected)), 22, "the error of a call passes on");
 }
 
 #[test]

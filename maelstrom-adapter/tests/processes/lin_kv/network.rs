@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, Sender};
 use serde_json::{Value, json};
 
-use super::process::{PATIENCE, Process};
+use super::process::{Process, TIMEOUT};
 
 /// What the network does with a message between nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -91,14 +91,14 @@ impl Cluster {
 
     /// Runs the network until that reply has arrived, and returns its body.
     pub(crate) fn reply(&mut self, id: i64) -> Value {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             if let Some(reply) = self.replies.remove(&id) {
                 return reply;
             }
             // Heartbeats keep arriving even if the reply never does.
-            assert!(Instant::now() < deadline, "request {id} was not answered in {PATIENCE:?}");
-            let line = self.lines.recv_timeout(PATIENCE).unwrap();
+            assert!(Instant::now() < deadline, "request {id} was not answered in {TIMEOUT:?}");
+            let line = self.lines.recv_timeout(TIMEOUT).unwrap();
             self.route(line);
         }
     }
@@ -129,9 +129,9 @@ impl Cluster {
 
     /// Runs the network until a message of that type was delivered between nodes.
     pub(crate) fn wait_for(&mut self, kind: &str) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while self.count(kind) == 0 {
-            assert!(Instant::now() < deadline, "no {kind:?} between nodes in {PATIENCE:?}");
+            assert!(Instant::now() < deadline, "no {kind:?} between nodes in {TIMEOUT:?}");
             self.run_for(Duration::from_millis(20));
         }
     }

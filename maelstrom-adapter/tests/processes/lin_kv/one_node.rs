@@ -9,7 +9,7 @@ use std::{
 use serde_json::{Value, json};
 
 use super::{
-    process::{PATIENCE, SILENCE, spawn},
+    process::{SILENCE, TIMEOUT, spawn},
     single_node::Lone,
 };
 
@@ -119,7 +119,7 @@ fn before_init_requests_wait_and_peers_are_not_answered() {
 }
 
 #[test]
-fn requests_to_a_node_without_init_are_refused_in_the_end() {
+fn requests_to_a_node_without_init_are_rejected_in_the_end() {
     let mut node = Lone::uninitialized();
     let early = node.ask(&json!({"type": "read", "key": 1}));
     let (lines, (status, log)) = (node.lines.clone(), node.process.end());
@@ -161,10 +161,10 @@ fn names_are_any_strings() {
     node.process.send(&json!({"src": "c\\1", "dest": name, "body": body}));
     // Raft has its own thread, so the node may ask for votes before it answers `init`.
     let (mut answer, mut has_asked) = (None, false);
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while answer.is_none() || !has_asked {
         // Vote requests keep arriving even if the answer never does.
-        assert!(Instant::now() < deadline, "init was not answered in {PATIENCE:?}");
+        assert!(Instant::now() < deadline, "init was not answered in {TIMEOUT:?}");
         let mut line = node.line();
         assert_eq!(line["src"], name);
         match line["dest"].as_str() {
@@ -183,10 +183,10 @@ fn without_a_majority_nothing_is_accepted_and_the_error_says_why() {
     let write = node.ask(&json!({"type": "write", "key": 1, "value": 1}));
     let read = node.ask(&json!({"type": "read", "key": 1}));
     let mut answered = Vec::new();
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while answered.len() < 2 {
         // Vote requests keep arriving even if the answers never do.
-        assert!(Instant::now() < deadline, "only {answered:?} were refused in {PATIENCE:?}");
+        assert!(Instant::now() < deadline, "only {answered:?} were refused in {TIMEOUT:?}");
         let line = node.line();
         let id = line["body"]["in_reply_to"].as_i64();
         if line["dest"] == "c1" && line["body"]["type"] == "error" {
@@ -199,7 +199,7 @@ fn without_a_majority_nothing_is_accepted_and_the_error_says_why() {
 }
 
 #[test]
-fn a_body_of_ten_megabytes_is_served_and_a_larger_one_refused() {
+fn a_body_of_ten_megabytes_is_served_and_a_larger_one_rejected() {
     let mut node = Lone::start();
     let large = "x".repeat(10 << 20);
     assert_eq!(node.call(&json!({"type": "write", "key": 1, "value": large})), json!({"type": "write_ok"}));
@@ -315,7 +315,7 @@ fn a_node_whose_stderr_is_never_read_answers_and_ends() {
         stdout.read_to_string(&mut text).unwrap();
         sender.send(text)
     });
-    let output = output.recv_timeout(PATIENCE);
+    let output = output.recv_timeout(TIMEOUT);
     child.kill().unwrap();
     child.wait().unwrap();
     assert!(output.unwrap().contains("init_ok"));

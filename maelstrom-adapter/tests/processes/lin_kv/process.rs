@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 /// If something takes longer than this, it will never happen.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// This is long enough for a node to write something that it must not write.
 pub(crate) const SILENCE: Duration = Duration::from_millis(300);

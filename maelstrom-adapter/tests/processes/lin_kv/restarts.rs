@@ -55,20 +55,23 @@ fn nodes_with_the_same_data_dir_flag_lose_nothing_when_all_are_killed() {
 }
 
 #[test]
-fn a_directory_that_is_in_use_or_that_of_another_cluster_is_refused() {
+fn a_directory_that_is_in_use_or_that_of_another_cluster_is_rejected() {
     let directory = directory("refused");
     let mut node = Lone::on(&directory);
     assert_eq!(node.call(&init(&["n1"]))["type"], "init_ok");
 
     let mut second = Lone::on(&directory);
-    let refusal = second.call(&init(&["n1"]));
-    assert_eq!(refusal["code"], 13);
-    assert!(refusal["text"].as_str().is_some_and(|text| text.contains("is in use")), "{refusal}");
+    let rejection = second.call(&init(&["n1"]));
+    assert_eq!(rejection["code"], 13);
+    assert!(rejection["text"].as_str().is_some_and(|text| text.contains("is in use")), "{rejection}");
 
     drop(node);
-    let refusal = second.call(&init(&["n1", "n2"]));
-    assert_eq!(refusal["code"], 13);
-    assert!(refusal["text"].as_str().is_some_and(|text| text.contains("in the cluster n1:")), "{refusal}");
+    let rejection = second.call(&init(&["n1", "n2"]));
+    assert_eq!(rejection["code"], 13);
+    assert!(
+        rejection["text"].as_str().is_some_and(|text| text.contains("in the cluster n1:")),
+        "{rejection}"
+    );
 
     // The refused `init` has changed nothing.
     assert_eq!(second.call(&init(&["n1"]))["type"], "init_ok");
@@ -76,7 +79,7 @@ fn a_directory_that_is_in_use_or_that_of_another_cluster_is_refused() {
 }
 
 #[test]
-fn a_node_whose_log_is_damaged_takes_no_part() {
+fn a_node_whose_log_is_corrupt_takes_no_part() {
     let directory = directory("damaged");
     let mut node = Lone::on(&directory);
     assert_eq!(node.call(&init(&["n1"]))["type"], "init_ok");
@@ -84,18 +87,18 @@ fn a_node_whose_log_is_damaged_takes_no_part() {
         assert_eq!(node.insist(&write("a key to look for", value))["type"], "write_ok");
     }
     drop(node);
-    damage(&directory.join("n1/log"), b"a key to look for");
+    corruption(&directory.join("n1/log"), b"a key to look for");
 
     let mut node = Lone::on(&directory);
-    let refusal = node.call(&init(&["n1"]));
-    assert_eq!(refusal["code"], 13);
-    assert!(refusal["text"].as_str().is_some_and(|text| text.contains("damaged")), "{refusal}");
+    let rejection = node.call(&init(&["n1"]));
+    assert_eq!(rejection["code"], 13);
+    assert!(rejection["text"].as_str().is_some_and(|text| text.contains("damaged")), "{rejection}");
     node.ask(&read("a key to look for"));
     node.assert_silent();
 }
 
 /// Changes the first place in the files of a directory that contains `text`.
-fn damage(directory: &Path, text: &[u8]) {
+fn corruption(directory: &Path, text: &[u8]) {
     let place = |bytes: &[u8]| bytes.windows(text.len()).position(|window| window == text);
     let paths = std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
     let contents = paths.map(|path| (std::fs::read(&path).unwrap(), path));

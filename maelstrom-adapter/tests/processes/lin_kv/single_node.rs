@@ -5,7 +5,7 @@ use std::path::Path;
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 use serde_json::{Value, json};
 
-use super::process::{PATIENCE, Process, SILENCE};
+use super::process::{Process, SILENCE, TIMEOUT};
 
 /// A single node, and its clients.
 pub(crate) struct Lone {
@@ -54,7 +54,7 @@ impl Lone {
 
     /// Returns the next line of the node.
     pub(crate) fn line(&self) -> Value {
-        self.lines.recv_timeout(PATIENCE).unwrap()
+        self.lines.recv_timeout(TIMEOUT).unwrap()
     }
 
     /// Sends a request, and returns the body of the answer without `in_reply_to`. It must be the next line.

@@ -85,7 +85,7 @@ impl Services {
         }
         let (key, request) = match Request::parse(request, service.name()) {
             Ok(request) => request,
-            Err(refusal) => return refusal,
+            Err(rejection) => return rejection,
         };
         match service {
             Service::LinKv => self.linearizable.answer(key, &request),

@@ -158,9 +158,10 @@ fn a_broken_reply_is_not_valid() {
 fn nodes_are_told_their_neighbours_before_clients_ask() {
     let directory = directory("topology");
     // This node refuses the message after `init`, and writes it to its log.
-    let refusal = r#"{"src":"n0","dest":"c0","body":{"type":"error","in_reply_to":2,"code":10,"text":"no"}}"#;
+    let rejection =
+        r#"{"src":"n0","dest":"c0","body":{"type":"error","in_reply_to":2,"code":10,"text":"no"}}"#;
     let node =
-        script(&directory, &format!("{INIT_OK}\nread -r line\necho \"$line\" >&2\necho '{refusal}'\ncat"));
+        script(&directory, &format!("{INIT_OK}\nread -r line\necho \"$line\" >&2\necho '{rejection}'\ncat"));
     let arguments = format!("-w broadcast --topology line --node-count 1 --bin {}", node.display());
     let output = workbench(&directory, &arguments);
     let message = String::from_utf8_lossy(&output.stderr).into_owned();
@@ -200,7 +201,7 @@ fn setup_errors_exit_with_advice() {
 }
 
 #[test]
-fn a_directory_of_an_earlier_run_is_refused() {
+fn a_directory_of_an_earlier_run_is_rejected() {
     let directory = directory("used");
     let data = directory.join("data");
     let flags = format!("--bin {TEST_NODE} --node-count 1 --concurrency 2n --rate 0 --time-limit 0.1");

@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt as _;
 use super::*;
 
 /// Flips a bit in the first entry with a command in the log of a stopped server.
-fn damage_command(directory: &std::path::Path) {
+fn corrupt_command(directory: &std::path::Path) {
     let segment = directory.join("log/segment-0000000000000001");
     let file = std::fs::OpenOptions::new().read(true).write(true).open(segment).unwrap();
     let flip = |offset| {
@@ -18,7 +18,7 @@ fn damage_command(directory: &std::path::Path) {
     let found = (start..start + 4096).step_by(16).any(|offset| {
         flip(offset);
         let log = quorate::log::inspect(&directory.join("log")).unwrap().log.unwrap();
-        let is_hit = log.groups[1].damaged.iter().any(|entries| entries.first > 1);
+        let is_hit = log.groups[1].corrupt.iter().any(|entries| entries.first > 1);
         if !is_hit {
             flip(offset);
         }
@@ -38,7 +38,7 @@ fn inspect_reports_a_lost_identity_beside_a_good_log() {
 }
 
 #[test]
-fn inspect_distinguishes_an_intact_log_from_a_damaged_one() {
+fn inspect_distinguishes_an_intact_log_from_a_corrupt_one() {
     let mut cluster = Cluster::of(1);
     cluster.servers[0].call(()).unwrap();
     let directory = cluster.directory(&cluster.addresses[0]);
@@ -75,13 +75,13 @@ fn inspect_distinguishes_an_intact_log_from_a_damaged_one() {
     );
 
     file.write_all_at(&intact[82..83], 82).unwrap();
-    damage_command(&directory);
-    let damaged = inspect(&[]);
-    assert!(damaged.code == 5 && damaged.output.contains("  DAMAGED: entry "), "{damaged:?}");
-    assert!(damaged.output.contains("  closed\n"), "it reads on: {damaged:?}");
+    corrupt_command(&directory);
+    let corrupt = inspect(&[]);
+    assert!(corrupt.code == 5 && corrupt.output.contains("  DAMAGED: entry "), "{corrupt:?}");
+    assert!(corrupt.output.contains("  closed\n"), "it reads on: {corrupt:?}");
     let json: serde_json::Value = serde_json::from_str(&inspect(&["--json"]).output).unwrap();
     assert!(
-        json["damage"][0]["offset"].is_u64() && json["log"]["groups"][1]["damaged"][0]["first"].is_u64(),
+        json["corruption"][0]["offset"].is_u64() && json["log"]["groups"][1]["corrupt"][0]["first"].is_u64(),
         "{json}"
     );
 
@@ -118,10 +118,10 @@ fn cluster_is_recovered_from_one_of_three_data_directories() {
     assert!(unasked.code == 2 && unasked.errors.contains("may still serve clients"), "{unasked:?}");
     assert!(!new.exists());
 
-    damage_command(&third);
-    let refused = recover(&[&third], &["--yes"]);
-    assert!(refused.code == 5 && refused.output.contains("the main group loses entr"), "{refused:?}");
-    assert!(refused.output.contains("--accept-loss") && !new.exists(), "{refused:?}");
+    corrupt_command(&third);
+    let rejected = recover(&[&third], &["--yes"]);
+    assert!(rejected.code == 5 && rejected.output.contains("the main group loses entr"), "{rejected:?}");
+    assert!(rejected.output.contains("--accept-loss") && !new.exists(), "{rejected:?}");
     let made = recover(&[&third], &["--yes", "--accept-loss"]);
     assert!(made.code == 0 && made.output.contains("What to do next"), "{made:?}");
 
@@ -137,7 +137,7 @@ fn a_new_cluster_begins_with_a_backup() {
     let orders: Vec<_> = cluster
         .servers
         .iter()
-        .map(|server| server.group("orders").timeout(PATIENCE).start(()).unwrap())
+        .map(|server| server.group("orders").timeout(TIMEOUT).start(()).unwrap())
         .collect();
     orders[0].call(()).unwrap();
     let (file, new) = (cluster.data.path().join("backup"), cluster.data.path().join("new"));
@@ -155,7 +155,7 @@ fn a_new_cluster_begins_with_a_backup() {
     let address = &free_addresses(1)[0];
     let builder = Server::builder(&new).listen(address).secret_file(cluster.secret_file()).unwrap();
     let server = builder.start(()).unwrap();
-    server.group("orders").timeout(PATIENCE).start(()).unwrap().call(()).unwrap();
+    server.group("orders").timeout(TIMEOUT).start(()).unwrap().call(()).unwrap();
     wait_until("the new cluster is healthy", || cluster.run_against(address, &["status"]).code == 0);
     assert!(cluster.run_against(address, &["groups"]).output.contains("orders"));
 
@@ -163,8 +163,8 @@ fn a_new_cluster_begins_with_a_backup() {
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     std::fs::write(&file, bytes).unwrap();
-    let damaged = run(Command::new(COMMAND).arg("inspect").arg(&file));
-    assert!(damaged.code == 5 && damaged.output.contains("checksum"), "{damaged:?}");
+    let corrupt = run(Command::new(COMMAND).arg("inspect").arg(&file));
+    assert!(corrupt.code == 5 && corrupt.output.contains("checksum"), "{corrupt:?}");
 }
 
 /// Runs a script with the command as `$QUORATE`, in the cluster's directory.

@@ -25,7 +25,7 @@ use std::{
 use quorate::{Server, ServerBuilder};
 
 /// How long a test waits for something that must happen.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 const SECRET: &str = "0123456789abcdef0123456789abcdef";
 
@@ -66,7 +66,7 @@ impl Cluster {
     }
 
     fn builder(&self, address: &str) -> ServerBuilder<()> {
-        let builder = Server::builder(self.directory(address)).listen(address).timeout(PATIENCE);
+        let builder = Server::builder(self.directory(address)).listen(address).timeout(TIMEOUT);
         builder.secret_file(self.secret_file()).unwrap().configure(|config| {
             config.tcp.overrides.max_backoff = Duration::from_millis(200);
             config.disk.segment_bytes = 1 << 20;
@@ -128,7 +128,7 @@ fn free_addresses(count: usize) -> Vec<String> {
 }
 
 fn wait_until(what: &str, mut is_so: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !is_so() {
         assert!(Instant::now() < deadline, "waited in vain until {what}");
         thread::sleep(Duration::from_millis(50));

@@ -17,11 +17,11 @@ fn secrets_are_created_and_derived_and_status_needs_the_admin_role() {
         assert_eq!(quorate(&format!("secret {line}")).code, 0, "{line}");
         assert_eq!(fs::metadata(data.path().join(file)).unwrap().permissions().mode() & 0o777, 0o600);
     }
-    let refused = [
+    let rejected = [
         ("new cluster", "never overwritten"),
         ("derive up --role admin --from client", "for the role `client`"),
     ];
-    for (line, reason) in refused {
+    for (line, reason) in rejected {
         let ran = quorate(&format!("secret {line}"));
         assert!(ran.code == 1 && ran.errors.contains(reason), "{ran:?}");
     }

@@ -30,7 +30,7 @@ impl Replicated for Shares {
 #[test]
 fn status_shows_a_command_that_has_failed_and_skip_ends_the_problem() {
     let cluster = Cluster::of(1);
-    let group = cluster.servers[0].group("shares").start(Shares(100)).unwrap().with_timeout(PATIENCE);
+    let group = cluster.servers[0].group("shares").start(Shares(100)).unwrap().with_timeout(TIMEOUT);
     group.call(Divide { among: 0 }).unwrap_err();
     wait_until("the status has the failure", || group.status().unwrap().failure.is_some());
     let index = group.status().unwrap().failure.unwrap().index.0;
@@ -55,8 +55,8 @@ fn status_shows_a_command_that_has_failed_and_skip_ends_the_problem() {
             .args(["restore", "backup", "new"])
             .args(more))
     };
-    let refused = restore(&[]);
-    assert!(refused.code == 5 && refused.output.contains("--accept-loss"), "{refused:?}");
+    let rejected = restore(&[]);
+    assert!(rejected.code == 5 && rejected.output.contains("--accept-loss"), "{rejected:?}");
     assert_eq!(restore(&["--accept-loss"]).code, 0);
 
     let skip = |index: u64, more: &[&str]| cluster.run(&[&["skip", &index.to_string()], more].concat());

@@ -69,7 +69,7 @@ fn members_and_groups_commands_list_the_replicas() {
     let groups: Vec<_> = cluster
         .servers
         .iter()
-        .map(|server| server.group("orders").timeout(PATIENCE).start(()).unwrap())
+        .map(|server| server.group("orders").timeout(TIMEOUT).start(()).unwrap())
         .collect();
     groups[0].call(()).unwrap();
     wait_until("the group has a leader", || cluster.run(&["groups"]).output.contains("  g2     orders  n"));

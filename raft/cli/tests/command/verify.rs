@@ -26,7 +26,7 @@ impl Replicated for Dice {
 #[test]
 fn replicas_that_differ_are_a_problem_until_they_are_rebuilt() {
     let cluster = Cluster::of(3);
-    let start = |server: &Server<()>| server.group("dice").start(Dice(0)).unwrap().with_timeout(PATIENCE);
+    let start = |server: &Server<()>| server.group("dice").start(Dice(0)).unwrap().with_timeout(TIMEOUT);
     let groups: Vec<_> = cluster.servers.iter().map(start).collect();
     wait_until("all are equal", || cluster.run(&["verify"]).output == "the replicas of 2 groups are equal\n");
 

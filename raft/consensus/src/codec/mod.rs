@@ -26,7 +26,7 @@ pub enum WireError {
     UnknownChangeType(i32),
     /// The sender, the receiver or a member is node 0, which stands for no node.
     #[error("the sender, the receiver or a member is node 0: number nodes from 1")]
-    Nobody,
+    ZeroId,
     /// The entries are not contiguous.
     #[error(transparent)]
     NotContiguous(#[from] crate::NotContiguous),
@@ -41,7 +41,7 @@ pub enum WireError {
 }
 
 crate::debug_with_message! {
-    WireError: #[cfg(feature = "prost")] Malformed, UnknownType, UnknownEntryType, UnknownChangeType, Nobody,
+    WireError: #[cfg(feature = "prost")] Malformed, UnknownType, UnknownEntryType, UnknownChangeType, ZeroId,
     NotContiguous, Missing
 }
 

@@ -117,7 +117,7 @@ fn proposal_of(data: Bytes) -> Proposal {
 
 /// Checks that a change with this data is refused in an entry, in an append and in a forwarded proposal.
 #[track_caller]
-fn assert_change_is_refused(data: Bytes) {
+fn assert_change_is_rejected(data: Bytes) {
     let proposal = proposal_of(data);
     let entry = proposal.clone().into_entry(ID);
     assert_eq!(entry.decoded(), None);
@@ -128,13 +128,13 @@ fn assert_change_is_refused(data: Bytes) {
 
 /// Checks that neither a snapshot nor a change can contain this membership.
 #[track_caller]
-fn assert_membership_is_refused(membership: Membership) {
+fn assert_membership_is_rejected(membership: Membership) {
     let snapshot = Box::new(snapshot_of(membership.clone()));
     assert_eq!(snapshot.decoded(), None);
     assert_eq!(sent(Message::SnapshotRequest { snapshot }).decoded(), None);
     let change = change_of(membership);
     assert_eq!(through_serde(&change), None);
-    assert_change_is_refused(change.to_data());
+    assert_change_is_rejected(change.to_data());
 }
 
 #[test]
@@ -163,13 +163,13 @@ fn ids_are_plain_numbers() {
 }
 
 #[test]
-fn node_0_is_refused_as_sender_and_receiver() {
+fn node_0_is_rejected_as_sender_and_receiver() {
     assert_eq!(Envelope { from: NodeId(0), ..sent(Message::TimeoutNow) }.decoded(), None);
     assert_eq!(Envelope { to: NodeId(0), ..sent(Message::TimeoutNow) }.decoded(), None);
 }
 
 #[test]
-fn node_0_is_refused_as_member() {
+fn node_0_is_rejected_as_member() {
     let mut outgoing = voter();
     outgoing.voters.outgoing = MajorityConfig::new(vec![NodeId(0)]);
     for membership in [
@@ -179,13 +179,13 @@ fn node_0_is_refused_as_member() {
         Membership { learners_next: vec![NodeId(0)], ..voter() },
     ] {
         assert_eq!(membership.decoded(), None);
-        assert_membership_is_refused(membership);
+        assert_membership_is_rejected(membership);
     }
 }
 
 #[test]
 fn snapshots_and_changes_need_a_voter() {
-    assert_membership_is_refused(Membership::default());
+    assert_membership_is_rejected(Membership::default());
 }
 
 #[test]
@@ -194,12 +194,12 @@ fn a_snapshot_needs_an_index() {
 }
 
 #[test]
-fn a_malformed_change_is_refused() {
-    assert_change_is_refused("what".into());
+fn a_malformed_change_is_rejected() {
+    assert_change_is_rejected("what".into());
 }
 
 #[test]
-fn entries_that_are_not_contiguous_are_refused() {
+fn entries_that_are_not_contiguous_are_rejected() {
     for second in [EntryId::new(3, 19), EntryId::new(2, 18)] {
         let entries = vec![Entry::noop(ID), Entry::noop(second)];
         assert!(serde_json::from_str::<Entries>(&serde_json::to_string(&entries).unwrap()).is_err());

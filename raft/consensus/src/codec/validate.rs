@@ -9,7 +9,7 @@ use crate::{EntryId, LogIndex, Membership, NodeId};
 
 /// Refuses node 0, which stands for no node.
 pub(crate) fn node(node: NodeId) -> Result<NodeId, WireError> {
-    if node.0 == 0 { Err(WireError::Nobody) } else { Ok(node) }
+    if node.0 == 0 { Err(WireError::ZeroId) } else { Ok(node) }
 }
 
 /// Sorts a list of members, and removes duplicates.

@@ -88,9 +88,9 @@ pub(super) fn unavailable<T: fmt::Debug>(what: &str, answer: Result<T, StorageEr
 }
 
 /// Checks that a call was refused, with an error that does not make the node try again or ignore it.
-pub(super) fn refused(what: &str, answer: &Result<(), StorageError>) -> Finding {
-    let is_refused = !matches!(answer, Ok(()) | Err(StorageError::Full(_) | StorageError::Compacted(_)));
-    holds(is_refused, || format!("the answer to {what} is {answer:?}"))
+pub(super) fn rejected(what: &str, answer: &Result<(), StorageError>) -> Finding {
+    let is_rejected = !matches!(answer, Ok(()) | Err(StorageError::Full(_) | StorageError::Compacted(_)));
+    holds(is_rejected, || format!("the answer to {what} is {answer:?}"))
 }
 
 /// Returns the ids of the entries, for example `1@1 2@1`, after checking their contents.

@@ -55,7 +55,7 @@ use crate::{Membership, StorageWriter};
 ///
 /// # Errors
 /// Returns the rules that the storage breaks. `unwrap` prints them in a readable form.
-pub fn check<W: StorageWriter>(mut new: impl FnMut(Membership) -> W) -> Result<(), Broken> {
+pub fn check<W: StorageWriter>(mut new: impl FnMut(Membership) -> W) -> Result<(), Violations> {
     run(false, &mut |_, initial_members| new(initial_members))
 }
 
@@ -67,7 +67,9 @@ pub fn check<W: StorageWriter>(mut new: impl FnMut(Membership) -> W) -> Result<(
 ///
 /// # Errors
 /// Returns the rules that the storage breaks. `unwrap` prints them in a readable form.
-pub fn check_durable<W: StorageWriter>(mut open: impl FnMut(&str, Membership) -> W) -> Result<(), Broken> {
+pub fn check_durable<W: StorageWriter>(
+    mut open: impl FnMut(&str, Membership) -> W,
+) -> Result<(), Violations> {
     run(true, &mut open)
 }
 
@@ -77,9 +79,9 @@ struct Rule<W>(&'static str, fn(&mut Subject<'_, W>) -> Finding);
 fn run<W: StorageWriter>(
     is_durable: bool,
     open: &mut dyn FnMut(&str, Membership) -> W,
-) -> Result<(), Broken> {
-    let common = [reading::sentences(), writing::sentences(), snapshots::sentences(), restarts::sentences()];
-    let rules: Vec<_> = common.into_iter().chain(is_durable.then(reopening::sentences)).flatten().collect();
+) -> Result<(), Violations> {
+    let common = [reading::rules(), writing::rules(), snapshots::rules(), restarts::rules()];
+    let rules: Vec<_> = common.into_iter().chain(is_durable.then(reopening::rules)).flatten().collect();
     let mut broken = Vec::new();
     for (number, Rule(words, check)) in rules.iter().enumerate() {
         let mut subject = Subject::new(format!("{:02}", number + 1), is_durable, open);
@@ -89,42 +91,42 @@ fn run<W: StorageWriter>(
             Ok(Err(difference)) => difference,
             Err(payload) => Difference::panicked(payload.as_ref()),
         };
-        broken.push(BrokenRule { words, seen: difference.to_string() });
+        broken.push(Violation { words, seen: difference.to_string() });
     }
-    if broken.is_empty() { Ok(()) } else { Err(Broken { sentences: broken, checked: rules.len() }) }
+    if broken.is_empty() { Ok(()) } else { Err(Violations { rules: broken, checked: rules.len() }) }
 }
 
 /// The rules of the contract that a storage breaks.
 #[derive(thiserror::Error)]
-pub struct Broken {
-    sentences: Vec<BrokenRule>,
+pub struct Violations {
+    rules: Vec<Violation>,
     checked: usize,
 }
 
-crate::debug_with_message!(Broken);
+crate::debug_with_message!(Violations);
 
 /// A rule of the contract, and what was seen instead.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct BrokenRule {
+pub struct Violation {
     /// The rule.
     pub words: &'static str,
     /// What was seen.
     pub seen: String,
 }
 
-impl Broken {
+impl Violations {
     /// Returns the broken rules, in the order in which they were checked. There is at least one.
     #[must_use]
-    pub fn sentences(&self) -> &[BrokenRule] {
-        &self.sentences
+    pub fn rules(&self) -> &[Violation] {
+        &self.rules
     }
 }
 
-impl fmt::Display for Broken {
+impl fmt::Display for Violations {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "the storage breaks {} of {} sentences:", self.sentences.len(), self.checked)?;
-        for sentence in &self.sentences {
-            writeln!(f, "- {}\n    {}", sentence.words, sentence.seen)?;
+        writeln!(f, "the storage breaks {} of {} sentences:", self.rules.len(), self.checked)?;
+        for rule in &self.rules {
+            writeln!(f, "- {}\n    {}", rule.words, rule.seen)?;
         }
         Ok(())
     }

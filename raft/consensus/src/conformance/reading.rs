@@ -8,7 +8,7 @@ use super::{
     subject::{Subject, compact, initial_members, run, snapshot},
 };
 
-pub(super) fn sentences<W: StorageWriter>() -> Vec<Rule<W>> {
+pub(super) fn rules<W: StorageWriter>() -> Vec<Rule<W>> {
     vec![
         Rule("a new log is empty: it begins at 1, ends at 0, and has the initial members", new_log),
         Rule("a new log has no snapshot: `snapshot` returns `None`", no_snapshot),

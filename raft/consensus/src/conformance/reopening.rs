@@ -8,7 +8,7 @@ use super::{
     subject::{Subject, compact, hard_state, initial_members, install, ready, save, snapshot, write},
 };
 
-pub(super) fn sentences<W: StorageWriter>() -> Vec<Rule<W>> {
+pub(super) fn rules<W: StorageWriter>() -> Vec<Rule<W>> {
     vec![
         Rule("entries and hard state are there when it is opened again", written),
         Rule("term and vote are there when it is opened again, also without entries", vote),

@@ -12,7 +12,7 @@ use super::{
     subject::{Subject, hard_state, initial_members, install, ready, snapshot, write},
 };
 
-pub(super) fn sentences<W: StorageWriter>() -> Vec<Rule<W>> {
+pub(super) fn rules<W: StorageWriter>() -> Vec<Rule<W>> {
     vec![
         Rule("`RaftState` describes the snapshot, or else has the initial members", raft_state),
         Rule("`has_lost_entries` is stored with the rest of the hard state", lost_entries),

@@ -6,11 +6,11 @@ use crate::{LogIndex, Snapshot, SnapshotData, Storage, StorageWriter, Term};
 
 use super::{
     Rule,
-    comparison::{Finding, compacted, has_snapshot, holds, log, refused, same, same_snapshot},
+    comparison::{Finding, compacted, has_snapshot, holds, log, rejected, same, same_snapshot},
     subject::{Subject, compact, hard_state, initial_members, install, ready, save, snapshot, write},
 };
 
-pub(super) fn sentences<W: StorageWriter>() -> Vec<Rule<W>> {
+pub(super) fn rules<W: StorageWriter>() -> Vec<Rule<W>> {
     vec![
         Rule("a snapshot from the leader stands in the log's place", installed),
         Rule("a snapshot from the leader drops entries of another history", conflicting),
@@ -206,7 +206,7 @@ fn old<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
 fn foreign<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
     let mut storage = subject.with_committed_log(&[1, 1, 2], 3)?;
     for wrong in [snapshot(2, 2), snapshot(2, 4)] {
-        refused(&format!("snapshot {}", wrong.last), &storage.compact(wrong, 0))?;
+        rejected(&format!("snapshot {}", wrong.last), &storage.compact(wrong, 0))?;
         same("the log", &log(&storage.reader())?.as_str(), &"1@1 2@1 3@2")?;
         same("the snapshot", &storage.reader().snapshot()?, &None)?;
     }

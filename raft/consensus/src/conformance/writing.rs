@@ -4,11 +4,11 @@ use crate::{HardState, LogIndex, Ready, Storage, StorageWriter, Term};
 
 use super::{
     Rule,
-    comparison::{Finding, log, refused, same, unavailable},
+    comparison::{Finding, log, rejected, same, unavailable},
     subject::{Subject, hard_state, initial_members, install, ready, run, snapshot, write},
 };
 
-pub(super) fn sentences<W: StorageWriter>() -> Vec<Rule<W>> {
+pub(super) fn rules<W: StorageWriter>() -> Vec<Rule<W>> {
     vec![
         Rule("what was synced can be read, also by readers made before", readers),
         Rule("entries replace whatever the log holds from the first of them on", replaced_tail),
@@ -143,7 +143,7 @@ fn gaps<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
         // Nothing may be written after an error, so each case has its own storage.
         let mut storage = subject.create(initial_members());
         write(&mut storage, &ready(0, &[1, 1], Some(hard_state(1, None, 0))))?;
-        refused(what, &storage.stage(&wrong))?;
+        rejected(what, &storage.stage(&wrong))?;
     }
     Ok(())
 }

@@ -257,10 +257,10 @@ impl Raft {
         } else {
             // A refusal carries this node's own term, so that a candidate that is behind catches up and can
             // win the next election.
-            self.explain_refusal(candidate, candidacy);
+            self.explain_rejection(candidate, candidacy);
             let committed = self.last_committed();
             self.send(candidate, Message::PreVoteResponse { granted: false, committed });
-            self.on_pre_vote_refused(candidate, term, candidacy);
+            self.on_pre_vote_rejected(candidate, term, candidacy);
         }
         is_granted
     }
@@ -298,7 +298,7 @@ impl Raft {
             );
             self.vote_for(candidate);
         } else {
-            self.explain_refusal(candidate, candidacy);
+            self.explain_rejection(candidate, candidacy);
         }
         let committed = if granted { None } else { self.last_committed() };
         self.send_after_write(candidate, Message::VoteResponse { granted, committed });
@@ -382,7 +382,7 @@ impl Raft {
         }
     }
 
-    fn explain_refusal(&self, candidate: NodeId, candidacy: Candidacy) {
+    fn explain_rejection(&self, candidate: NodeId, candidacy: Candidacy) {
         let Candidacy { last, priority, .. } = candidacy;
         let own = self.log.last_id();
         if self.has_lost_entries() {

@@ -54,7 +54,7 @@ const TURN_TICKS: u32 = 2;
 #[derive(Clone, Copy)]
 pub(crate) enum Failover {
     /// The node has no hint yet, and has refused the pre-vote of a voter that may have one.
-    Refused { candidate: NodeId, candidacy: Candidacy, at: Tick },
+    Rejected { candidate: NodeId, candidacy: Candidacy, at: Tick },
     /// The leader `down` was reported as down, and the node waits for its turn.
     Waiting { down: NodeId, turn: Tick },
     /// The node has taken its turn, and waits for pre-votes.
@@ -92,7 +92,7 @@ impl Raft {
         let earlier = self.membership.voters.nodes().filter(|voter| *voter != down && *voter > self.id);
         let ticks = u32::try_from(earlier.count()).unwrap_or(u32::MAX).saturating_mul(TURN_TICKS);
         let before = self.failover.replace(Box::new(Failover::Waiting { down, turn: self.now + ticks }));
-        if let Some(Failover::Refused { candidate, candidacy, at }) = before.as_deref().copied()
+        if let Some(Failover::Rejected { candidate, candidacy, at }) = before.as_deref().copied()
             && self.now < at + self.config.election_ticks
         {
             self.answer_pre_vote(candidate, self.term.next(), candidacy);
@@ -129,7 +129,7 @@ impl Raft {
     }
 
     /// Continues the failover after this node has refused a pre-vote for `term`.
-    pub(crate) fn on_pre_vote_refused(&mut self, candidate: NodeId, term: Term, candidacy: Candidacy) {
+    pub(crate) fn on_pre_vote_rejected(&mut self, candidate: NodeId, term: Term, candidacy: Candidacy) {
         let voters = &self.membership.voters;
         if term != self.term.next() || !voters.contains(candidate) {
             return;
@@ -140,7 +140,7 @@ impl Raft {
                 self.take_turn();
             }
         } else if matches!(self.role, Role::Follower { leader: Some(_) }) {
-            self.failover = Some(Box::new(Failover::Refused { candidate, candidacy, at: self.now }));
+            self.failover = Some(Box::new(Failover::Rejected { candidate, candidacy, at: self.now }));
         }
     }
 }

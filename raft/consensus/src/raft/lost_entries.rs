@@ -175,7 +175,7 @@ impl Raft {
             self.term
         );
         // The marker would overtake them, and the leader would drop them without an answer.
-        self.forwards.refuse_unsent();
+        self.forwards.reject_unsent();
         let mut proposals = vec![Proposal::NOOP];
         lost.marker = Some((self.forwards.assign_ids(&mut proposals), self.now));
         self.send(leader, Message::Propose { proposals, order: None });

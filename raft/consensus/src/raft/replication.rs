@@ -240,7 +240,7 @@ impl Raft {
         // is committed here.
         let rejected = ours.index.previous();
         self.send(leader, Message::AppendRejected { rejected, hint: ours });
-        Err(StepError::CommittedDiffers { leader, theirs, ours })
+        Err(StepError::CommittedLogDiverged { leader, theirs, ours })
     }
 
     fn check_append(&self, from: NodeId, previous: EntryId, entries: &Entries) -> Result<(), StepError> {
@@ -362,7 +362,7 @@ impl Raft {
             return Ok(());
         }
         if hint.index > rejected {
-            return Err(StepError::FollowerDiffers { from, theirs: hint });
+            return Err(StepError::FollowerLogDiverged { from, theirs: hint });
         }
         // The follower has no entry with a later term than `hint.term` up to `hint.index`. So the logs can
         // only be equal up to the leader's last entry there that has no later term either.

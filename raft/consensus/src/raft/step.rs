@@ -153,7 +153,7 @@ impl Raft {
             | Message::CommitNotice { .. }
             | Message::Propose { .. }
             | Message::ProposeAccepted { .. }
-            | Message::ProposeRefused { .. }
+            | Message::ProposeRejected { .. }
             | Message::TransferRequest
             | Message::TimeoutNow
             | Message::ReadIndex { .. }
@@ -206,8 +206,8 @@ impl Raft {
             (Message::SnapshotWanted { index }, Leader) => return self.on_snapshot_wanted(from, index),
             (Message::HeartbeatResponse { echo, .. }, Leader) => self.on_heartbeat_response(from, &echo),
 
-            (Message::ProposeRefused { sequences, is_storage_full }, Follower | PreCandidate | Candidate) => {
-                self.on_propose_refused(sequences, is_storage_full);
+            (Message::ProposeRejected { sequences, is_storage_full }, Follower | PreCandidate | Candidate) => {
+                self.on_propose_rejected(sequences, is_storage_full);
             }
             (Message::ProposeAccepted { sequences, first }, Follower | PreCandidate | Candidate) => {
                 self.on_propose_accepted(sequences, first);
@@ -223,7 +223,7 @@ impl Raft {
             | (Message::AppendAccepted { .. } | Message::HeartbeatResponse { .. }, Follower | PreCandidate | Candidate)
             | (Message::AppendRejected { .. } | Message::EntriesLost { .. }, Follower | PreCandidate | Candidate)
             | (Message::TransferRequest | Message::SnapshotWanted { .. }, Follower | PreCandidate | Candidate)
-            | (Message::ProposeAccepted { .. } | Message::ProposeRefused { .. }, Leader)
+            | (Message::ProposeAccepted { .. } | Message::ProposeRejected { .. }, Leader)
             | (Message::TimeoutNow | Message::ReadIndexResponse { .. }, PreCandidate | Candidate | Leader)
             // These were handled or refused by `step` already.
             | (Message::Propose { .. } | Message::ReadIndex { .. }, Follower | PreCandidate | Candidate | Leader)

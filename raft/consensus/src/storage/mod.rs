@@ -157,7 +157,7 @@ pub enum StorageError {
     /// instead. If the storage compacts the entry before it was applied, the next `Ready` restores the state
     /// machine from the stored snapshot.
     #[error("entry {0} is damaged: ask again when it is repaired")]
-    Damaged(LogIndex),
+    Corrupt(LogIndex),
     /// The entries are being read in the background. The core asks again after the next tick, or after
     /// [`on_entries_fetched`](crate::RawNode::on_entries_fetched). It cannot wait while it is being created.
     #[error("the entries are still being read: ask again later")]
@@ -185,7 +185,7 @@ pub enum StorageError {
 }
 
 crate::debug_with_message! {
-    StorageError: Compacted, Unavailable, Damaged, LogTemporarilyUnavailable, SnapshotTemporarilyUnavailable,
+    StorageError: Compacted, Unavailable, Corrupt, LogTemporarilyUnavailable, SnapshotTemporarilyUnavailable,
     #[cfg(feature = "std")] SnapshotNotSaved, #[cfg(feature = "std")] Full, #[cfg(feature = "std")] Io, Other
 }
 

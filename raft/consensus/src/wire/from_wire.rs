@@ -56,7 +56,7 @@ fn message(wire: proto::Message) -> Result<Message, WireError> {
         Type::HeartbeatResponse => {
             Message::HeartbeatResponse { echo: wire.context, applied: index.non_zero() }
         }
-        Type::Propose if wire.reject => Message::ProposeRefused {
+        Type::Propose if wire.reject => Message::ProposeRejected {
             sequences: unpacked(&wire.context)?,
             is_storage_full: wire.reject_hint == 1,
         },
@@ -150,7 +150,7 @@ fn forward_order(context: &Bytes) -> Option<ForwardOrder> {
 fn unpacked(bytes: &Bytes) -> Result<Vec<u64>, WireError> {
     let chunks = bytes.chunks_exact(8);
     if !chunks.remainder().is_empty() {
-        return Err(WireError::Missing { message: "propose_refused", field: "whole sequence numbers" });
+        return Err(WireError::Missing { message: "propose_rejected", field: "whole sequence numbers" });
     }
     Ok(chunks.map(|chunk| chunk.iter().fold(0, |number, byte| number << 8 | u64::from(*byte))).collect())
 }

@@ -136,7 +136,7 @@ pub(crate) fn message() -> impl Strategy<Value = Message> {
         (prop::collection::vec(any::<u64>(), 0..4), 1..u64::MAX)
             .prop_map(|(sequences, first)| Message::ProposeAccepted { sequences, first: LogIndex(first) }),
         (prop::collection::vec(any::<u64>(), 0..4), any::<bool>()).prop_map(
-            |(sequences, is_storage_full)| { Message::ProposeRefused { sequences, is_storage_full } }
+            |(sequences, is_storage_full)| { Message::ProposeRejected { sequences, is_storage_full } }
         ),
         (1_u64..).prop_map(|index| Message::SnapshotWanted { index: LogIndex(index) }),
         Just(Message::TransferRequest),
@@ -164,7 +164,7 @@ proptest! {
     }
 
     #[test]
-    fn a_damaged_message_is_a_message_or_an_error(message in message(), at in any::<usize>(), flip in 1_u8..) {
+    fn a_corrupt_message_is_a_message_or_an_error(message in message(), at in any::<usize>(), flip in 1_u8..) {
         let envelope = Envelope { from: NodeId(1), to: NodeId(2), term: Term(3), message };
         let mut buffer = BytesMut::new();
         encode(&envelope, &mut buffer).unwrap();
@@ -207,20 +207,20 @@ fn encoding_matches_eraftpb() {
 }
 
 #[test]
-fn invalid_messages_are_refused_with_a_reason() {
-    let refused = |bytes: &'static [u8]| decode(Bytes::from_static(bytes)).unwrap_err();
-    assert_eq!(refused(&[]), WireError::Nobody);
-    assert_eq!(refused(&[0x10, 2, 0x18, 1]), WireError::UnknownType(0));
-    assert_eq!(refused(&[0x08, 12, 0x10, 2, 0x18, 1]), WireError::UnknownType(12));
-    assert!(matches!(refused(&[0x08, 7, 0x10, 2, 0x18, 1]), WireError::Missing { field: "a snapshot", .. }));
-    assert!(matches!(refused(&[0x08, 15, 0x10, 2, 0x18, 1]), WireError::Missing { .. }));
-    let half_a_number = refused(&[0x08, 2, 0x10, 2, 0x18, 1, 0x50, 1, 0x62, 1, 7]);
-    assert!(matches!(half_a_number, WireError::Missing { message: "propose_refused", .. }));
+fn invalid_messages_are_rejected_with_a_reason() {
+    let rejected = |bytes: &'static [u8]| decode(Bytes::from_static(bytes)).unwrap_err();
+    assert_eq!(rejected(&[]), WireError::ZeroId);
+    assert_eq!(rejected(&[0x10, 2, 0x18, 1]), WireError::UnknownType(0));
+    assert_eq!(rejected(&[0x08, 12, 0x10, 2, 0x18, 1]), WireError::UnknownType(12));
+    assert!(matches!(rejected(&[0x08, 7, 0x10, 2, 0x18, 1]), WireError::Missing { field: "a snapshot", .. }));
+    assert!(matches!(rejected(&[0x08, 15, 0x10, 2, 0x18, 1]), WireError::Missing { .. }));
+    let half_a_number = rejected(&[0x08, 2, 0x10, 2, 0x18, 1, 0x50, 1, 0x62, 1, 7]);
+    assert!(matches!(half_a_number, WireError::Missing { message: "propose_rejected", .. }));
     let voters = [0x0a, 1, 0];
     let snapshot = [&[0x12, 7, 0x0a, 3][..], &voters, &[0x10, 5]].concat();
     let of_nobody = [&[0x08, 7, 0x10, 2, 0x18, 1, 0x4a, 9][..], &snapshot].concat();
-    assert_eq!(decode(Bytes::from(of_nobody)), Err(WireError::Nobody));
-    assert!(matches!(refused(&[0xff]), WireError::Malformed(_)));
+    assert_eq!(decode(Bytes::from(of_nobody)), Err(WireError::ZeroId));
+    assert!(matches!(rejected(&[0xff]), WireError::Malformed(_)));
 }
 
 #[test]

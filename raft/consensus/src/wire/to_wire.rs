@@ -63,7 +63,7 @@ fn body(message: &Message) -> proto::Message {
         Message::ProposeAccepted { sequences, first } => {
             proto::Message { index: first.0, context: packed(sequences), ..of_type(Type::Propose) }
         }
-        Message::ProposeRefused { sequences, is_storage_full } => proto::Message {
+        Message::ProposeRejected { sequences, is_storage_full } => proto::Message {
             reject: true,
             reject_hint: u64::from(*is_storage_full),
             context: packed(sequences),

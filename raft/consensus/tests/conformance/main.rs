@@ -10,7 +10,7 @@ use std::{cell::RefCell, collections::HashMap};
 use buggy_storages::{Flaw, Flawed};
 use quorate_consensus::{
     MemStorage, Membership,
-    conformance::{Broken, check, check_durable},
+    conformance::{Violations, check, check_durable},
 };
 
 #[test]
@@ -39,7 +39,7 @@ fn storage_without_flaw_conforms() {
 
 fn broken_rules(flaw: Flaw) -> Vec<&'static str> {
     let broken = check_durable(with_flaw(flaw)).err();
-    broken.iter().flat_map(Broken::sentences).map(|sentence| sentence.words).collect()
+    broken.iter().flat_map(Violations::rules).map(|rule| rule.words).collect()
 }
 
 #[test]
@@ -63,7 +63,7 @@ fn each_buggy_storage_violates_its_expected_rule() {
 #[test]
 fn all_broken_rules_are_reported_with_what_was_seen() {
     let broken = check_durable(with_flaw(Flaw::LastIsExcluded)).unwrap_err();
-    assert!(broken.sentences().len() > 1);
+    assert!(broken.rules().len() > 1);
     let report = broken.to_string();
     assert!(report.contains("`entries` gives those from `first` to `last`, both included"), "{report}");
     assert!(report.contains("the answer from 1 to 5 is"), "{report}");

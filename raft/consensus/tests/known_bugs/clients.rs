@@ -25,7 +25,7 @@ fn i1_proposal_whose_leader_is_gone_is_unknown() {
     cluster.pass(60);
     assert_eq!(cluster.applied(2), ["from n3"], "n2 had it, and leads");
     // Unless n3 has learned of the commit, it must not report an outcome as certain.
-    assert!(!outcomes(&mut cluster, 3).contains(&ForwardOutcome::Refused));
+    assert!(!outcomes(&mut cluster, 3).contains(&ForwardOutcome::Rejected));
     let mut cut_off = Cluster::of(3);
     cut_off.elect(1);
     cut_off.isolate(3);
@@ -37,7 +37,7 @@ fn i1_proposal_whose_leader_is_gone_is_unknown() {
 /// In another implementation, a proposal was refused and appeared in the log anyway, or was accepted without
 /// appearing there.
 #[test]
-fn i1_refusals_are_final_and_reported() {
+fn i1_rejections_are_final_and_reported() {
     let mut cluster = Cluster::with_config(3, |config| config.max_uncommitted_bytes = 1);
     assert_eq!(cluster.on(1, |raw| raw.propose("a")), Err(ProposeError::NoLeader));
     cluster.elect(1);
@@ -47,7 +47,7 @@ fn i1_refusals_are_final_and_reported() {
     let twice: Vec<_> = cluster.network.in_flight.iter().cloned().collect();
     cluster.deliver(|m| kind(m) == "propose");
     cluster.settle();
-    assert_eq!(outcomes(&mut cluster, 3), [ForwardOutcome::Refused]);
+    assert_eq!(outcomes(&mut cluster, 3), [ForwardOutcome::Rejected]);
     twice.into_iter().for_each(|message| cluster.step(message));
     cluster.settle();
     assert_eq!(cluster.applied(1), ["fills the leader"]);
@@ -56,12 +56,12 @@ fn i1_refusals_are_final_and_reported() {
 /// A forwarded proposal that was not sent yet when the leader is lost cannot be in any log. So the client
 /// gets an immediate refusal, which says that the proposal had no effect.
 #[test]
-fn i1_proposal_that_was_never_sent_is_refused() {
+fn i1_proposal_that_was_never_sent_is_rejected() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.node(3).raw().propose("kept back").unwrap();
     cluster.on(3, RawNode::forget_leader);
-    assert_eq!(outcomes(&mut cluster, 3), [ForwardOutcome::Refused]);
+    assert_eq!(outcomes(&mut cluster, 3), [ForwardOutcome::Rejected]);
 }
 
 /// The follower may have a greater size limit for proposals than its leader, and a malicious peer may forward
@@ -80,8 +80,8 @@ fn i1_proposals_from_peers_keep_the_leaders_limits() {
     cluster.step(passed_on(2, 1));
     cluster.step(passed_on(3, limit));
     assert_eq!(cluster.node(1).status().last_index, last);
-    let refused = |m: &quorate_consensus::Envelope| matches!(&m.message, Message::ProposeRefused { sequences, .. } if *sequences == [1]);
-    assert!(cluster.network.in_flight.iter().any(refused));
+    let rejected = |m: &quorate_consensus::Envelope| matches!(&m.message, Message::ProposeRejected { sequences, .. } if *sequences == [1]);
+    assert!(cluster.network.in_flight.iter().any(rejected));
 }
 
 /// I2: A follower forwarded a proposal to the leader, and the message arrived twice. The command was appended
@@ -172,7 +172,7 @@ fn i5_nobody_sends_to_itself() {
     // A node that receives such a message returns an error.
     let mut cluster = Cluster::of(3);
     cluster.step(envelope(1, 1, 1, Message::VoteResponse { granted: true, committed: None }));
-    assert!(matches!(cluster.refused.pop(), Some(StepError::Misdirected { .. })));
+    assert!(matches!(cluster.rejected.pop(), Some(StepError::Misdirected { .. })));
 }
 
 /// J25: A leader computed a command from its current state. Before the command was appended, another node led
@@ -196,11 +196,11 @@ fn j25_command_from_an_earlier_leadership() {
     assert!(cluster.leads(1) && cluster.term(1) > term.0);
     for id in 1..=3 {
         let late = cluster.on(id, |raw| raw.propose_in_term(term, "from what was there before"));
-        assert_eq!(late, Err(ProposeError::TermNotLed { term }));
+        assert_eq!(late, Err(ProposeError::NotLeaderInTerm { term }));
     }
     let term = Term(cluster.term(1));
     let elsewhere = cluster.on(2, |raw| raw.propose_in_term(term, "passed on"));
-    assert_eq!(elsewhere, Err(ProposeError::TermNotLed { term }), "another leader never gets it");
+    assert_eq!(elsewhere, Err(ProposeError::NotLeaderInTerm { term }), "another leader never gets it");
     assert!(cluster.on(1, |raw| raw.propose_in_term(term, "worked out anew")).is_ok());
     cluster.settle();
     assert_eq!(cluster.applied(3), ["changes the state", "changes the state", "worked out anew"]);

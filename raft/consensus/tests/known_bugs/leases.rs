@@ -185,8 +185,8 @@ fn f7_voter_respects_a_lease_despite_a_newer_term() {
     cluster.deliver(|m| m.to == NodeId(3));
     let vote_request = cluster.network.take(|m| kind(m) == "vote_request").pop().unwrap();
     cluster.step(question);
-    let refusal = cluster.network.take(|m| kind(m) == "pre_vote_response").pop().unwrap();
-    assert_eq!((refusal.to, refusal.term.0), (NodeId(2), 2));
+    let rejection = cluster.network.take(|m| kind(m) == "pre_vote_response").pop().unwrap();
+    assert_eq!((rejection.to, rejection.term.0), (NodeId(2), 2));
 
     // Meanwhile, n2 receives a heartbeat from n1, and responds.
     cluster.heal();
@@ -195,7 +195,7 @@ fn f7_voter_respects_a_lease_despite_a_newer_term() {
     cluster.deliver(|m| m.to == NodeId(1));
     assert_eq!(lease_read(&mut cluster), Some(ReadOutcome::At(LogIndex(1))));
     cluster.isolate(1);
-    for message in [refusal, vote_request] {
+    for message in [rejection, vote_request] {
         cluster.step(message);
         cluster.settle();
     }

@@ -21,7 +21,7 @@ fn cluster_with_a_loss(lose: impl FnOnce(&mut Cluster)) -> Cluster {
     lose(&mut cluster);
     cluster.lose("append_request");
     cluster.pass(2);
-    assert!(matches!(cluster.refused[0], StepError::CommitBeyondLog { .. }), "its leader knew better");
+    assert!(matches!(cluster.rejected[0], StepError::CommitBeyondLog { .. }), "its leader knew better");
     cluster
 }
 
@@ -150,9 +150,9 @@ fn conflict_after_an_unnoticed_loss_is_reported_by_both_sides() {
         cluster.propose(2, "b");
         cluster.pass(1);
     }
-    let says = |wanted: fn(&StepError) -> bool| cluster.refused.iter().any(wanted);
-    assert!(says(|error| matches!(error, StepError::CommittedDiffers { leader: NodeId(2), .. })));
-    assert!(says(|error| matches!(error, StepError::FollowerDiffers { from: NodeId(1), .. })));
+    let says = |wanted: fn(&StepError) -> bool| cluster.rejected.iter().any(wanted);
+    assert!(says(|error| matches!(error, StepError::CommittedLogDiverged { leader: NodeId(2), .. })));
+    assert!(says(|error| matches!(error, StepError::FollowerLogDiverged { from: NodeId(1), .. })));
     assert!(cluster.leads(2) && cluster.applied(3).ends_with(&["b".to_owned()]));
     assert_eq!(cluster.committed(1), 3, "it keeps what it has");
 }
@@ -170,7 +170,7 @@ fn with_a_leader_that_lacks_committed_entries() -> Cluster {
 #[test]
 fn committed_entries_that_the_leader_lacks_are_reported_by_both_sides() {
     let cluster = with_a_leader_that_lacks_committed_entries();
-    let said: Vec<_> = cluster.refused.iter().map(ToString::to_string).collect();
+    let said: Vec<_> = cluster.rejected.iter().map(ToString::to_string).collect();
     for who in ["this node", "n1"] {
         let words = format!("{who} has committed entries which the leader lacks");
         assert!(said.iter().any(|text| text.starts_with(&words)), "{said:?}");
@@ -200,7 +200,7 @@ fn a_later_leader_that_has_the_committed_entries_is_followed() {
 
 /// It also refuses a vote request, even from a candidate that the leader has asked to start an election.
 #[test]
-fn c17_wiped_node_refuses_the_vote_too() {
+fn c17_wiped_node_rejects_the_vote_too() {
     let mut cluster = cluster_with_a_loss(|cluster| cluster.wipe(2));
     cluster.heal();
     cluster.take_sent();
@@ -214,13 +214,13 @@ fn c17_wiped_node_refuses_the_vote_too() {
 /// be the leader, even from two nodes in the same term. Their entries can have the same ids and different
 /// contents.
 #[test]
-fn second_leader_of_a_term_is_refused() {
+fn second_leader_of_a_term_is_rejected() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     let heartbeat =
         Message::Heartbeat { commit: LogIndex(0), leader_commit: LogIndex::ZERO, echo: Bytes::new() };
     cluster.step(envelope(3, 2, 1, heartbeat));
-    assert!(matches!(cluster.refused[..], [StepError::SecondLeader { .. }]));
+    assert!(matches!(cluster.rejected[..], [StepError::SecondLeader { .. }]));
     assert_eq!(cluster.status(2).leader, Some(NodeId(1)));
 }
 

@@ -51,8 +51,8 @@ fn forwarded(entry: &[u8]) -> Entry {
 fn only_the_leader_proposes_with_a_context() {
     for (context, data) in [("id", "a"), ("id", ""), ("\0", "")] {
         let mut cluster = elected();
-        let refused = cluster.on(2, |raw| raw.propose_with_context(context, data));
-        assert_eq!(refused, Err(ProposeError::NotLeader { leader: NodeId(1) }));
+        let rejected = cluster.on(2, |raw| raw.propose_with_context(context, data));
+        assert_eq!(rejected, Err(ProposeError::NotLeader { leader: NodeId(1) }));
         cluster.on(1, |raw| raw.propose_with_context(context, data)).unwrap();
         let sent = wire::encode_entry(&replicated(&mut cluster));
         assert_eq!(sent, encoded(0, data.as_bytes(), context.as_bytes()));

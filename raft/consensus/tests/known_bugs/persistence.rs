@@ -53,8 +53,8 @@ fn c11_snapshot_is_ahead_of_the_commit_index() {
 /// <https://github.com/engula/engula/issues/954>
 #[test]
 fn c12_commit_index_is_ahead_of_the_log() {
-    let refused = start(disk(&[1, 1, 1], 1, 4), 0);
-    assert!(matches!(refused, Err(NewError::CommitBeyondLog { commit: LogIndex(4), last: LogIndex(3) })));
+    let rejected = start(disk(&[1, 1, 1], 1, 4), 0);
+    assert!(matches!(rejected, Err(NewError::CommitBeyondLog { commit: LogIndex(4), last: LogIndex(3) })));
     assert!(matches!(start(disk(&[1, 1], 1, 1), 3), Err(NewError::AppliedBeyondLog { .. })));
     assert!(matches!(start(disk(&[1, 2], 1, 1), 0), Err(NewError::TermBehindLog { .. })));
 }
@@ -185,7 +185,7 @@ fn c18_commit_index_is_ahead_of_a_log_that_lost_its_end() {
         echo: quorate_consensus::Bytes::new(),
     };
     cluster.step(envelope(2, 1, 1, heartbeat));
-    assert!(matches!(cluster.refused[..], [StepError::CommitBeyondLog { .. }]));
+    assert!(matches!(cluster.rejected[..], [StepError::CommitBeyondLog { .. }]));
     assert_eq!((cluster.committed(1), cluster.terms(1)), (0, vec![1, 1]));
 }
 

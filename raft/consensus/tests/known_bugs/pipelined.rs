@@ -226,7 +226,7 @@ fn c9_leader_changes_between_reading_and_sending() {
     cluster.elect(2);
     read.into_iter().for_each(|message| cluster.step(message));
     cluster.settle();
-    assert!(cluster.leads(2) && cluster.refused.is_empty(), "{:?}", cluster.refused);
+    assert!(cluster.leads(2) && cluster.rejected.is_empty(), "{:?}", cluster.rejected);
     assert!((1..=3).all(|id| cluster.terms(id) == [1, 2] && cluster.applied(id).is_empty()));
 }
 
@@ -313,7 +313,7 @@ fn c20_term_changes_while_entries_are_written() {
     cluster.on(2, RawNode::campaign).unwrap();
     cluster.settle();
     cluster.step(ack);
-    assert!(cluster.refused.is_empty());
+    assert!(cluster.rejected.is_empty());
 }
 
 /// In another implementation, a leader with a slow disk did not send the new commit index to its followers

@@ -292,7 +292,7 @@ fn f6_reads_of_a_leader_that_nobody_answers() {
 /// An earlier version of this library had this bug: a leader that could not commit anything accepted an
 /// unlimited number of reads.
 #[test]
-fn f8_reads_beyond_the_bound_are_refused() {
+fn f8_reads_beyond_the_bound_are_rejected() {
     let mut cluster = Cluster::with_config(3, |config| config.overrides.max_pending_reads = 3);
     cluster.lose("append_accepted");
     cluster.elect(1);

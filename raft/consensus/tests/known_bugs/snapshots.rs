@@ -246,7 +246,7 @@ fn d10_snapshot_covers_a_waiting_proposal() {
 
 /// The follower has not seen its proposal before the entries of a later leader, but that proves nothing.
 #[test]
-fn d10_proposal_in_the_snapshot_of_a_later_leader_is_not_refused() {
+fn d10_proposal_in_the_snapshot_of_a_later_leader_is_not_rejected() {
     let mut cluster = forgetful();
     cluster.elect(1);
     cluster.propose(3, "from n3");
@@ -310,10 +310,10 @@ fn hold_snapshot(cluster: &mut Cluster) -> Envelope {
 /// until the receiver has accepted the snapshot before it sends the data. The node itself receives only
 /// complete snapshots.
 #[test]
-fn d14_refused_snapshot_leaves_nothing_behind() {
+fn d14_rejected_snapshot_leaves_nothing_behind() {
     let mut cluster = Cluster::of(3);
     cluster.step(snapshot(2, 1, 1, EntryId::new(9, 5)));
-    assert!(matches!(cluster.refused[..], [StepError::MalformedSnapshot { .. }]));
+    assert!(matches!(cluster.rejected[..], [StepError::MalformedSnapshot { .. }]));
     assert_eq!((cluster.take_sent(), cluster.status(1).last_index), (vec![], LogIndex::ZERO));
     cluster.step(snapshot(2, 1, 1, EntryId::new(1, 4)));
     assert_eq!(cluster.take_sent(), ["n1@1 → n2 AppendAccepted matched=4"]);

@@ -80,13 +80,13 @@ fn election_is_won_by_a_majority() {
         (5, 2, 2, StateRole::Leader),
         (5, 1, 3, StateRole::Follower),
     ];
-    for (count, granted, refused, expected) in cases {
+    for (count, granted, rejected, expected) in cases {
         let mut cluster = no_pre_vote(count);
         cluster.on(1, RawNode::campaign).unwrap();
-        for voter in 2..2 + granted + refused {
+        for voter in 2..2 + granted + rejected {
             cluster.step(envelope(voter, 1, 1, vote(voter < 2 + granted)));
         }
-        assert_eq!(cluster.role(1), expected, "{granted} for and {refused} against, of {count}");
+        assert_eq!(cluster.role(1), expected, "{granted} for and {rejected} against, of {count}");
     }
 }
 

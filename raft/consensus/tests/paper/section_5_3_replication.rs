@@ -106,12 +106,12 @@ fn heartbeat_commit_index_is_limited_to_the_match_index() {
 fn nothing_is_committed_that_is_not_in_the_log() {
     let mut cluster = Cluster::with_logs(&[&[1], &[], &[]]);
     cluster.step(envelope(2, 1, 1, heartbeat(2)));
-    assert_eq!((cluster.committed(1), cluster.refused.len()), (0, 1));
+    assert_eq!((cluster.committed(1), cluster.rejected.len()), (0, 1));
 }
 
 /// In normal operation the logs stay consistent, and the check never fails.
 #[test]
-fn no_append_is_refused_in_normal_operation() {
+fn no_append_is_rejected_in_normal_operation() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     for _ in 0..20 {
@@ -138,7 +138,7 @@ fn follower_log_is_overwritten_after_the_last_common_entry() {
 /// The rejection contains the follower's last entry of an older term, so the leader can skip a whole term at
 /// once.
 #[test]
-fn one_refusal_skips_all_entries_of_a_term() {
+fn one_rejection_skips_all_entries_of_a_term() {
     let own: Vec<_> = [1].into_iter().chain([2; 30]).collect();
     let leaders: Vec<_> = [1].into_iter().chain([3; 30]).collect();
     let mut cluster = Cluster::with_logs(&[&leaders, &own, &leaders]);
@@ -146,16 +146,16 @@ fn one_refusal_skips_all_entries_of_a_term() {
     cluster.elect(1);
     cluster.heal();
     cluster.tick(1, 2);
-    let mut refusals = 0;
+    let mut rejections = 0;
     for _ in 0..50 {
-        refusals += cluster.network.in_flight.iter().filter(|m| kind(m) == "append_rejected").count();
+        rejections += cluster.network.in_flight.iter().filter(|m| kind(m) == "append_rejected").count();
         cluster.deliver(|_| true);
         if cluster.network.in_flight.is_empty() {
             cluster.tick(1, 1);
         }
     }
     assert_eq!(cluster.terms(2), cluster.terms(1));
-    assert!((1..=2).contains(&refusals), "{refusals} refusals for 30 entries");
+    assert!((1..=2).contains(&rejections), "{rejections} refusals for 30 entries");
 }
 
 /// A new leader takes no special action to restore consistency. The logs become equal through appends and

@@ -8,7 +8,7 @@ use crate::messages::{accepted, vote_request};
 
 /// §5.4.1: a voter refuses a candidate with an older log. The later last term wins, and then the longer log.
 #[test]
-fn vote_is_refused_to_a_log_that_is_behind() {
+fn vote_is_rejected_to_a_log_that_is_behind() {
     let cases: [(&[u64], EntryId, bool); 7] = [
         (&[1], EntryId::new(1, 1), true),
         (&[1], EntryId::new(1, 2), true),

@@ -109,7 +109,7 @@ fn no_leader_without_timely_messages() {
 /// §5.6: a message must take much less time than an election timeout. A configuration in which this is
 /// impossible is refused.
 #[test]
-fn election_timeout_below_the_heartbeat_is_refused() {
+fn election_timeout_below_the_heartbeat_is_rejected() {
     for (election_ticks, heartbeat_ticks) in [(1, 1), (3, 5)] {
         let mut config = Config::new(NodeId(1), 1);
         (config.election_ticks, config.heartbeat_ticks) = (election_ticks, heartbeat_ticks);

@@ -273,8 +273,8 @@ fn vote_request_is_answered_once_the_leader_has_timed_out() {
 #[test]
 fn joint_configuration_admits_no_other_change() {
     let mut cluster = joint();
-    let refused = cluster.try_change(1, &ConfChange::single(AddVoter(NodeId(2))));
-    assert!(matches!(refused, Err(ConfChangeError::Change(_))), "{refused:?}");
+    let rejected = cluster.try_change(1, &ConfChange::single(AddVoter(NodeId(2))));
+    assert!(matches!(rejected, Err(ConfChangeError::Change(_))), "{rejected:?}");
 }
 
 /// Returns three voters without CheckQuorum, of which n1 leads.

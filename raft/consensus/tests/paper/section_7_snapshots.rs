@@ -156,7 +156,7 @@ fn snapshot_request_names_last_entry_and_membership() {
 
 /// InstallSnapshot 1: a snapshot from an older term is refused.
 #[test]
-fn snapshot_of_an_older_term_is_refused() {
+fn snapshot_of_an_older_term_is_rejected() {
     let mut cluster = Cluster::with_logs(&[&[9], &[], &[]]);
     cluster.step(snapshot(EntryId::new(3, 9)));
     assert_eq!((cluster.terms(1), cluster.term(1)), (vec![9], 9));

@@ -12,13 +12,13 @@ use crate::messages::ELECTION;
 fn follower_names_the_leader() {
     let mut cluster = Cluster::with_config(3, |config| config.forward_proposals = false);
     cluster.elect(1);
-    let refused = cluster.on(2, |raw| raw.propose(command("a")));
-    assert_eq!(refused, Err(ProposeError::NotLeader { leader: quorate_consensus::NodeId(1) }));
+    let rejected = cluster.on(2, |raw| raw.propose(command("a")));
+    assert_eq!(rejected, Err(ProposeError::NotLeader { leader: quorate_consensus::NodeId(1) }));
 }
 
 /// A server that knows no leader says so, and the client tries again elsewhere or later.
 #[test]
-fn server_without_a_leader_refuses() {
+fn server_without_a_leader_rejects() {
     let mut cluster = Cluster::of(3);
     assert_eq!(cluster.on(2, |raw| raw.propose(command("a"))), Err(ProposeError::NoLeader));
     assert_eq!(cluster.on(2, RawNode::read_index), Err(ReadError::NoLeader));

@@ -16,7 +16,7 @@ pub(crate) struct Clients {
     next: u64,
     forwarded: BTreeMap<(NodeId, ForwardId), u64>,
     /// Never to be seen in any log.
-    refused: BTreeSet<u64>,
+    rejected: BTreeSet<u64>,
     /// Never to be committed. An earlier leader may have appended them.
     superseded: BTreeSet<u64>,
     committed: BTreeSet<u64>,
@@ -55,7 +55,7 @@ impl Clients {
                 numbers.zip(0..).for_each(|(number, n)| self.on_proposed(node.id(), number, first.nth(n)));
             }
             Err(ProposeError::TooLarge { .. }) => panic!("nothing is wrong with the proposal"),
-            Err(_) => self.refused.extend(numbers),
+            Err(_) => self.rejected.extend(numbers),
         }
         first.map(|first| first.nth(count - 1))
     }
@@ -89,14 +89,14 @@ impl Clients {
                     assert_eq!(self.seen.get(&number), Some(&id), "proposal {number} is elsewhere");
                     counts.count("forwards appended");
                 }
-                ForwardOutcome::Refused => {
+                ForwardOutcome::Rejected => {
                     assert!(!self.committed.contains(&number), "proposal {number} is committed, and refused");
                     self.superseded.insert(number);
                     counts.count("forwards refused");
                 }
                 ForwardOutcome::StorageFull => {
                     assert_eq!(self.seen.get(&number), None, "proposal {number} was refused, and appended");
-                    self.refused.insert(number);
+                    self.rejected.insert(number);
                     counts.count("forwards refused");
                 }
                 ForwardOutcome::Unknown => {
@@ -110,7 +110,7 @@ impl Clients {
     /// A proposal stands in one place at most, and nowhere if it was refused.
     fn on_entry(&mut self, entry: &Entry) {
         let Some(number) = number_of(entry) else { return };
-        assert!(!self.refused.contains(&number), "proposal {number} was refused, and is entry {}", entry.id);
+        assert!(!self.rejected.contains(&number), "proposal {number} was refused, and is entry {}", entry.id);
         if self.with_context.contains(&number) {
             assert_eq!(entry.context().as_bytes(), number.to_be_bytes(), "{} has another context", entry.id);
         }

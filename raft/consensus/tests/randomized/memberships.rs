@@ -138,7 +138,7 @@ impl Memberships {
     }
 
     /// A node creates no snapshot at `index` only if it has a later one, or does not know the members.
-    pub(crate) fn check_snapshot_refused(&self, node: &Node, index: LogIndex) {
+    pub(crate) fn check_snapshot_rejected(&self, node: &Node, index: LogIndex) {
         let id = node.id();
         let delivered = self.delivered.get(&id).into_iter().flatten();
         let latest = delivered.copied().fold(node.snapshot_index(), LogIndex::max);

@@ -39,7 +39,7 @@ impl World {
     fn create_snapshot(&mut self, at: usize, state: &Machine) -> Option<Snapshot> {
         let node = &mut self.nodes[at];
         let Some(snapshot) = node.raw().create_snapshot(state.index(), state.to_bytes()).unwrap() else {
-            self.oracle.memberships.check_snapshot_refused(node, state.index());
+            self.oracle.memberships.check_snapshot_rejected(node, state.index());
             return None;
         };
         assert_eq!(snapshot.last, state.last(), "{} labels its state wrongly", node.id());

@@ -29,7 +29,7 @@
 //! | `checkquorum`, `prevote`, `prevote_checkquorum` | `check_quorum/`, `pre_vote/` |
 //! | `forget_leader…`, `campaign_now_lease` | `election/forget_leader…` |
 //! | `commit_index_regression` | `replication/lost_disk_…`: an error, and no panic |
-//! | `confchange_disable_validation` | `pending_change/refused_…`: validation cannot be turned off |
+//! | `confchange_disable_validation` | `pending_change/rejected_…`: validation cannot be turned off |
 //! | `confchange_v1_add_single`, `confchange_v2_add_…` | `membership/add_one`, `joint_consensus/add_…` |
 //! | `confchange_v1_remove_leader…` | `removal/remove_leader`: a leader that is removed always steps down |
 //! | `confchange_v2_replace_leader…` | `removal/replace_leader`, `replace_leader_by_transfer` |

@@ -151,7 +151,7 @@ impl Requests {
             let name = self.name(id, "forward", forward.id);
             lines.push(match forward.outcome {
                 ForwardOutcome::Appended(entry) => format!("{name} -> {entry}"),
-                ForwardOutcome::Refused => format!("{name} -> refused"),
+                ForwardOutcome::Rejected => format!("{name} -> refused"),
                 ForwardOutcome::StorageFull => format!("{name} -> refused, disk full"),
                 ForwardOutcome::Unknown => format!("{name} -> unknown"),
             });

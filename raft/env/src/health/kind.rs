@@ -52,13 +52,13 @@ kinds! {
     DiskFull: "disk_full", Critical, 0 s, "the disk has free space again, and commands are accepted";
     DiskSlow: "disk_slow", Warning, 0 s, "the disk is fast enough for elections again";
     DiskAlmostFull: "disk_almost_full", Warning, 0 s, "the disk has enough free space again";
-    DataDamaged: "data_damaged", Warning, 0 s, "the damaged data are repaired";
+    DataCorrupt: "data_corrupt", Warning, 0 s, "the damaged data are repaired";
     DirectoryUnwritable: "directory_unwritable", Warning, 0 s, "this server can write to its directory again";
     LogNotExtended: "log_not_extended", Warning, 0 s, "the log has its next file now";
     SnapshotFailed: "snapshot_failed", Warning, 0 s, "snapshots can be made again";
     // Replicas. The first two are logged in detail when they begin, so the registry only reminds of them.
     Stopped: "stopped", Critical, 60 s, "the replica runs again";
-    StateFailed: "state_failed", Critical, 60 s, "the replica applies commands again";
+    StateMachineFailed: "state_machine_failed", Critical, 60 s, "the replica applies commands again";
     LogDiverged: "log_diverged", Critical, 0 s, "this node follows a leader again";
     ReplicaStalled: "replica_stalled", Critical, 0 s, "the replica makes progress again";
     ReadStalled: "read_stalled", Warning, 5 s, "reads in the background end again";
@@ -66,7 +66,7 @@ kinds! {
     LeaderUnreachable: "leader_unreachable", Critical, 0 s, "this server can send to its leader again, or no longer follows it";
     CatchingUp: "catching_up", Critical, 60 s, "the replica has caught up";
     FieldsDropped: "fields_dropped", Warning, 0 s, "the replica has loaded a snapshot with all its fields";
-    ReplicasDiffer: "replicas_differ", Warning, 0 s, "the replicas no longer differ";
+    ReplicasDiverged: "replicas_diverged", Warning, 0 s, "the replicas no longer differ";
     GroupNotStarted: "group_not_started", Critical, 60 s, "the program has started the group, or no longer needs to";
     ReplicaNotReconciled: "replica_not_reconciled", Warning, 0 s, "the replicas on this server can be started and deleted again";
     // Other members.

@@ -24,7 +24,7 @@ pub fn is_exhausted(error: &io::Error) -> bool {
 }
 
 /// Returns whether a read failed because the file is damaged, and not for a reason outside the file.
-pub fn is_damage(error: &io::Error) -> bool {
+pub fn is_corruption(error: &io::Error) -> bool {
     !is_exhausted(error) && error.kind() != ErrorKind::PermissionDenied
 }
 

@@ -7,7 +7,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
     env::File,
-    error::{Damage, IoContext as _, OpenError},
+    error::{Corruption, IoContext as _, OpenError},
 };
 
 /// The size of a page in the kernel's cache, in bytes.
@@ -82,19 +82,20 @@ impl FileType {
         path: &Path,
         offset: u64,
     ) -> Result<(T, u64), OpenError> {
-        let damaged = || OpenError::from(Damage::new(path, offset, "the header does not match its checksum"));
+        let corrupt =
+            || OpenError::from(Corruption::new(path, offset, "the header does not match its checksum"));
         let prefix = read(file, path, offset, Self::PREFIX_BYTES.into())?;
         let [version, length, sum] =
-            prefix.strip_prefix(&self.magic).and_then(integers).ok_or_else(damaged)?;
+            prefix.strip_prefix(&self.magic).and_then(integers).ok_or_else(corrupt)?;
         let start = offset + u64::from(Self::PREFIX_BYTES);
         let bytes = read(file, path, start, length.min(Self::VALUE_BYTES_MAX).into())?;
         if checksum(version, &bytes) != sum {
-            return Err(damaged());
+            return Err(corrupt());
         }
         if version != self.version {
             return Err(OpenError::Version { path: path.to_owned(), found: version, known: self.version });
         }
-        Ok((decode(&bytes).ok_or_else(damaged)?, start + u64::from(length)))
+        Ok((decode(&bytes).ok_or_else(corrupt)?, start + u64::from(length)))
     }
 }
 
@@ -103,7 +104,7 @@ pub(crate) fn read(file: &dyn File, path: &Path, offset: u64, length: u64) -> Re
     let mut bytes = vec![0; to_usize(length)];
     match file.read_exact_at(&mut bytes, offset) {
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-            Err(Damage::new(path, offset, "the file is cut short").into())
+            Err(Corruption::new(path, offset, "the file is cut short").into())
         }
         read => read.map(|()| bytes).context("read", path),
     }
@@ -115,7 +116,7 @@ mod tests {
     use crate::env::{OpenMode, file_system};
 
     #[test]
-    fn a_damaged_version_is_not_taken_for_another_format() {
+    fn a_corrupt_version_is_not_taken_for_another_format() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("file");
         let of_version = |version| FileType { magic: *b"ANY TYPE", version };
@@ -130,6 +131,6 @@ mod tests {
         let mut header = of_version(4).encode_header(&7_u64);
         assert_eq!(read(&header).unwrap().0, 7);
         header[8] ^= 1;
-        assert!(matches!(read(&header), Err(OpenError::Damaged(_))));
+        assert!(matches!(read(&header), Err(OpenError::Corrupt(_))));
     }
 }

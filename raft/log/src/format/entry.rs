@@ -20,14 +20,14 @@ const ALIGNMENT: u64 = 8;
 const NORMAL: u8 = 1;
 const NOOP: u8 = 2;
 const CONF_CHANGE: u8 = 3;
-const DAMAGED: u8 = 4;
+const CORRUPT: u8 = 4;
 const UNCONFIRMED: u8 = 5;
 
 /// Why an entry cannot be read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Defect {
     /// It was durable.
-    Damaged,
+    Corrupt,
     /// It was in the last write before a crash, and nothing shows that this write was finished.
     Unconfirmed,
 }
@@ -101,7 +101,7 @@ impl EntryCodec {
 
     pub(crate) fn placeholder(self, id: EntryId, defect: Defect) -> [u8; HEAD_BYTES] {
         let mut head = [0; HEAD_BYTES];
-        head[HEAD_BYTES - 1] = if defect == Defect::Unconfirmed { UNCONFIRMED } else { DAMAGED };
+        head[HEAD_BYTES - 1] = if defect == Defect::Unconfirmed { UNCONFIRMED } else { CORRUPT };
         let sum = self.checksum(id, &head);
         head[..4].copy_from_slice(&sum.to_le_bytes());
         head
@@ -110,7 +110,7 @@ impl EntryCodec {
     /// Returns the defect that `bytes` record, if they begin with a placeholder of this entry.
     pub(crate) fn recorded_defect(self, id: EntryId, bytes: &[u8]) -> Option<Defect> {
         let is_recorded = |defect: &Defect| bytes.starts_with(&self.placeholder(id, *defect));
-        [Defect::Damaged, Defect::Unconfirmed].into_iter().find(is_recorded)
+        [Defect::Corrupt, Defect::Unconfirmed].into_iter().find(is_recorded)
     }
 
     /// Returns the kind of the entry in `bytes` and the offset of its data, if it is intact and has this id.

@@ -18,13 +18,13 @@ use std::{
 
 use self::walk::{Findings, Step, Walk, Write};
 use super::{
-    error::{Damage, IoContext, OpenError},
+    error::{Corruption, IoContext, OpenError},
     format::{
         file_names::FileName,
         record::{Frame, Offsets},
     },
     groups::{GroupLog, Groups},
-    options::OnDamage,
+    options::OnCorruption,
     segment::{Header, Segment},
     snapshot::file::{Owner, SnapshotFile},
 };
@@ -75,7 +75,7 @@ impl Listing {
 #[derive(Clone, Copy)]
 pub(super) struct ReadOptions {
     pub(super) mode: OpenMode,
-    pub(super) on_damage: OnDamage,
+    pub(super) on_corruption: OnCorruption,
     /// The id that the log should have. It helps if headers are lost, or belong to different logs.
     pub(super) expected: Option<u64>,
 }
@@ -83,7 +83,7 @@ pub(super) struct ReadOptions {
 impl ReadOptions {
     /// Finds what a server would find.
     pub(super) const READ_ONLY: Self =
-        Self { mode: OpenMode::Read, on_damage: OnDamage::Repair, expected: None };
+        Self { mode: OpenMode::Read, on_corruption: OnCorruption::Repair, expected: None };
 }
 
 /// All that can be read of a log.
@@ -121,18 +121,19 @@ impl Replay {
     ) -> Result<Self, OpenError> {
         let mut replay = Self::default();
         let mut segments = replay.open_segments(files, listing, options)?;
-        if was_rotating(&segments, options.on_damage)? {
+        if was_rotating(&segments, options.on_corruption)? {
             segments.pop();
         }
         let mut expected = FIRST_SEQUENCE;
         for (at, segment) in segments.iter().enumerate() {
             if segment.sequence() > expected {
                 let missing = FileName::Segment(segment.sequence() - 1).path(&listing.directory);
-                replay.split(segment.sequence() - 1, Damage::new(&missing, 0, "this segment is missing"));
+                replay.split(segment.sequence() - 1, Corruption::new(&missing, 0, "this segment is missing"));
             }
             expected = segment.sequence().saturating_add(1);
             let next = segments.get(at + 1).filter(|next| next.sequence() == expected);
-            let walk = Walk::new(segment, next.map(|next| next.header.previous_end.data), options.on_damage)?;
+            let walk =
+                Walk::new(segment, next.map(|next| next.header.previous_end.data), options.on_corruption)?;
             replay.replay_segment(segment, walk, visit)?;
         }
         // A segment that has not been opened may contain the end.
@@ -176,7 +177,8 @@ impl Replay {
                 segments.push(Arc::new(Segment::new(path, file, header)));
             } else {
                 self.has_foreign_segment = true;
-                self.gaps.insert(sequence, Damage::new(&path, 0, "this is a segment of another log").into());
+                self.gaps
+                    .insert(sequence, Corruption::new(&path, 0, "this is a segment of another log").into());
             }
         }
         Ok(segments)
@@ -185,14 +187,14 @@ impl Replay {
     /// Records an error as a gap in segment `sequence`, if it is a sign of damage.
     fn or_gap<T>(&mut self, sequence: u64, result: Result<T, OpenError>) -> Result<Option<T>, OpenError> {
         match result {
-            Err(error) if error.is_damage() => drop(self.gaps.insert(sequence, error)),
+            Err(error) if error.is_corruption() => drop(self.gaps.insert(sequence, error)),
             result => return result.map(Some),
         }
         Ok(None)
     }
 
     /// Records a gap in segment `sequence`, and begins again without any state.
-    fn split(&mut self, sequence: u64, gap: Damage) {
+    fn split(&mut self, sequence: u64, gap: Corruption) {
         self.gaps.entry(sequence).or_insert(gap.into());
         self.earlier.push(mem::take(&mut self.groups));
     }
@@ -221,17 +223,17 @@ impl Replay {
             self.is_closed = record.frames == [Frame::Close];
             is_sealed = record.frames == [Frame::Seal];
             if let Err(what) = self.groups.apply(record, segment, *entries, defects) {
-                self.split(segment.sequence(), Damage::new(&segment.path, *entries, what.to_string()));
+                self.split(segment.sequence(), Corruption::new(&segment.path, *entries, what.to_string()));
             }
         }
         if is_sealed {
             let next = segment.sequence().saturating_add(1);
             let path = FileName::Segment(next).path(segment.path.parent().unwrap_or(&segment.path));
-            self.gaps.entry(next).or_insert(Damage::new(&path, 0, "this segment is missing").into());
+            self.gaps.entry(next).or_insert(Corruption::new(&path, 0, "this segment is missing").into());
         }
         let findings = walk.finish();
-        if let Some(damage) = &findings.cut_short {
-            self.gaps.insert(segment.sequence(), damage.clone().into());
+        if let Some(corruption) = &findings.cut_short {
+            self.gaps.insert(segment.sequence(), corruption.clone().into());
         }
         self.segments.push(findings);
         Ok(())
@@ -249,7 +251,7 @@ impl Replay {
 
     /// Returns the damage because of which no group can be opened, if there is any.
     pub(super) fn take_gap(&mut self, directory: &Path) -> Option<OpenError> {
-        let missing = || Damage::new(directory, 0, "the segments of the log are missing").into();
+        let missing = || Corruption::new(directory, 0, "the segments of the log are missing").into();
         self.gaps.pop_last().map(|(_, gap)| gap).or_else(|| self.segments.is_empty().then(missing))
     }
 
@@ -258,26 +260,26 @@ impl Replay {
         &mut self,
         files: &dyn FileSystem,
         directory: &Path,
-        on_damage: OnDamage,
+        on_corruption: OnCorruption,
     ) -> Result<u64, OpenError> {
         self.take_gap(directory).map_or(Ok(()), Err)?;
         let log = self.log.unwrap_or_default();
         for group in self.groups.iter() {
             check_group(directory, group)?;
             let mut state = group.state.write();
-            if let Some(index) = state.damaged.keys().next()
-                && on_damage == OnDamage::Refuse
+            if let Some(index) = state.corrupt.keys().next()
+                && on_corruption == OnCorruption::Reject
                 && let Some((segment, position)) = state.place(*index)
             {
                 let what = format!("entry {index} of {} does not match its checksum", group.id);
-                return Err(Damage::new(&segment.path, position.offset(), what).into());
+                return Err(Corruption::new(&segment.path, position.offset(), what).into());
             }
             let Some(last) = state.start.snapshot() else { continue };
             match SnapshotFile::open(files, directory, Owner { log, group: group.id }, last)
                 .and_then(|file| file.check())
             {
-                Err(error) if on_damage == OnDamage::Repair && error.is_damage() => {
-                    state.damaged_snapshot = Some(last);
+                Err(error) if on_corruption == OnCorruption::Repair && error.is_corruption() => {
+                    state.corrupt_snapshot = Some(last);
                 }
                 checked => drop(checked?),
             }
@@ -291,27 +293,27 @@ impl Replay {
 ///
 /// The name of the new segment may then not be durable, and further flushes of the directory cannot guarantee
 /// it, because an earlier flush may have failed. The log therefore continues in the old segment.
-fn was_rotating(segments: &[Arc<Segment>], on_damage: OnDamage) -> Result<bool, OpenError> {
+fn was_rotating(segments: &[Arc<Segment>], on_corruption: OnCorruption) -> Result<bool, OpenError> {
     let [.., old, new] = segments else { return Ok(false) };
-    let seal = Walk::new(old, None, on_damage)?.record_at(new.header.previous_end)?;
+    let seal = Walk::new(old, None, on_corruption)?.record_at(new.header.previous_end)?;
     Ok(old.sequence() + 1 == new.sequence()
         && seal.is_none_or(|seal| seal.frames != [Frame::Seal])
-        && Walk::new(new, None, on_damage)?.next()?.is_none())
+        && Walk::new(new, None, on_corruption)?.next()?.is_none())
 }
 
 /// Checks that no part of a group's log is missing. A single frame cannot show this.
 pub(super) fn check_group(directory: &Path, group: &GroupLog) -> Result<(), OpenError> {
     let mut state = group.state.write();
-    let damage = |what| Err(Damage::new(directory, 0, format!("{}: {what}", group.id)).into());
+    let corruption = |what| Err(Corruption::new(directory, 0, format!("{}: {what}", group.id)).into());
     if !state.is_complete() {
         let expected = state.start.base;
         let found = state.base();
-        return damage(format!("the log should continue after {expected}, but continues after {found}"));
+        return corruption(format!("the log should continue after {expected}, but continues after {found}"));
     }
     let commit = state.hard_state.commit;
     let last = state.last_id().index;
     if commit > last {
-        return damage(format!("entry {commit} is committed, but the log ends at {last}"));
+        return corruption(format!("entry {commit} is committed, but the log ends at {last}"));
     }
     Ok(())
 }

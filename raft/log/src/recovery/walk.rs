@@ -19,7 +19,7 @@ use std::{collections::BTreeSet, ops::Range, sync::Arc};
 use super::window::Window;
 use crate::{
     consensus::EntryId,
-    error::{Damage, OpenError},
+    error::{Corruption, OpenError},
     format::{
         codec::{PAGE, ZEROS, decode, to_usize},
         entry::{Defect, Position},
@@ -29,7 +29,7 @@ use crate::{
     health::{Conditions, event},
     internals::describe_entries,
     log_state::Defects,
-    options::OnDamage,
+    options::OnCorruption,
     segment::Segment,
 };
 
@@ -37,7 +37,7 @@ use crate::{
 pub(crate) enum Step {
     Write(Write),
     /// A place of which no record says what it held.
-    Gap(Damage),
+    Gap(Corruption),
 }
 
 /// One write in a segment.
@@ -75,9 +75,9 @@ impl Slot {
 /// What is wrong with a segment, and how to restore the records in it.
 pub(crate) struct Findings {
     pub(crate) segment: Arc<Segment>,
-    pub(crate) damage: Vec<Damage>,
+    pub(crate) corruption: Vec<Corruption>,
     /// Set if the file is shorter than its header says. Like a gap, this keeps the log from being opened.
-    pub(crate) cut_short: Option<Damage>,
+    pub(crate) cut_short: Option<Corruption>,
     /// Whether a copy of the header or of a confirmed record is lost.
     pub(crate) has_lost_copies: bool,
     /// The numbers of the pages that cannot be read.
@@ -109,13 +109,13 @@ impl Walk {
     pub(crate) fn new(
         segment: &Arc<Segment>,
         limit: Option<u64>,
-        on_damage: OnDamage,
+        on_corruption: OnCorruption,
     ) -> Result<Self, OpenError> {
-        let window = Window::new(segment, on_damage)?;
+        let window = Window::new(segment, on_corruption)?;
         let at = segment.zones().first_write();
         let findings = Findings {
             segment: Arc::clone(segment),
-            damage: Vec::new(),
+            corruption: Vec::new(),
             cut_short: None,
             has_lost_copies: false,
             unreadable: BTreeSet::new(),
@@ -126,7 +126,7 @@ impl Walk {
         let mut walk = Self { window, limit, at, last: (at, None), is_done: false, findings };
         if walk.window.size < segment.header.size {
             walk.findings.cut_short =
-                Some(Damage::new(&segment.path, walk.window.size, "the file is cut short"));
+                Some(Corruption::new(&segment.path, walk.window.size, "the file is cut short"));
         }
         let header = segment.header.encode();
         for offset in segment.zones().start.both() {
@@ -174,8 +174,8 @@ impl Walk {
         }
         self.last.1 = None;
         let what = "both copies of a record are lost, so acknowledged data may be missing";
-        let gap = Damage::new(&self.findings.segment.path, at.data, what);
-        self.findings.damage.push(gap.clone());
+        let gap = Corruption::new(&self.findings.segment.path, at.data, what);
+        self.findings.corruption.push(gap.clone());
         Ok(Some(Step::Gap(gap)))
     }
 
@@ -238,10 +238,10 @@ impl Walk {
         let defects = Defects::new();
         let invalid = Vec::new();
         let mut write = Write { record, entries, end, defects, invalid };
-        self.verify_entries(&mut write, if is_confirmed { Defect::Damaged } else { Defect::Unconfirmed })?;
+        self.verify_entries(&mut write, if is_confirmed { Defect::Corrupt } else { Defect::Unconfirmed })?;
         let heads = slots[0].head().zip(slots[1].head());
         // Without a server, nobody can fetch these entries, and a power failure must not need an operator.
-        let is_atomic = self.window.on_damage == OnDamage::Refuse || write.record.is_atomic;
+        let is_atomic = self.window.on_corruption == OnCorruption::Reject || write.record.is_atomic;
         if is_atomic && !is_confirmed && heads.is_some() && !write.invalid.is_empty() {
             self.findings.is_torn = true;
             return Ok(None);
@@ -260,7 +260,11 @@ impl Walk {
             let (group, first, position) = entries[0];
             let (_, last, _) = entries[entries.len() - 1];
             let what = format!("{} of {group} cannot be read", describe_entries(first.index.0, last.index.0));
-            self.findings.damage.push(Damage::new(&self.findings.segment.path, position.offset(), what));
+            self.findings.corruption.push(Corruption::new(
+                &self.findings.segment.path,
+                position.offset(),
+                what,
+            ));
         }
         self.last = (at, heads);
         self.at = end;
@@ -374,7 +378,7 @@ impl Findings {
             && !self.has_lost_copies
         {
             let what = format!("a {lost} cannot be read here, but its copy can");
-            self.damage.push(Damage::new(&self.segment.path, offset, what));
+            self.corruption.push(Corruption::new(&self.segment.path, offset, what));
             self.has_lost_copies = true;
         }
         self.patches.push((offset..offset + bytes.len() as u64, bytes));

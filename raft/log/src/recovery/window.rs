@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use crate::{
     error::{IoContext as _, OpenError},
     format::codec::{PAGE, ZEROS, to_usize},
-    options::OnDamage,
+    options::OnCorruption,
     segment::Segment,
 };
 
@@ -15,7 +15,7 @@ pub(super) struct Window {
     segment: Arc<Segment>,
     /// The real size of the file.
     pub(super) size: u64,
-    pub(super) on_damage: OnDamage,
+    pub(super) on_corruption: OnCorruption,
     /// The offset and the bytes of each part.
     parts: [(u64, Vec<u8>); 2],
     /// The numbers of the pages that cannot be read. They appear as zeros.
@@ -25,12 +25,12 @@ pub(super) struct Window {
 impl Window {
     const BYTES: u64 = 256 << 10;
 
-    pub(super) fn new(segment: &Arc<Segment>, on_damage: OnDamage) -> Result<Self, OpenError> {
+    pub(super) fn new(segment: &Arc<Segment>, on_corruption: OnCorruption) -> Result<Self, OpenError> {
         let size = segment.file.size().context("read the size of", &segment.path)?;
         Ok(Self {
             segment: Arc::clone(segment),
             size,
-            on_damage,
+            on_corruption,
             parts: Default::default(),
             unreadable: BTreeSet::new(),
         })
@@ -63,7 +63,7 @@ impl Window {
         }
         for (number, page) in (start / PAGE..).zip(bytes.chunks_mut(ZEROS.len())) {
             match file.read_exact_at(page, number * PAGE).context("read", path) {
-                Err(error) if self.on_damage == OnDamage::Repair && error.is_damage() => {
+                Err(error) if self.on_corruption == OnCorruption::Repair && error.is_corruption() => {
                     page.fill(0);
                     self.unreadable.insert(number);
                 }

@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     consensus::{EntryId, Membership},
     env::{File, FileSystem, OpenMode},
-    error::{Damage, IoContext, OpenError},
+    error::{Corruption, IoContext, OpenError},
     format::{
         codec::{self, FileType, checksum, seed, to_usize},
         file_names::FileName,
@@ -138,7 +138,9 @@ impl SnapshotFile {
         let file: Arc<dyn File> = files.open(path, OpenMode::Read).context("open", path)?.into();
         let ((own, own_last, membership), start) = SNAPSHOT.read_header(&*file, path, 0)?;
         if (own, own_last) != (owner, last) {
-            return Err(Damage::new(path, 0, "this snapshot belongs to another log, group or entry").into());
+            return Err(
+                Corruption::new(path, 0, "this snapshot belongs to another log, group or entry").into()
+            );
         }
         let bytes = file.size().context("read the size of", path)?.saturating_sub(start);
         let chunks = bytes / (CHUNK_BYTES + CHECKSUM_BYTES);
@@ -160,7 +162,7 @@ impl SnapshotFile {
         let mut bytes = codec::read(&*self.file, &self.path, offset, length + CHECKSUM_BYTES)?;
         if bytes.split_off(to_usize(length)) != chunk_checksum(self.seed, number, &bytes) {
             let what = "a part of the snapshot does not match its checksum, or the file is cut short";
-            return Err(Damage::new(&self.path, offset, what).into());
+            return Err(Corruption::new(&self.path, offset, what).into());
         }
         Ok(bytes)
     }

@@ -14,7 +14,7 @@ use super::{
     disk_reader::DiskReader,
     error::{IoContext, OpenError},
     format::file_names::{FileName, unfinished_copy},
-    options::OnDamage,
+    options::OnCorruption,
     segment::remove_if_there,
     shared::Shared,
 };
@@ -73,32 +73,35 @@ impl DiskReader {
     pub(super) fn open_snapshot(&self, last: EntryId) -> Result<Snapshot, OpenError> {
         let owner = Owner { log: self.shared.log, group: self.group.id };
         let file = SnapshotFile::open(&*self.shared.files, &self.shared.directory, owner, last);
-        let file = file.inspect_err(|error| self.record_snapshot_damage(last, error))?;
+        let file = file.inspect_err(|error| self.record_snapshot_corruption(last, error))?;
         let membership = file.membership.clone();
-        let data = SnapshotData::from_source(DamageReporter { file, reader: self.clone(), last });
+        let data = SnapshotData::from_source(CorruptionReporter { file, reader: self.clone(), last });
         Ok(Snapshot { last, membership, data })
     }
 
     /// Records in the group that its snapshot is damaged, if a read of the snapshot up to `last` has shown
     /// that.
-    fn record_snapshot_damage(&self, last: EntryId, error: &OpenError) {
+    fn record_snapshot_corruption(&self, last: EntryId, error: &OpenError) {
         let mut state = self.group.state.write();
-        if self.shared.on_damage == OnDamage::Repair && error.is_damage() && state.start.snapshot == last {
-            state.damaged_snapshot = Some(last);
-            self.shared.may_be_damaged.store(true, Ordering::Release);
+        if self.shared.on_corruption == OnCorruption::Repair
+            && error.is_corruption()
+            && state.start.snapshot == last
+        {
+            state.corrupt_snapshot = Some(last);
+            self.shared.may_be_corrupt.store(true, Ordering::Release);
         }
     }
 }
 
 /// The file of a snapshot. Damage that any read finds is recorded in its group.
 #[derive(Clone)]
-struct DamageReporter {
+struct CorruptionReporter {
     file: SnapshotFile,
     reader: DiskReader,
     last: EntryId,
 }
 
-impl SnapshotSource for DamageReporter {
+impl SnapshotSource for CorruptionReporter {
     fn size(&self) -> u64 {
         self.file.size
     }
@@ -110,7 +113,7 @@ impl SnapshotSource for DamageReporter {
 
 /// Reads the data of a snapshot. It verifies each chunk before it returns any of its bytes.
 struct Chunks {
-    source: DamageReporter,
+    source: CorruptionReporter,
     /// The number of the next chunk.
     next: u64,
     /// The current chunk.
@@ -119,11 +122,11 @@ struct Chunks {
 
 impl Read for Chunks {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let DamageReporter { file, reader, last } = &self.source;
+        let CorruptionReporter { file, reader, last } = &self.source;
         if self.bytes.position() == self.bytes.get_ref().len() as u64 && self.next <= file.size / CHUNK_BYTES
         {
             let chunk =
-                file.chunk(self.next).inspect_err(|error| reader.record_snapshot_damage(*last, error));
+                file.chunk(self.next).inspect_err(|error| reader.record_snapshot_corruption(*last, error));
             self.bytes = io::Cursor::new(chunk.map_err(io::Error::other)?);
             self.next += 1;
         }

@@ -245,7 +245,7 @@ fn segments_are_zero_filled_only_if_none_can_be_recycled() {
 }
 
 #[test]
-fn a_segment_whose_offsets_cannot_be_expressed_is_refused() {
+fn a_segment_whose_offsets_cannot_be_expressed_is_rejected() {
     for segment_bytes in [DiskOptions::SEGMENT_BYTES_MIN - 1, DiskOptions::SEGMENT_BYTES_MAX + 1, u64::MAX] {
         let options = DiskOptions { segment_bytes, ..options(&Observed::default()) };
         let error = open_with(options, directory().path(), logger()).err().unwrap().to_string();
@@ -263,7 +263,7 @@ fn a_segment_whose_offsets_cannot_be_expressed_is_refused() {
 }
 
 #[test]
-fn members_that_could_not_be_read_back_are_refused() {
+fn members_that_could_not_be_read_back_are_rejected() {
     let directory = directory();
     let log = try_open_log(&Observed::default(), directory.path()).unwrap();
     let error =

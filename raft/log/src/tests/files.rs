@@ -4,7 +4,7 @@ use std::{fs, os::unix::fs::FileExt as _};
 
 use super::*;
 use crate::{
-    Damage, LocalFileSystem,
+    Corruption, LocalFileSystem,
     format::record::Offsets,
     recovery::{Listing, ReadOptions, Replay},
 };
@@ -54,9 +54,9 @@ pub(super) fn segments_of(directory: &Path) -> Vec<PathBuf> {
 }
 
 /// Opens a damaged log, and returns the damage.
-pub(super) fn damage(directory: &Path) -> Damage {
+pub(super) fn corruption(directory: &Path) -> Corruption {
     match try_open(directory) {
-        Err(OpenError::Damaged(damage)) => damage,
+        Err(OpenError::Corrupt(corruption)) => corruption,
         Err(other) => panic!("another error: {other}"),
         Ok(storage) => panic!("it was opened: {}", held(&storage)),
     }

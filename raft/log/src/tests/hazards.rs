@@ -65,14 +65,14 @@ fn hazard_02_all_writes_fail_after_a_failed_flush() {
     files.fail_once("sync segment", io::ErrorKind::Other);
     assert!(storage.write(&ready_of(run(1, 2, 2))).is_err());
     files.take_calls();
-    let refusals = [
+    let rejections = [
         storage.stage(&ready_of(run(1, 2, 2))),
         storage.sync(),
         storage.compact(snapshot_at(1, 1), 0),
         save(&storage, &snapshot_at(1, 1)).map(|_| ()),
     ];
-    for refusal in refusals {
-        let error = refusal.unwrap_err().to_string();
+    for rejection in rejections {
+        let error = rejection.unwrap_err().to_string();
         assert!(error.contains("the log has failed before: cannot flush"), "{error}");
     }
     drop(storage);
@@ -273,7 +273,7 @@ fn hazard_06_every_block_of_a_segment_was_written_before_its_first_frame() {
 }
 
 #[test]
-fn hazard_08_a_full_disk_refuses_entries_and_still_takes_votes() {
+fn hazard_08_a_full_disk_rejects_entries_and_still_takes_votes() {
     let (directory, files) = (directory(), Observed::default());
     let mut storage = open_in(&files, directory.path()).unwrap();
     files.fail_always("create spare", io::ErrorKind::StorageFull);

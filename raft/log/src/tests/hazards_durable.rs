@@ -153,7 +153,7 @@ fn hazard_12_one_older_snapshot_is_kept() {
 }
 
 #[test]
-fn hazard_12_a_damaged_snapshot_is_refused() {
+fn hazard_12_a_corrupt_snapshot_is_rejected() {
     let directory = directory();
     let mut storage = open(directory.path());
     storage.write(&ready_of(run(1, 1, 9))).unwrap();

@@ -89,33 +89,33 @@ fn an_intact_log_is_read_once() {
 }
 
 #[test]
-fn each_damaged_place_is_named_and_the_rest_is_still_shown() {
+fn each_corrupt_place_is_named_and_the_rest_is_still_shown() {
     let directory = directory();
     kill(write_log(directory.path()));
     let (segments, before) = (segments_of(directory.path()), inspect(directory.path()).unwrap());
-    assert!(!before.is_damaged());
+    assert!(!before.is_corrupt());
     let frames: Vec<_> = writes(&segments[1]).iter().map(|write| write.entries).collect();
     overwrite(&segments[1], 20, b"~");
-    assert!(inspect(directory.path()).unwrap().is_damaged(), "the header is not repaired yet");
+    assert!(inspect(directory.path()).unwrap().is_corrupt(), "the header is not repaired yet");
     [2, 5].into_iter().for_each(|frame| overwrite(&segments[1], frames[frame] + 200, b"~"));
     fs::write(snapshot_path(directory.path(), EntryId::new(1, 40)), "no snapshot").unwrap();
     let seen = inspect(directory.path()).unwrap();
-    let places: Vec<_> = seen.damage.iter().map(|place| (&place.path, place.offset)).collect();
+    let places: Vec<_> = seen.corruption.iter().map(|place| (&place.path, place.offset)).collect();
     assert_eq!(places, [0, frames[2], frames[5]].map(|offset| (&segments[1], offset)));
     assert_eq!(seen.segments[1].frames, before.segments[1].frames);
     assert!(matches!(seen.segments[1].condition, SegmentCondition::Sealed));
     let group = &seen.log.as_ref().unwrap().groups[0];
-    assert!(group.damaged.len() == 2 && group.is_snapshot_damaged && seen.snapshots[0].bytes.is_err());
+    assert!(group.corrupt.len() == 2 && group.is_snapshot_corrupt && seen.snapshots[0].bytes.is_err());
 
     // Both copies of the first records are lost.
     [64, 4096 + 64].into_iter().for_each(|offset| overwrite(&segments[1], offset, &[0; 512]));
     let seen = inspect(directory.path()).unwrap();
-    assert!(seen.log.is_err() && seen.damage.iter().any(|place| place.offset == 4096 + 64));
-    assert!(matches!(seen.segments[1].condition, SegmentCondition::Damaged(_)));
+    assert!(seen.log.is_err() && seen.corruption.iter().any(|place| place.offset == 4096 + 64));
+    assert!(matches!(seen.segments[1].condition, SegmentCondition::Corrupt(_)));
 }
 
 #[test]
-fn torn_tail_is_distinguished_from_damage() {
+fn torn_tail_is_distinguished_from_corruption() {
     let directory = directory();
     killed_log(directory.path(), 3);
     let path = segments_of(directory.path()).remove(0);
@@ -123,8 +123,8 @@ fn torn_tail_is_distinguished_from_damage() {
     let before = fs::read(&path).unwrap();
     let seen = inspect(directory.path()).unwrap();
     assert!(matches!(seen.segments[0].condition, SegmentCondition::Torn), "{}", seen.segments[0].condition);
-    let damaged = seen.log.unwrap().groups.remove(0).damaged;
-    assert!(matches!(damaged[..], [entries] if entries.first == 3 && entries.is_unconfirmed), "{damaged:?}");
+    let corrupt = seen.log.unwrap().groups.remove(0).corrupt;
+    assert!(matches!(corrupt[..], [entries] if entries.first == 3 && entries.is_unconfirmed), "{corrupt:?}");
     assert!(fs::read(&path).unwrap() == before, "it was only read");
 }
 

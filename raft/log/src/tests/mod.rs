@@ -8,7 +8,7 @@ mod files;
 mod free_space;
 mod groups;
 mod hazards;
-mod hazards_damage;
+mod hazards_corruption;
 mod hazards_durable;
 mod inspection;
 mod snapshot_files;

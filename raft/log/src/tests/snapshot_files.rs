@@ -86,7 +86,7 @@ fn leaders_snapshot_is_installed_while_a_local_one_is_being_written() {
 }
 
 #[test]
-fn hazard_14_missing_or_reordered_chunks_are_refused() {
+fn hazard_14_missing_or_reordered_chunks_are_rejected() {
     const PIECE: usize = (1 << 20) + 4;
     let directory = directory();
     let mut storage = open(directory.path());
@@ -100,7 +100,7 @@ fn hazard_14_missing_or_reordered_chunks_are_refused() {
     for order in [&[][..], &[0], &[0, 1, 2], &[0, 1, 3], &[1, 0, 2, 3], &[0, 1, 2, 3, 3]] {
         fs::write(&path, [header, &order.iter().map(|at| pieces[*at]).collect::<Vec<_>>().concat()].concat())
             .unwrap();
-        assert!(matches!(try_open(directory.path()), Err(OpenError::Damaged(_))), "{order:?}");
+        assert!(matches!(try_open(directory.path()), Err(OpenError::Corrupt(_))), "{order:?}");
         assert!(reader.snapshot().unwrap().unwrap().data.to_bytes().is_err(), "{order:?}");
     }
 }

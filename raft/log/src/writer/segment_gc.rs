@@ -80,7 +80,7 @@ impl LogWriter {
                 let base = log.state.read().base();
                 read_after(&reader, base.index)?;
             }
-            if self.groups.has_damaged_entries() {
+            if self.groups.has_corrupt_entries() {
                 return Ok(());
             }
         }
@@ -150,7 +150,7 @@ impl LogWriter {
         let snapshot = state.start.snapshot;
         if snapshot.index <= base.index
             || state.bytes_after(base.index) <= gc.group_bytes_max
-            || state.is_snapshot_damaged()
+            || state.is_snapshot_corrupt()
         {
             return Some(state.start.clone());
         }
@@ -183,7 +183,7 @@ impl LogWriter {
                 continue;
             }
             let bytes = state.bytes_after(state.start.snapshot.index);
-            if (bytes <= group_bytes_max && !state.is_damaged()) || is_overdue {
+            if (bytes <= group_bytes_max && !state.is_corrupt()) || is_overdue {
                 plan.groups.push(Arc::clone(log));
             } else {
                 drop(state);
@@ -227,10 +227,10 @@ fn read_after(reader: &DiskReader, base: LogIndex) -> Result<Vec<(Entry, Option<
         && index <= last
     {
         match reader.entries(index, last, usize::MAX) {
-            Err(StorageError::Damaged(_)) => {
+            Err(StorageError::Corrupt(_)) => {
                 let state = reader.group.state.read();
                 let zeros = vec![0; state.place(index).map_or(0, |(_, position)| position.payload as usize)];
-                let defect = state.damaged.get(&index).copied().unwrap_or(Defect::Damaged);
+                let defect = state.corrupt.get(&index).copied().unwrap_or(Defect::Corrupt);
                 entries
                     .push((Entry::command(EntryId { index, term: state.term(index)? }, zeros), Some(defect)));
             }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::{
     consensus::{Entry, LogIndex, Term},
-    error::{Damage, IoContext, OpenError},
+    error::{Corruption, IoContext, OpenError},
     format::{
         codec::{PAGE, ZEROS, encode, to_usize},
         entry::{self, Defect},
@@ -218,7 +218,7 @@ impl StagedWrite {
         let entries = self.end.entries(size.record);
         let defects = self.defects.iter().map(|(offset, defect)| (entries + offset, *defect)).collect();
         let applied = groups.apply(&self.record, &self.segment, entries, &defects);
-        applied.map_err(|what| Damage::new(&self.segment.path, self.end.data, what.to_string()))?;
+        applied.map_err(|what| Corruption::new(&self.segment.path, self.end.data, what.to_string()))?;
         let frames = self.record.frames.iter().filter_map(Frame::of_group);
         let compacted = frames.filter_map(|frame| frame.start().map(|_| frame.group)).collect();
         self.end = self.end.after(size);

@@ -38,7 +38,7 @@ use crate::{
     job_queue::JobQueue,
     request::{
         batch::Waiter,
-        outcome::{Outcome, RefusalReason, UnknownReason},
+        outcome::{Outcome, RejectionReason, UnknownReason},
         ticket::WakeUp,
     },
     snapshotter::{SnapshotPlan, SnapshotTask},
@@ -286,7 +286,7 @@ impl<S: StateMachine> Applier<S> {
                 self.waiters.lock().current = Some(waiter);
                 self.begin(Call::Snapshot, report)?;
                 let outcome = match self.failure().map(|failure| failure.index) {
-                    Some(index) => Outcome::refused(RefusalReason::StateMachineFailed { index }, None),
+                    Some(index) => Outcome::rejected(RejectionReason::StateMachineFailed { index }, None),
                     None => Outcome::Applied(Export {
                         last,
                         membership: *membership,
@@ -390,7 +390,7 @@ impl<S: StateMachine> Applier<S> {
                 let outcome = if entry.id > self.applied_id {
                     self.apply_entry(entry)?
                 } else {
-                    Outcome::Unknown(UnknownReason::PassedBySnapshot)
+                    Outcome::Unknown(UnknownReason::CoveredBySnapshot)
                 };
                 if self.is_awaited {
                     self.outcomes.push((entry.id.index, outcome));

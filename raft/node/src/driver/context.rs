@@ -88,7 +88,7 @@ impl Context {
     /// Checks in each tick whether the node is overloaded. `rejected_count` is the number of requests and
     /// messages that were dropped since the node was started because the queues were full.
     pub(crate) fn check_overload(&mut self, rejected_count: u64) {
-        let rejected_count = rejected_count + self.counters.requests_refused;
+        let rejected_count = rejected_count + self.counters.requests_rejected;
         if rejected_count > self.rejected_count {
             self.rejected_count = rejected_count;
             event!(
@@ -169,10 +169,10 @@ impl Context {
     /// Counts a message that the core has refused, and warns about it.
     pub(crate) fn on_wrong_message(&mut self, error: &StepError) {
         self.counters.messages_rejected += 1;
-        if let StepError::CommittedDiffers { .. } = error {
+        if let StepError::CommittedLogDiverged { .. } = error {
             self.diverged_at = Some(self.counters.entries_applied);
             raise!(self.conditions, Kind::LogDiverged, "cannot follow the leader: {error}");
-        } else if let StepError::FollowerDiffers { .. } = error {
+        } else if let StepError::FollowerLogDiverged { .. } = error {
             event!(self.conditions, "follower_diverged", "a follower refuses the log: {error}");
         } else {
             event!(

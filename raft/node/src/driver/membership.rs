@@ -13,7 +13,7 @@ use crate::{
         Ready, StateRole, Verification,
     },
     request::{
-        outcome::{MembershipError, Outcome, Refusal, RefusalReason, UnknownReason},
+        outcome::{MembershipError, Outcome, Rejection, RejectionReason, UnknownReason},
         ticket::Completion,
     },
 };
@@ -66,12 +66,12 @@ impl MembershipChanges {
         let leader = raw.leader();
         let membership = raw.membership().clone();
         if raw.role() != StateRole::Leader {
-            let refusal = Refusal::of_conf_change(ConfChangeError::NotLeader { leader }, leader);
-            return completion.complete(Outcome::Refused(refusal));
+            let rejection = Rejection::of_conf_change(ConfChangeError::NotLeader { leader }, leader);
+            return completion.complete(Outcome::Rejected(rejection));
         }
         if planned_from.is_some_and(|planned_from| planned_from != membership) {
-            let reason = RefusalReason::Membership(MembershipError::Outdated);
-            return completion.complete(Outcome::refused(reason, leader));
+            let reason = RejectionReason::Membership(MembershipError::Outdated);
+            return completion.complete(Outcome::rejected(reason, leader));
         }
         let stage = if let Some(change) = change {
             raw.propose_conf_change(&change).map(Stage::InLog)
@@ -80,14 +80,14 @@ impl MembershipChanges {
         } else if let Ok(read) = raw.verify_leader() {
             Ok(Stage::Verifying { read, membership, index: dispatched })
         } else {
-            return completion.complete(Outcome::refused(RefusalReason::Busy, leader));
+            return completion.complete(Outcome::rejected(RejectionReason::Busy, leader));
         };
         match stage {
             Ok(stage) => {
                 completion.mark_in_doubt();
                 self.pending.push((stage, completion, context.now() + context.request_timeout()));
             }
-            Err(error) => completion.complete(Outcome::Refused(Refusal::of_conf_change(error, leader))),
+            Err(error) => completion.complete(Outcome::Rejected(Rejection::of_conf_change(error, leader))),
         }
     }
 
@@ -121,8 +121,9 @@ impl MembershipChanges {
                     if is_new {
                         info!(context.logger(), "refused a change of the membership: {error}"; "change" => %id);
                     }
-                    let refusal = Outcome::refused(RefusalReason::ConfChange((*error).into()), raw.leader());
-                    self.end_if(|stage, _| is_own(stage), &refusal);
+                    let rejection =
+                        Outcome::rejected(RejectionReason::ConfChange((*error).into()), raw.leader());
+                    self.end_if(|stage, _| is_own(stage), &rejection);
                 }
             }
         }

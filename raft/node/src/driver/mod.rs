@@ -174,7 +174,7 @@ impl Driver {
             }
             self.transfers.hand_over(HandOver::DiskFull, raw, &self.contacts, context);
         }
-        self.transfers.hand_over_if_slow(raw, &self.dispatch, &self.contacts, context);
+        self.transfers.transfer_leadership_if_slow(raw, &self.dispatch, &self.contacts, context);
         if !self.proposals.is_paused()
             && let Some(clock) = &mut self.log_clock
         {

@@ -9,7 +9,7 @@ use crate::{
     consensus::{Entry, EntryId, Forward, ForwardId, ForwardOutcome, Leadership, NodeId},
     request::{
         batch::Waiter,
-        outcome::{Outcome, RefusalReason, UnknownReason},
+        outcome::{Outcome, RejectionReason, UnknownReason},
     },
 };
 
@@ -90,12 +90,12 @@ impl PendingProposal {
     fn settle(mut self, committed: EntryId, leader: Option<NodeId>) -> Option<Self> {
         if !self.is_open(committed) {
             let passed = self.count_skipped_by(committed);
-            self.split_front(passed).fail(Outcome::Unknown(UnknownReason::PassedBySnapshot));
+            self.split_front(passed).fail(Outcome::Unknown(UnknownReason::CoveredBySnapshot));
         }
         if self.is_open(committed) {
             return Some(self);
         }
-        self.client.fail(Outcome::refused(RefusalReason::Overwritten, leader));
+        self.client.fail(Outcome::rejected(RejectionReason::Overwritten, leader));
         None
     }
 }
@@ -140,8 +140,8 @@ impl PendingProposals {
         let Some(client) = self.forwarded.remove(&forward.id) else { return };
         let outcome = match forward.outcome {
             ForwardOutcome::Appended(id) => return self.wait_for_entries(id, client, now),
-            ForwardOutcome::Refused => Outcome::refused(RefusalReason::RefusedByLeader, leader),
-            ForwardOutcome::StorageFull => Outcome::refused(RefusalReason::StorageFull, leader),
+            ForwardOutcome::Rejected => Outcome::rejected(RejectionReason::RejectedByLeader, leader),
+            ForwardOutcome::StorageFull => Outcome::rejected(RejectionReason::StorageFull, leader),
             ForwardOutcome::Unknown => Outcome::Unknown(UnknownReason::ForwardUnanswered),
         };
         client.fail(outcome);
@@ -176,7 +176,7 @@ impl PendingProposals {
             if waiter.is_open(last) {
                 open = Some(waiter);
             } else {
-                waiter.client.fail(Outcome::refused(RefusalReason::Overwritten, leader));
+                waiter.client.fail(Outcome::rejected(RejectionReason::Overwritten, leader));
             }
         }
         if let Some(waiter) = open {

@@ -19,7 +19,7 @@ use crate::{
     health::event,
     request::{
         batch::Waiter,
-        outcome::{Outcome, Refusal, RefusalReason},
+        outcome::{Outcome, Rejection, RejectionReason},
         ticket::Completion,
     },
 };
@@ -98,7 +98,7 @@ impl Proposals {
     /// Adds a proposal to the queue, unless too many commands wait already.
     pub(crate) fn admit(&mut self, proposal: Proposal, raw: &RawNode, context: &mut Context) {
         if self.len() >= context.options.max_pending_requests {
-            return refuse_as_busy(proposal, raw, context);
+            return reject_as_busy(proposal, raw, context);
         }
         self.queued += proposal.commands.len();
         self.queue.push_back((proposal, context.now() + context.options.leader_timeout_ticks()));
@@ -134,7 +134,9 @@ impl Proposals {
             if let Some(term) = proposal.term
                 && (raw.role() != StateRole::Leader || raw.hard_state().term != term)
             {
-                proposal.waiter.fail(Outcome::refused(RefusalReason::TermNotLed { term }, raw.leader()));
+                proposal
+                    .waiter
+                    .fail(Outcome::rejected(RejectionReason::NotLeaderInTerm { term }, raw.leader()));
             } else if self.budget.has_room(raw.uncommitted_bytes()) {
                 let bytes = proposal.commands.iter().map(Bytes::len).max().unwrap_or(0);
                 if bytes >= self.largest.bytes {
@@ -142,7 +144,7 @@ impl Proposals {
                 }
                 return Some(proposal);
             } else {
-                refuse_as_busy(proposal, raw, context);
+                reject_as_busy(proposal, raw, context);
             }
         }
         self.budget.settle(raw.uncommitted_bytes());
@@ -162,7 +164,7 @@ impl Proposals {
             Ok(Some(Proposed::Appended(first))) => self.pending.wait_for_entries(first, waiter, now),
             Ok(Some(Proposed::Forwarded(first))) => self.pending.wait_for_forwards(first, waiter),
             Ok(None) => debug_assert!(false, "a proposal has at least one command"),
-            Err(error) => waiter.fail(Outcome::Refused(Refusal::of_proposal(error, raw.leader()))),
+            Err(error) => waiter.fail(Outcome::Rejected(Rejection::of_proposal(error, raw.leader()))),
         }
     }
 
@@ -262,7 +264,7 @@ impl Proposals {
                 context.conditions,
                 "command_unknown",
                 "refused a command that {from} has forwarded: {error}; update this server if {from} runs a newer version";
-                "refused" => self.unknown
+                "rejected" => self.unknown
             );
             sequences.extend(batch.iter().filter_map(|proposal| Some(proposal.forward_id()?.sequence)));
         }
@@ -274,12 +276,12 @@ impl Proposals {
         if !is_leader || sequences.is_empty() {
             return None;
         }
-        let message = Message::ProposeRefused { sequences, is_storage_full: false };
+        let message = Message::ProposeRejected { sequences, is_storage_full: false };
         Some(Envelope { from: raw.id(), to: from, term, message })
     }
 }
 
-fn refuse_as_busy(proposal: Proposal, raw: &RawNode, context: &mut Context) {
-    context.counters.requests_refused += 1;
-    proposal.waiter.fail(Outcome::refused(RefusalReason::Busy, raw.leader()));
+fn reject_as_busy(proposal: Proposal, raw: &RawNode, context: &mut Context) {
+    context.counters.requests_rejected += 1;
+    proposal.waiter.fail(Outcome::rejected(RejectionReason::Busy, raw.leader()));
 }

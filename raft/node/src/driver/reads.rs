@@ -12,7 +12,7 @@ use crate::{
     request::{
         batch::Waiter,
         consistency::Consistency,
-        outcome::{Outcome, RefusalReason},
+        outcome::{Outcome, RejectionReason},
     },
 };
 
@@ -84,8 +84,8 @@ impl Reads {
     /// Adds a read, unless too many wait already.
     pub(crate) fn admit(&mut self, read: Read, leader: Option<NodeId>, context: &mut Context) {
         if self.len() >= context.options.max_pending_requests {
-            context.counters.requests_refused += 1;
-            return read.waiter.fail(Outcome::refused(RefusalReason::Busy, leader));
+            context.counters.requests_rejected += 1;
+            return read.waiter.fail(Outcome::rejected(RejectionReason::Busy, leader));
         }
         let stage = Stage::first(read.consistency);
         self.waiting += 1;
@@ -192,14 +192,14 @@ impl Reads {
             }
             for waiting in reads.extract_if(.., |waiting| waiting.deadline < now || is_stuck) {
                 self.waiting -= 1;
-                waiting.read.waiter.fail(Outcome::refused(RefusalReason::ReadTimeout, leader));
+                waiting.read.waiter.fail(Outcome::rejected(RejectionReason::ReadTimeout, leader));
             }
             let needs_leader = matches!(stage, Stage::NeedsIndex { .. }) && leader.is_none();
             if needs_leader && context.options.leader_timeout.is_some() {
                 let timeout = context.options.leader_timeout_ticks();
                 for waiting in reads.extract_if(.., |waiting| now >= waiting.since + timeout) {
                     self.waiting -= 1;
-                    waiting.read.waiter.fail(Outcome::refused(RefusalReason::NoLeader, None));
+                    waiting.read.waiter.fail(Outcome::rejected(RejectionReason::NoLeader, None));
                 }
             }
             !reads.is_empty()

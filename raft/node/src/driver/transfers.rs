@@ -10,7 +10,7 @@ use crate::{
         TransferOutcome,
     },
     request::{
-        outcome::{Outcome, Refusal, RefusalReason},
+        outcome::{Outcome, Rejection, RejectionReason},
         ticket::Completion,
     },
 };
@@ -59,7 +59,7 @@ impl Transfers {
             }
             return match raw.read_index() {
                 Ok(read) => self.verifying.push((read, completion, context.now() + context.election_ticks)),
-                Err(_) => completion.complete(Outcome::refused(RefusalReason::Busy, leader)),
+                Err(_) => completion.complete(Outcome::rejected(RejectionReason::Busy, leader)),
             };
         }
         // A follower could forward the request to the leader, but would never learn the result. So it
@@ -70,7 +70,7 @@ impl Transfers {
                 completion.mark_in_doubt();
                 self.requested.push((to, completion));
             }
-            Err(error) => completion.complete(Outcome::Refused(Refusal::of_transfer(error, leader))),
+            Err(error) => completion.complete(Outcome::Rejected(Rejection::of_transfer(error, leader))),
         }
     }
 
@@ -85,8 +85,10 @@ impl Transfers {
 
     pub(super) fn on_tick(&mut self, now: u64) {
         for (_, completion, _) in self.verifying.extract_if(.., |(.., deadline)| now > *deadline) {
-            completion
-                .complete(Outcome::refused(RefusalReason::NotTransferred(TransferOutcome::TimedOut), None));
+            completion.complete(Outcome::rejected(
+                RejectionReason::NotTransferred(TransferOutcome::TimedOut),
+                None,
+            ));
         }
     }
 
@@ -104,7 +106,7 @@ impl Transfers {
             completion.complete(if outcome == TransferOutcome::Done {
                 Outcome::Applied(())
             } else {
-                Outcome::refused(RefusalReason::NotTransferred(outcome), leader)
+                Outcome::rejected(RejectionReason::NotTransferred(outcome), leader)
             });
         }
     }
@@ -122,7 +124,7 @@ impl Transfers {
     /// Transfers leadership if another voter would answer clients much sooner. The heartbeats of a slow
     /// leader go on, so no other node would start an election. A command that is slow everywhere is no
     /// reason.
-    pub(super) fn hand_over_if_slow(
+    pub(super) fn transfer_leadership_if_slow(
         &mut self,
         raw: &mut RawNode,
         dispatch: &Dispatch,

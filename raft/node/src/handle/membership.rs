@@ -12,7 +12,7 @@ use crate::{
     env::{Instant, thread},
     main_loop::event::Request,
     request::{
-        outcome::{MembershipError, Outcome, Refusal, RefusalReason, UnknownReason},
+        outcome::{MembershipError, Outcome, Rejection, RejectionReason, UnknownReason},
         ticket::Ticket,
     },
 };
@@ -99,8 +99,8 @@ impl<S> Handle<S> {
             if is_last
                 && let Some(node) = new_voters.into_iter().find(|node| !self.catches_up(*node, time_left))
             {
-                return Outcome::refused(
-                    RefusalReason::Membership(MembershipError::NotCaughtUp { node }),
+                return Outcome::rejected(
+                    RejectionReason::Membership(MembershipError::NotCaughtUp { node }),
                     core.leader,
                 );
             }
@@ -108,12 +108,12 @@ impl<S> Handle<S> {
             // learners.
             if core.role != StateRole::Leader && self.stop_reason().is_none() {
                 let error = ConfChangeError::NotLeader { leader: core.leader };
-                return Outcome::Refused(Refusal::of_conf_change(error, core.leader));
+                return Outcome::Rejected(Rejection::of_conf_change(error, core.leader));
             }
             match self.take_steps(membership, if is_last { steps } else { as_learners }).wait(time_left()) {
                 Ok(Outcome::Applied(_)) if !is_last => {}
-                Ok(Outcome::Refused(refusal))
-                    if is_temporary(refusal.reason) && time_left() > self.shared.tick =>
+                Ok(Outcome::Rejected(rejection))
+                    if is_temporary(rejection.reason) && time_left() > self.shared.tick =>
                 {
                     thread::sleep(self.shared.tick);
                 }
@@ -161,12 +161,12 @@ impl<S> Handle<S> {
 }
 
 /// Returns whether a change was refused only because of another one, or because the leader is new or leaving.
-fn is_temporary(reason: RefusalReason) -> bool {
+fn is_temporary(reason: RejectionReason) -> bool {
     matches!(
         reason,
-        RefusalReason::ConfChange(ConfChangeError::InFlight { .. } | ConfChangeError::TermNotCommitted)
-            | RefusalReason::Membership(MembershipError::Outdated)
-            | RefusalReason::TransferringLeadership
+        RejectionReason::ConfChange(ConfChangeError::InFlight { .. } | ConfChangeError::TermNotCommitted)
+            | RejectionReason::Membership(MembershipError::Outdated)
+            | RejectionReason::TransferringLeadership
     )
 }
 

@@ -36,7 +36,7 @@ use crate::{
     request::{
         batch::{Outcomes, Waiter},
         consistency::Consistency,
-        outcome::{Outcome, RefusalReason},
+        outcome::{Outcome, RejectionReason},
         ticket::{Completion, Ticket},
     },
     state_machine::StateMachine,
@@ -72,7 +72,7 @@ impl<S: StateMachine> Handle<S> {
     /// This is cheaper than many calls of [`propose`](Self::propose). A leader accepts either all of the
     /// commands or none. If it loses its leadership after that, it is possible that only the first ones are
     /// applied: see [`PartlyApplied`](crate::UnknownReason::PartlyApplied). A follower forwards them in one
-    /// message, and refuses them if they are [too large](RefusalReason::TooLarge) for that.
+    /// message, and refuses them if they are [too large](RejectionReason::TooLarge) for that.
     pub fn propose_all<C: Into<Bytes>>(
         &self,
         commands: impl IntoIterator<Item = C>,
@@ -82,7 +82,7 @@ impl<S: StateMachine> Handle<S> {
 
     /// Proposes a command only if this node is the leader of `term`. The command is never forwarded to
     /// another leader. If this node does not lead `term`, the command is refused with
-    /// [`TermNotLed`](RefusalReason::TermNotLed), and does not get into any log.
+    /// [`NotLeaderInTerm`](RejectionReason::NotLeaderInTerm), and does not get into any log.
     ///
     /// Use this in a service whose leader reads the state and decides on commands from it, such as a
     /// scheduler. After it has read the state, another node may become the leader for a while and change the
@@ -198,7 +198,7 @@ impl<S> Handle<S> {
 
     /// Transfers leadership to `to` (thesis §3.10). Only the leader accepts this. The outcome is `Applied`
     /// when `to` has become the leader. If it has not within an election timeout, the transfer [has
-    /// failed](RefusalReason::NotTransferred). Commands may be refused for a moment meanwhile. If `to` leads
+    /// failed](RejectionReason::NotTransferred). Commands may be refused for a moment meanwhile. If `to` leads
     /// already, any node confirms that with a quorum.
     pub fn transfer_leader(&self, to: NodeId) -> Ticket<()> {
         self.request(|completion| Request::TransferLeader(to, completion))
@@ -427,7 +427,7 @@ impl<S> HandleExt<S> for Handle<S> {
         if is_known {
             self.shared.request(request);
         } else {
-            self.shared.refuse(request, RefusalReason::UnknownCommand);
+            self.shared.reject(request, RejectionReason::UnknownCommand);
         }
         ticket
     }

@@ -13,7 +13,7 @@ use crate::{
     quiesce::QuiesceSignal,
     report::Reporter,
     request::{
-        outcome::{Outcome, RefusalReason},
+        outcome::{Outcome, RejectionReason},
         ticket::Completion,
     },
     snapshotter::SnapshotMade,
@@ -113,17 +113,17 @@ impl Request {
     }
 
     /// Refuses the request: tells its client that it has had no effect and never will.
-    pub(crate) fn refuse(self, reason: RefusalReason, leader: Option<NodeId>) {
+    pub(crate) fn reject(self, reason: RejectionReason, leader: Option<NodeId>) {
         match self {
             Self::Propose(Proposal { waiter, .. })
             | Self::ProposeEach(Proposal { waiter, .. })
             | Self::Read(Read { waiter, .. }) => {
-                waiter.fail(Outcome::refused(reason, leader));
+                waiter.fail(Outcome::rejected(reason, leader));
             }
-            Self::ChangeMembership(change) => change.completion.complete(Outcome::refused(reason, leader)),
-            Self::TransferLeader(_, completion) => completion.complete(Outcome::refused(reason, leader)),
+            Self::ChangeMembership(change) => change.completion.complete(Outcome::rejected(reason, leader)),
+            Self::TransferLeader(_, completion) => completion.complete(Outcome::rejected(reason, leader)),
             Self::Snapshot(completion) | Self::Pause(_, completion) => {
-                completion.complete(Outcome::refused(reason, leader));
+                completion.complete(Outcome::rejected(reason, leader));
             }
         }
     }

@@ -24,7 +24,7 @@ use crate::{
         shared::Shared,
     },
     quiesce::node::Quiescence,
-    request::outcome::{Outcome, RefusalReason, UnknownReason},
+    request::outcome::{Outcome, RejectionReason, UnknownReason},
     snapshotter::Snapshotter,
     status::NodeStatus,
     transport::Transport,
@@ -97,12 +97,12 @@ impl RunningNode {
         if is_command && transfers.is_transferring_before_stop() {
             // This makes the client wait for the successor. After `Stopped`, it would try a follower, which
             // forwards the command back here, and may learn the outcome only when the successor commits.
-            return self.shared.refuse(request, RefusalReason::TransferringLeadership);
+            return self.shared.reject(request, RejectionReason::TransferringLeadership);
         }
         if transfers.is_stopping() {
             // The node waits for the requests that it has accepted, and that must end under a steady load
             // too.
-            return self.shared.refuse(request, RefusalReason::Stopped);
+            return self.shared.reject(request, RejectionReason::Stopped);
         }
         self.quiescence.on_request();
         match request {
@@ -195,7 +195,7 @@ impl RunningNode {
     fn expire_stalled_requests(&mut self) {
         let Driver { raw, context, dispatch, proposals, reads, snapshots, .. } = &mut self.driver;
         if dispatch.has_sync_timed_out(raw.role(), context) {
-            snapshots.refuse_requests();
+            snapshots.reject_requests();
         }
         if !dispatch.has_timed_out(raw.role(), context) {
             return;
@@ -207,7 +207,7 @@ impl RunningNode {
         }
         for (_, waiter) in waiters.queries {
             reads.dispatched -= 1;
-            waiter.fail(Outcome::refused(RefusalReason::ReadTimeout, raw.leader()));
+            waiter.fail(Outcome::rejected(RejectionReason::ReadTimeout, raw.leader()));
         }
     }
 

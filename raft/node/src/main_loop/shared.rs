@@ -22,7 +22,7 @@ use crate::{
     report::Reporter,
     request::{
         batch::Waiter,
-        outcome::{Outcome, RefusalReason},
+        outcome::{Outcome, RejectionReason},
         ticket::Completion,
     },
     status::NodeStatus,
@@ -120,17 +120,17 @@ impl Shared {
     }
 
     /// Takes the room for a request in the queue.
-    fn admit(&self) -> Result<(), RefusalReason> {
+    fn admit(&self) -> Result<(), RejectionReason> {
         if self.stopped.get().is_some() {
-            return Err(RefusalReason::Stopped);
+            return Err(RejectionReason::Stopped);
         }
-        if self.requests.acquire(0) { Ok(()) } else { Err(RefusalReason::Busy) }
+        if self.requests.acquire(0) { Ok(()) } else { Err(RejectionReason::Busy) }
     }
 
     /// Sends a request to the loop, or refuses it.
     pub(crate) fn request(&self, request: Request) {
         if let Err(reason) = self.admit() {
-            return self.refuse(request, reason);
+            return self.reject(request, reason);
         }
         // A query may always see later commands.
         let keeps_order = !matches!(request, Request::Read(_));
@@ -142,9 +142,9 @@ impl Shared {
 
     /// Adds a single command to those that the loop has not taken yet, or sends it, or refuses it.
     pub(crate) fn propose<T: Send + 'static>(&self, command: Bytes, completion: Completion<T>) {
-        let known = (self.check)(&command).map_err(|_| RefusalReason::UnknownCommand);
+        let known = (self.check)(&command).map_err(|_| RejectionReason::UnknownCommand);
         if let Err(reason) = known.and_then(|()| self.admit()) {
-            return self.refuse(Request::ProposeEach(self.proposal(command, completion)), reason);
+            return self.reject(Request::ProposeEach(self.proposal(command, completion)), reason);
         }
         let latest = self.open.lock().upgrade();
         if let Some(latest) = latest
@@ -171,12 +171,12 @@ impl Shared {
     }
 
     /// Refuses a request, and names the last published leader.
-    pub(crate) fn refuse(&self, request: Request, reason: RefusalReason) {
+    pub(crate) fn reject(&self, request: Request, reason: RejectionReason) {
         let leader = self.status.lock().core.leader;
         // A node that has stopped is not the leader any more, even if it was when it last published its
         // status.
-        let is_outdated = reason == RefusalReason::Stopped && leader == Some(self.id);
-        request.refuse(reason, if is_outdated { None } else { leader });
+        let is_outdated = reason == RejectionReason::Stopped && leader == Some(self.id);
+        request.reject(reason, if is_outdated { None } else { leader });
     }
 
     /// Sends an event of the transport to the loop, or drops it if too many wait.
@@ -239,7 +239,7 @@ impl Shared {
             status.core.progress.clear();
         }
         status.counters.messages_dropped = self.messages.rejected.load(Ordering::Relaxed);
-        status.counters.requests_refused += self.requests.rejected.load(Ordering::Relaxed);
+        status.counters.requests_rejected += self.requests.rejected.load(Ordering::Relaxed);
 
         status
     }

@@ -8,7 +8,7 @@ use slog::{Discard, Logger, o};
 
 use super::*;
 use crate::{
-    Component, Consistency, Handle, NodeStatus, Options, Outcome, RefusalReason, Ticket,
+    Component, Consistency, Handle, NodeStatus, Options, Outcome, RejectionReason, Ticket,
     applier::{ApplyJob, pool::ApplyTask},
     clock::{SystemClock, Ticker},
     consensus::{
@@ -257,7 +257,7 @@ fn queues_are_bounded_and_have_room_again_when_the_loop_has_run() {
     let mut bench = Bench::with_options(3, Config::new(NodeId(1), 1), &options);
     for round in 1..=2 {
         bench.propose(2);
-        assert!(matches!(bench.handle.propose("x").try_take(), Some(Outcome::Refused(_))));
+        assert!(matches!(bench.handle.propose("x").try_take(), Some(Outcome::Rejected(_))));
         (0..4).for_each(|_| bench.deliver(Bench::heartbeat()));
         let status = bench.handle.status();
         assert_eq!(
@@ -331,7 +331,7 @@ fn a_state_machine_that_could_not_be_restored_is_not_called_again() {
     bench.node_mut().driver.dispatch.jobs.push(restore);
     let mut query = bench.handle.query_at((), Consistency::Local);
     bench.iterate();
-    assert_eq!(query.try_take(), Some(Outcome::refused(RefusalReason::Stopped, None)));
+    assert_eq!(query.try_take(), Some(Outcome::rejected(RejectionReason::Stopped, None)));
 }
 
 /// I6: The timer thread kept running after the node had been stopped. In another implementation, ticks were
@@ -339,17 +339,17 @@ fn a_state_machine_that_could_not_be_restored_is_not_called_again() {
 /// <https://github.com/databendlabs/openraft/commit/f41729a1>
 /// <https://github.com/etcd-io/raft/commit/6315e22>
 #[test]
-fn i6_a_stop_overtakes_the_requests_that_wait_and_they_are_refused() {
+fn i6_a_stop_overtakes_the_requests_that_wait_and_they_are_rejected() {
     let mut bench = Bench::new(1);
     bench.propose(1_000);
     let mut queued = bench.handle.propose("x");
     bench.stop();
     bench.iterate();
     assert!(matches!(bench.handle.stop_reason(), Some(StopReason::Requested)));
-    let refused = Some(Outcome::refused(RefusalReason::Stopped, None));
-    assert_eq!(bench.handle.propose("x").try_take(), refused);
+    let rejected = Some(Outcome::rejected(RejectionReason::Stopped, None));
+    assert_eq!(bench.handle.propose("x").try_take(), rejected);
     bench.run();
-    assert_eq!(queued.try_take(), refused);
+    assert_eq!(queued.try_take(), rejected);
 }
 
 /// J27: Messages from peers and reports from the node's own threads shared one bounded queue. When it was
@@ -379,7 +379,7 @@ fn j27_full_message_queue_does_not_block_internal_reports() {
         std::thread::yield_now();
     }
     bench.run();
-    assert_eq!(bench.status().counters.snapshots_made, 1);
+    assert_eq!(bench.status().counters.snapshots_created, 1);
 }
 
 #[test]

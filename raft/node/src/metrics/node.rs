@@ -29,7 +29,7 @@ pub(crate) struct NodeMetrics {
 pub(crate) struct RequestMetrics {
     /// The durations of requests that were applied or answered.
     applied: Histogram,
-    refused: AtomicU64,
+    rejected: AtomicU64,
     unknown: AtomicU64,
 }
 
@@ -58,7 +58,7 @@ impl NodeMetrics {
     pub(crate) fn new() -> Self {
         let requests = || RequestMetrics {
             applied: Histogram::of_durations(),
-            refused: AtomicU64::new(0),
+            rejected: AtomicU64::new(0),
             unknown: AtomicU64::new(0),
         };
         let batches =
@@ -112,14 +112,14 @@ impl RequestMetrics {
         let requests = requests as u64;
         match outcome {
             Outcome::Applied(_) => self.applied.observe_durations(took, requests),
-            Outcome::Refused(_) => drop(self.refused.fetch_add(requests, Ordering::Relaxed)),
+            Outcome::Rejected(_) => drop(self.rejected.fetch_add(requests, Ordering::Relaxed)),
             Outcome::Unknown(_) => drop(self.unknown.fetch_add(requests, Ordering::Relaxed)),
         }
     }
 
     fn outcomes(&self, applied: &'static str) -> [(&'static str, u64); 3] {
-        let [refused, unknown] = [&self.refused, &self.unknown].map(|count| count.load(Ordering::Relaxed));
-        [(applied, self.applied.count()), ("refused", refused), ("unknown", unknown)]
+        let [rejected, unknown] = [&self.rejected, &self.unknown].map(|count| count.load(Ordering::Relaxed));
+        [(applied, self.applied.count()), ("rejected", rejected), ("unknown", unknown)]
     }
 }
 

@@ -58,7 +58,7 @@ use crate::{
 ///
 /// All leaders on a host together accept at most 512 MiB of commands that are not committed yet, so that a
 /// server with many groups does not run out of memory when it loses its quorum. Beyond that, they refuse
-/// commands as [`Busy`](crate::RefusalReason::Busy). A leader without uncommitted commands may always accept
+/// commands as [`Busy`](crate::RejectionReason::Busy). A leader without uncommitted commands may always accept
 /// one, so that busy groups do not block quiet ones.
 ///
 /// The metrics of all nodes are combined: [`Handle::metrics`](crate::Handle::metrics) of each node shows the

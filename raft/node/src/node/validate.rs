@@ -54,14 +54,14 @@ mod tests {
     }
 
     #[test]
-    fn entries_that_no_message_can_carry_are_refused_at_the_start() {
+    fn entries_that_no_message_can_carry_are_rejected_at_the_start() {
         let mut config = Config::new(NodeId(1), 1);
         assert!(check_settings(&config, &Options::default(), 16 << 20).is_ok());
         config.max_entry_bytes = 50 << 20;
-        let refused = check_settings(&config, &Options::default(), 16 << 20).unwrap_err().to_string();
+        let rejected = check_settings(&config, &Options::default(), 16 << 20).unwrap_err().to_string();
         assert!(
-            refused.contains("max_entry_bytes is 52428800") && refused.contains("at least 52432896"),
-            "{refused}"
+            rejected.contains("max_entry_bytes is 52428800") && rejected.contains("at least 52432896"),
+            "{rejected}"
         );
         config.max_entry_bytes = 1;
         config.max_message_bytes = 16 << 20;

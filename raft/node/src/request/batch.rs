@@ -5,7 +5,7 @@
 use std::{any::Any, convert::Infallible, mem, ops::Range, sync::Arc};
 
 use super::{
-    outcome::{Outcome, Refusal, UnknownReason},
+    outcome::{Outcome, Rejection, UnknownReason},
     ticket::{Completion, WakeUp, stopped},
 };
 use crate::env::sync::Mutex;
@@ -43,7 +43,7 @@ struct Collector<T> {
 pub struct Outcomes<T> {
     responses: Vec<Option<T>>,
     /// The first refusal, if any request was refused.
-    refusal: Option<Refusal>,
+    rejection: Option<Rejection>,
     /// The first reason for an unknown outcome, if there is any.
     unknown: Option<UnknownReason>,
 }
@@ -67,9 +67,9 @@ impl dyn AnyBatch {
 impl<T> Outcomes<T> {
     /// Returns the outcome of the whole batch, without the responses.
     pub(crate) fn combined(&self) -> Outcome<()> {
-        match (self.unknown, self.refusal, self.responses.iter().flatten().count()) {
+        match (self.unknown, self.rejection, self.responses.iter().flatten().count()) {
             (Some(reason), ..) => Outcome::Unknown(reason),
-            (None, Some(refusal), 0) => Outcome::Refused(refusal),
+            (None, Some(rejection), 0) => Outcome::Rejected(rejection),
             (None, Some(_), applied) => Outcome::Unknown(UnknownReason::PartlyApplied { applied }),
             (None, None, _) => Outcome::Applied(()),
         }
@@ -93,7 +93,7 @@ impl<T> Outcomes<T> {
     }
 
     pub(crate) fn new(count: usize) -> Self {
-        Self { responses: (0..count).map(|_| None).collect(), refusal: None, unknown: None }
+        Self { responses: (0..count).map(|_| None).collect(), rejection: None, unknown: None }
     }
 }
 
@@ -212,7 +212,7 @@ impl<T> Collector<T> {
             self.open -= 1;
             match outcome {
                 Outcome::Applied(response) => all.responses[position] = Some(response),
-                Outcome::Refused(refusal) => all.refusal = all.refusal.or(Some(refusal)),
+                Outcome::Rejected(rejection) => all.rejection = all.rejection.or(Some(rejection)),
                 Outcome::Unknown(reason) => all.unknown = all.unknown.or(Some(reason)),
             }
         }

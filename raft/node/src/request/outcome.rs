@@ -15,7 +15,7 @@ pub enum Outcome<T> {
     /// the answer.
     Applied(T),
     /// The request has not taken effect and never will. It is safe to try again.
-    Refused(Refusal),
+    Rejected(Rejection),
     /// The command may have taken effect, may still take effect, or may never do so. If the client tries
     /// again, the command may be applied twice, unless it is made so that this does no harm.
     Unknown(UnknownReason),
@@ -24,9 +24,9 @@ pub enum Outcome<T> {
 /// An [`Outcome`] without a response.
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {
-    /// See [`Outcome::Refused`]. It is safe to try again.
+    /// See [`Outcome::Rejected`]. It is safe to try again.
     #[error(transparent)]
-    Refused(Refusal),
+    Rejected(Rejection),
     /// See [`Outcome::Unknown`]. The command may have taken effect.
     #[error(transparent)]
     Unknown(UnknownReason),
@@ -34,18 +34,18 @@ pub enum RequestError {
 
 /// Why a request was refused, and which node to ask instead.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub struct Refusal {
+pub struct Rejection {
     /// The reason.
-    pub reason: RefusalReason,
+    pub reason: RejectionReason,
     /// The leader, as far as this node knows.
     pub leader: Option<NodeId>,
 }
 
-quorate_consensus::debug_with_message!(RequestError: Refused, Unknown);
-quorate_consensus::debug_with_message!(Refusal);
+quorate_consensus::debug_with_message!(RequestError: Rejected, Unknown);
+quorate_consensus::debug_with_message!(Rejection);
 quorate_consensus::debug_with_message! {
-    RefusalReason: NoLeader, NotLeader, TooLarge, UnknownCommand, Busy, StorageFull, TransferringLeadership,
-    Overwritten, RefusedByLeader, ReadTimeout, Stopped, VersionPending, StateMachineFailed, TermNotLed,
+    RejectionReason: NoLeader, NotLeader, TooLarge, UnknownCommand, Busy, StorageFull, TransferringLeadership,
+    Overwritten, RejectedByLeader, ReadTimeout, Stopped, VersionPending, StateMachineFailed, NotLeaderInTerm,
     ConfChange, Membership, Transfer, NotTransferred, SnapshotFailed
 }
 
@@ -53,7 +53,7 @@ quorate_consensus::debug_with_message! {
 // Servers send the position of a variant, so the order must stay.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
-pub enum RefusalReason {
+pub enum RejectionReason {
     /// No leader is known. Try again after an election timeout.
     #[error("no leader is known: try again after an election timeout")]
     NoLeader,
@@ -95,7 +95,7 @@ pub enum RefusalReason {
         "the leader refused it, or was replaced: try again; if that fails too, send fewer commands, or \
          update the leader if it runs an older version"
     )]
-    RefusedByLeader,
+    RejectedByLeader,
     /// No leader has confirmed in time that the answer is current
     /// ([`Options::request_timeout`](crate::Options::request_timeout)). Only queries are refused with
     /// this reason.
@@ -125,7 +125,7 @@ pub enum RefusalReason {
     /// ([`Handle::propose_in_term`](crate::Handle::propose_in_term)).
     #[error("this node does not lead term {term}: read the state again, and propose a new command")]
     #[serde(skip)]
-    TermNotLed {
+    NotLeaderInTerm {
         /// The term that was given.
         term: Term,
     },
@@ -162,7 +162,7 @@ pub enum UnknownReason {
     /// This node has received a snapshot from the leader instead of the entry at the command's index. So it
     /// does not know which entry was committed there.
     #[error("a snapshot has replaced its part of the log: the command was applied or not")]
-    PassedBySnapshot,
+    CoveredBySnapshot,
     /// This node lost its leadership before the operation on the membership had finished. The new leader does
     /// not continue the operation, but a change that is already in the log may still be committed. Look at
     /// the membership, and ask again if necessary.
@@ -183,7 +183,7 @@ pub enum UnknownReason {
     Stopped,
     /// The command is committed, but the state has failed at this command or at an earlier one. The
     /// command takes effect when the group continues, unless it is skipped.
-    #[error("{}", RefusalReason::StateMachineFailed { index: *index })]
+    #[error("{}", RejectionReason::StateMachineFailed { index: *index })]
     StateMachineFailed {
         /// The index of the log entry at which the state has failed.
         index: LogIndex,
@@ -191,7 +191,7 @@ pub enum UnknownReason {
 }
 
 quorate_consensus::debug_with_message! {
-    UnknownReason: Undecided, PassedBySnapshot, LeadershipLost, PartlyApplied, ForwardUnanswered, Stopped,
+    UnknownReason: Undecided, CoveredBySnapshot, LeadershipLost, PartlyApplied, ForwardUnanswered, Stopped,
     StateMachineFailed
 }
 
@@ -208,7 +208,7 @@ impl<T> Outcome<T> {
     pub fn into_result(self) -> Result<T, RequestError> {
         match self {
             Self::Applied(response) => Ok(response),
-            Self::Refused(refusal) => Err(RequestError::Refused(refusal)),
+            Self::Rejected(rejection) => Err(RequestError::Rejected(rejection)),
             Self::Unknown(reason) => Err(RequestError::Unknown(reason)),
         }
     }
@@ -217,31 +217,31 @@ impl<T> Outcome<T> {
     pub fn map<U>(self, change: impl FnOnce(T) -> U) -> Outcome<U> {
         match self {
             Self::Applied(response) => Outcome::Applied(change(response)),
-            Self::Refused(refusal) => Outcome::Refused(refusal),
+            Self::Rejected(rejection) => Outcome::Rejected(rejection),
             Self::Unknown(reason) => Outcome::Unknown(reason),
         }
     }
 
     /// Returns the outcome of a request that was refused.
-    pub const fn refused(reason: RefusalReason, leader: Option<NodeId>) -> Self {
-        Self::Refused(Refusal { reason, leader })
+    pub const fn rejected(reason: RejectionReason, leader: Option<NodeId>) -> Self {
+        Self::Rejected(Rejection { reason, leader })
     }
 }
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "the errors of the core are not exhaustive")]
-impl Refusal {
+impl Rejection {
     /// Converts the error of a proposal. `leader` is the leader that the node knows.
     pub(crate) const fn of_proposal(error: ProposeError, leader: Option<NodeId>) -> Self {
         let reason = match error {
-            ProposeError::NoLeader => RefusalReason::NoLeader,
-            ProposeError::NotLeader { .. } => RefusalReason::NotLeader,
-            ProposeError::TermNotLed { term } => RefusalReason::TermNotLed { term },
-            ProposeError::TooLarge { size, max } => RefusalReason::TooLarge { size, max },
-            ProposeError::Busy { .. } => RefusalReason::Busy,
-            ProposeError::StorageFull => RefusalReason::StorageFull,
-            ProposeError::TransferringLeadership { .. } => RefusalReason::TransferringLeadership,
+            ProposeError::NoLeader => RejectionReason::NoLeader,
+            ProposeError::NotLeader { .. } => RejectionReason::NotLeader,
+            ProposeError::NotLeaderInTerm { term } => RejectionReason::NotLeaderInTerm { term },
+            ProposeError::TooLarge { size, max } => RejectionReason::TooLarge { size, max },
+            ProposeError::Busy { .. } => RejectionReason::Busy,
+            ProposeError::StorageFull => RejectionReason::StorageFull,
+            ProposeError::TransferringLeadership { .. } => RejectionReason::TransferringLeadership,
             // The core has the same version as this crate, so there are no other variants.
-            _ => RefusalReason::RefusedByLeader,
+            _ => RejectionReason::RejectedByLeader,
         };
         Self { reason, leader }
     }
@@ -249,10 +249,10 @@ impl Refusal {
     /// Converts the error of a change of membership. `leader` is the leader that the node knows.
     pub(crate) const fn of_conf_change(error: ConfChangeError, leader: Option<NodeId>) -> Self {
         let reason = match error {
-            ConfChangeError::NotLeader { leader: None } => RefusalReason::NoLeader,
-            ConfChangeError::NotLeader { leader: Some(_) } => RefusalReason::NotLeader,
-            ConfChangeError::TransferringLeadership { .. } => RefusalReason::TransferringLeadership,
-            _ => RefusalReason::ConfChange(error),
+            ConfChangeError::NotLeader { leader: None } => RejectionReason::NoLeader,
+            ConfChangeError::NotLeader { leader: Some(_) } => RejectionReason::NotLeader,
+            ConfChangeError::TransferringLeadership { .. } => RejectionReason::TransferringLeadership,
+            _ => RejectionReason::ConfChange(error),
         };
         Self { reason, leader }
     }
@@ -260,15 +260,15 @@ impl Refusal {
     /// Converts the error of a transfer of leadership. `leader` is the leader that the node knows.
     pub(crate) const fn of_transfer(error: TransferError, leader: Option<NodeId>) -> Self {
         let reason = match error {
-            TransferError::NotLeader { leader: None } => RefusalReason::NoLeader,
-            TransferError::NotLeader { leader: Some(_) } => RefusalReason::NotLeader,
-            _ => RefusalReason::Transfer(error),
+            TransferError::NotLeader { leader: None } => RejectionReason::NoLeader,
+            TransferError::NotLeader { leader: Some(_) } => RejectionReason::NotLeader,
+            _ => RejectionReason::Transfer(error),
         };
         Self { reason, leader }
     }
 }
 
-impl RefusalReason {
+impl RejectionReason {
     /// Returns whether the same node may accept the same command or query a little later.
     pub fn is_retryable(self) -> bool {
         match self {
@@ -276,13 +276,13 @@ impl RefusalReason {
             | Self::Busy
             | Self::TransferringLeadership
             | Self::Overwritten
-            | Self::RefusedByLeader
+            | Self::RejectedByLeader
             | Self::VersionPending
             | Self::ReadTimeout => true,
             // For these, the user has to do something first: ask another node, make room on a disk, or change
             // the command.
             Self::NotLeader
-            | Self::TermNotLed { .. }
+            | Self::NotLeaderInTerm { .. }
             | Self::StorageFull
             | Self::TooLarge { .. }
             | Self::UnknownCommand
@@ -300,9 +300,9 @@ impl RefusalReason {
     }
 }
 
-impl std::error::Error for Refusal {}
+impl std::error::Error for Rejection {}
 
-impl fmt::Display for Refusal {
+impl fmt::Display for Rejection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "refused: {}", self.reason)?;
         match self.leader {

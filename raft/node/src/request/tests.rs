@@ -1,10 +1,10 @@
 //! Tests of requests that were made together and share one ticket.
 
 use super::batch::Waiter;
-use crate::{Outcome, RefusalReason, UnknownReason, tests::many};
+use crate::{Outcome, RejectionReason, UnknownReason, tests::many};
 
-fn refused() -> Outcome<u64> {
-    Outcome::refused(RefusalReason::Overwritten, None)
+fn rejected() -> Outcome<u64> {
+    Outcome::rejected(RejectionReason::Overwritten, None)
 }
 
 /// Returns the common outcome of several requests. Their single outcomes arrive in reverse order.
@@ -25,21 +25,21 @@ fn responses_are_in_command_order() {
 }
 
 #[test]
-fn batch_is_refused_only_if_none_of_its_commands_took_effect() {
-    assert_eq!(told(vec![refused(), refused()]), Outcome::refused(RefusalReason::Overwritten, None));
+fn batch_is_rejected_only_if_none_of_its_commands_took_effect() {
+    assert_eq!(told(vec![rejected(), rejected()]), Outcome::rejected(RejectionReason::Overwritten, None));
     assert_eq!(
-        told(vec![Outcome::Applied(5), Outcome::Applied(7), refused()]),
+        told(vec![Outcome::Applied(5), Outcome::Applied(7), rejected()]),
         Outcome::Unknown(UnknownReason::PartlyApplied { applied: 2 })
     );
     let unknown = Outcome::Unknown(UnknownReason::Undecided);
-    assert_eq!(told(vec![refused(), unknown]), Outcome::Unknown(UnknownReason::Undecided));
+    assert_eq!(told(vec![rejected(), unknown]), Outcome::Unknown(UnknownReason::Undecided));
 }
 
 #[test]
-fn dropped_batch_is_refused_as_stopped() {
+fn dropped_batch_is_rejected_as_stopped() {
     let (completion, mut ticket) = many::<u64>(2);
     drop(completion);
-    assert_eq!(ticket.try_take(), Some(Outcome::refused(RefusalReason::Stopped, None)));
+    assert_eq!(ticket.try_take(), Some(Outcome::rejected(RejectionReason::Stopped, None)));
 }
 
 #[test]

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use super::outcome::{Outcome, RefusalReason, UnknownReason};
+use super::outcome::{Outcome, RejectionReason, UnknownReason};
 use crate::{
     env::{
         Instant,
@@ -79,9 +79,9 @@ enum State<T> {
 
 impl<T> Ticket<T> {
     /// Returns the ticket of a request that was refused before it reached a node.
-    pub fn refused(reason: RefusalReason) -> Self {
+    pub fn rejected(reason: RejectionReason) -> Self {
         let (completion, ticket) = Completion::ticket();
-        completion.complete(Outcome::refused(reason, None));
+        completion.complete(Outcome::rejected(reason, None));
         ticket
     }
 
@@ -183,7 +183,7 @@ pub(super) const fn stopped<T>(is_in_doubt: bool) -> Outcome<T> {
     if is_in_doubt {
         Outcome::Unknown(UnknownReason::Stopped)
     } else {
-        Outcome::refused(RefusalReason::Stopped, None)
+        Outcome::rejected(RejectionReason::Stopped, None)
     }
 }
 

@@ -121,7 +121,7 @@ pub trait StateMachine: Send + 'static {
 
     /// Checks whether this version of the state machine knows `command`. The node calls this before it adds a
     /// command to the log, and refuses unknown commands
-    /// ([`RefusalReason::UnknownCommand`](crate::RefusalReason::UnknownCommand)).
+    /// ([`RejectionReason::UnknownCommand`](crate::RejectionReason::UnknownCommand)).
     ///
     /// By default, every command is accepted, and [`apply`](Self::apply) reports invalid ones in its
     /// response. A state machine that decodes its commands should refuse those that it cannot decode here.

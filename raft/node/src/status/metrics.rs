@@ -112,14 +112,14 @@ fn collect_counters(counters: &Counters, core: &Status, out: &mut Encoder<'_>) {
     ];
     out.counters("quorate_messages_dropped", help, "reason", dropped);
     let help = "Commands and queries that were refused because the queue was full";
-    out.counter("quorate_requests_refused", help, counters.requests_refused);
+    out.counter("quorate_requests_rejected", help, counters.requests_rejected);
     out.counter("quorate_entries_written", "Log entries written", counters.entries_written);
     out.counter("quorate_entries_applied", "Log entries applied", counters.entries_applied);
     let help = "Syncs of the storage";
     out.counter("quorate_syncs", help, counters.syncs);
     let help = "Snapshots: made here and saved, failed, or received from a leader and restored";
     let snapshots = [
-        ("made", counters.snapshots_made),
+        ("made", counters.snapshots_created),
         ("failed", counters.snapshots_failed),
         ("restored", counters.snapshots_restored),
     ];

@@ -98,11 +98,11 @@ pub struct Counters {
     pub messages_dropped: u64,
     /// Commands and queries that were refused because the queue was full
     /// ([`Options::max_pending_requests`](crate::Options::max_pending_requests)).
-    pub requests_refused: u64,
+    pub requests_rejected: u64,
     /// Log entries applied.
     pub entries_applied: u64,
     /// Snapshots of the state machine that were made and saved.
-    pub snapshots_made: u64,
+    pub snapshots_created: u64,
     /// Snapshots that could not be made or saved. The log then goes on growing.
     pub snapshots_failed: u64,
     /// Snapshots from a leader that were restored into the state machine.
@@ -120,9 +120,9 @@ impl Counters {
         self.messages += other.messages;
         self.messages_rejected += other.messages_rejected;
         self.messages_dropped += other.messages_dropped;
-        self.requests_refused += other.requests_refused;
+        self.requests_rejected += other.requests_rejected;
         self.entries_applied += other.entries_applied;
-        self.snapshots_made += other.snapshots_made;
+        self.snapshots_created += other.snapshots_created;
         self.snapshots_failed += other.snapshots_failed;
         self.snapshots_restored += other.snapshots_restored;
     }

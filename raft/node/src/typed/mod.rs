@@ -269,7 +269,7 @@ pub trait Replicated: Clone + Serialize + DeserializeOwned + Send + 'static {
     fn begin_epoch(&mut self, _epoch: u64) {}
 
     /// Returns the version of the state that introduced this command. Until that version is in use, servers
-    /// refuse the command ([`RefusalReason::VersionPending`](crate::RefusalReason::VersionPending)), because
+    /// refuse the command ([`RejectionReason::VersionPending`](crate::RejectionReason::VersionPending)), because
     /// older programs would stop when they have to apply it.
     fn introduced_in(_command: &Self::Command) -> u32 {
         1

@@ -58,10 +58,10 @@ pub use self::{
 };
 pub(crate) use self::{
     health::{Unhealthy, VoterHealth},
-    operation::{BlockedOn, refused, spawn as spawn_operation},
+    operation::{BlockedOn, rejected, spawn as spawn_operation},
     requests::LocalServer,
 };
-pub use crate::protocol::RefusalCause;
+pub use crate::protocol::RejectionCause;
 use crate::{
     backup::Output,
     client::{Client, ClientBuilder, ConnectionPool},
@@ -183,7 +183,7 @@ impl Admin {
         loop {
             match checker.status() {
                 Ok(status) if is_met(&status) => return Ok(status),
-                Err(error @ AdminError::Refused { .. }) => return Err(error),
+                Err(error @ AdminError::Rejected { .. }) => return Err(error),
                 last if begin.elapsed() >= self.timeout => {
                     return Err(AdminError::TimedOut(last?.health.problems));
                 }

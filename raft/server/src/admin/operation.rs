@@ -11,7 +11,7 @@ use crate::{
     client::{Pending, Waitable},
     env::{sync::Mutex, thread, thread_role::ThreadRole},
     node::{Completion, Outcome, Ticket},
-    protocol::RefusalCause,
+    protocol::RejectionCause,
     task::block_on_timeout,
 };
 
@@ -27,9 +27,9 @@ pub type Operation = Pending<(), AdminError>;
 pub enum AdminError {
     /// The cluster has refused it, or could not complete it.
     #[error("{message}")]
-    Refused {
+    Rejected {
         /// The kind of the reason, for a program.
-        cause: RefusalCause,
+        cause: RejectionCause,
         /// The reason and what to do, for an operator.
         message: String,
     },
@@ -59,11 +59,11 @@ pub enum AdminError {
 }
 
 quorate_consensus::debug_with_message! {
-    AdminError: Refused, InProgress, Aborted, Unreachable, Unauthenticated, TimedOut
+    AdminError: Rejected, InProgress, Aborted, Unreachable, Unauthenticated, TimedOut
 }
 
-pub(crate) fn refused<T>(cause: RefusalCause, message: impl Into<String>) -> Result<T, AdminError> {
-    Err(AdminError::Refused { cause, message: message.into() })
+pub(crate) fn rejected<T>(cause: RejectionCause, message: impl Into<String>) -> Result<T, AdminError> {
+    Err(AdminError::Rejected { cause, message: message.into() })
 }
 
 /// What an operation waits for at the moment, for [`AdminError::InProgress`].

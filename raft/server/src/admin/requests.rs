@@ -9,18 +9,18 @@ use std::{
 };
 
 use super::{
-    Admin, AdminError, BlockedOn, ClusterStatus, MAIN_GROUP, ReplicaRole, ServerStatus, refused,
+    Admin, AdminError, BlockedOn, ClusterStatus, MAIN_GROUP, ReplicaRole, ServerStatus, rejected,
     rpc::{self, Rpc},
 };
 use crate::{
     NodeId,
-    admin::RefusalCause,
+    admin::RejectionCause,
     backup::{self, CopyError, Manifest, Output},
     client::{CallError, ConnectionPool, GroupRef, Preference, Router, RpcError, value_in},
     env::{self, Instant, thread},
     group::GroupId,
     metadata::ServerId,
-    node::{Completion, Outcome, RefusalReason},
+    node::{Completion, Outcome, RejectionReason},
     protocol::{AdminCommand, AdminRequest, Request, Response},
     recovery::RecoveryError,
     task::{BoxFuture, block_on, block_on_timeout, join_all, timeout},
@@ -132,7 +132,7 @@ impl Admin {
             // A server of a predecessor may have responded before one of the restored cluster did.
             for answer in answers.values_mut() {
                 if answer.as_ref().is_ok_and(|status| Some(status.cluster) != self.cluster_id()) {
-                    *answer = Err(RpcError::Refused("it belongs to another cluster".to_owned()));
+                    *answer = Err(RpcError::Rejected("it belongs to another cluster".to_owned()));
                 }
             }
         }
@@ -151,7 +151,7 @@ impl Admin {
     /// Returns the value from any server that can answer.
     pub(super) fn ask_any<R: Rpc>(&self, request: R) -> Result<R::Reply, AdminError> {
         R::decode(self.request(&request.into(), false)?)
-            .or_else(|error| refused(RefusalCause::NotPossible, error.to_string()))
+            .or_else(|error| rejected(RejectionCause::NotPossible, error.to_string()))
     }
 
     /// Asks the servers one after the other, until one of them knows a leader and responds. Fails at once if
@@ -174,17 +174,17 @@ impl Admin {
                 }
             };
             match outcome {
-                Ok(Response::OperationRefused(cause, message)) => return refused(cause, message),
-                Ok(Response::Failed(reason)) => return refused(RefusalCause::NotPossible, reason),
+                Ok(Response::OperationRejected(cause, message)) => return rejected(cause, message),
+                Ok(Response::Failed(reason)) => return rejected(RejectionCause::NotPossible, reason),
                 Ok(Response::Forbidden(needs)) => {
-                    return refused(RefusalCause::Forbidden, RpcError::Forbidden(needs).to_string());
+                    return rejected(RejectionCause::Forbidden, RpcError::Forbidden(needs).to_string());
                 }
                 // A router goes on to another server after this response.
-                Ok(Response::Refused { reason: RefusalReason::Stopped, .. }) => {
+                Ok(Response::Rejected { reason: RejectionReason::Stopped, .. }) => {
                     return Err(AdminError::Aborted);
                 }
                 // If the connection was lost, the server may have stopped because it was removed.
-                Ok(Response::Refused { .. }) | Err(CallError::Unknown(_)) => is_running = true,
+                Ok(Response::Rejected { .. }) | Err(CallError::Unknown(_)) => is_running = true,
                 Ok(response) => return Ok(response),
                 Err(_) => {}
             }
@@ -208,7 +208,7 @@ impl Admin {
         match self.ask_any(rpc::FindServer(server.to_owned())) {
             // This program may reach the server under an address that the cluster does not know, for example
             // a proxy.
-            Err(error @ AdminError::Refused { .. })
+            Err(error @ AdminError::Rejected { .. })
                 if self.pool.seeds().iter().any(|seed| seed == server) =>
             {
                 let response =
@@ -273,7 +273,7 @@ impl Admin {
                 .map(BackupSource::Remote)
                 .collect()
         };
-        let mut output = open().or_else(|error| refused(RefusalCause::BackupFailed, error.to_string()))?;
+        let mut output = open().or_else(|error| rejected(RejectionCause::BackupFailed, error.to_string()))?;
         // From here on, each text begins with "the backup". So the command `quorate` knows that the file is
         // its own.
         blocked_on.set("the backup waits until each group has a leader");
@@ -300,7 +300,7 @@ impl Admin {
                 break;
             }
         }
-        output.finish(written).or_else(|error| refused(RefusalCause::BackupFailed, error.to_string()))
+        output.finish(written).or_else(|error| rejected(RejectionCause::BackupFailed, error.to_string()))
     }
 }
 
@@ -311,8 +311,8 @@ enum BackupSource<'a> {
 }
 
 fn unexpected<T>(response: Response) -> Result<T, AdminError> {
-    refused(
-        RefusalCause::NotPossible,
+    rejected(
+        RejectionCause::NotPossible,
         value_in::<()>(response).err().unwrap_or(RpcError::NoResponse).to_string(),
     )
 }
@@ -327,9 +327,9 @@ fn error_of(answers: &BTreeMap<Option<String>, Result<ServerStatus, RpcError>>) 
     let text = errors().map(|(address, error)| format!("{address}: {error}")).collect::<Vec<_>>().join("; ");
     match errors().find(|(_, error)| matches!(error, RpcError::Forbidden(_))) {
         Some((_, forbidden)) => {
-            AdminError::Refused { cause: RefusalCause::Forbidden, message: forbidden.to_string() }
+            AdminError::Rejected { cause: RejectionCause::Forbidden, message: forbidden.to_string() }
         }
-        None if errors().any(|(_, error)| error.is_of_credentials()) => AdminError::Unauthenticated(text),
+        None if errors().any(|(_, error)| error.is_credentials_error()) => AdminError::Unauthenticated(text),
         None => AdminError::Unreachable(text),
     }
 }

@@ -10,10 +10,10 @@ use crate::{
     env,
     group::GroupId,
     metadata::{MemberInfo, NewMember, OptionalAddress, ServerId},
-    node::RefusalReason,
+    node::RejectionReason,
     protocol::{
-        AdminRequest, AnnounceReply, BootstrapState, LogSummaries, PeerRequest, Rejection, ReplicaProgress,
-        Request, Response, VersionSupport,
+        AdminRequest, AnnounceReply, BootstrapState, ErrorResponse, LogSummaries, PeerRequest,
+        ReplicaProgress, Request, Response, VersionSupport,
     },
 };
 
@@ -21,7 +21,7 @@ use crate::{
 pub(crate) trait Rpc: Into<Request> + Clone {
     type Reply: Serialize + DeserializeOwned;
 
-    fn encode(reply: Result<Self::Reply, Rejection>) -> Response {
+    fn encode(reply: Result<Self::Reply, ErrorResponse>) -> Response {
         reply.map_or_else(Into::into, |reply| Response::of(&reply))
     }
 
@@ -61,7 +61,7 @@ rpcs! {
     GetVersions { groups: Vec<GroupId> } -> Vec<VersionSupport> = PeerRequest::Versions(groups);
     GetProgress { groups: Vec<GroupId> } -> Vec<ReplicaProgress> = PeerRequest::Progress(groups);
     GetSummaries { groups: Vec<GroupId> } -> LogSummaries = PeerRequest::Summaries(groups);
-    CanExport { groups: Vec<GroupId> } -> Vec<Option<RefusalReason>> = PeerRequest::CanExport(groups);
+    CanExport { groups: Vec<GroupId> } -> Vec<Option<RejectionReason>> = PeerRequest::CanExport(groups);
     Pause { millis: u32 } -> Vec<(GroupId, u64)> = PeerRequest::Pause { millis };
     PromiseSkip { group: GroupId, index: u64, round: Option<u64> } -> Vec<NodeId> =
         PeerRequest::PromiseSkip { group, index, round };

@@ -79,7 +79,7 @@ impl Backup {
     /// program can decode the states in it.
     ///
     /// # Errors
-    /// [`RecoveryError::BackupDamaged`] if any part of the backup is missing or has changed, or if its
+    /// [`RecoveryError::BackupCorrupt`] if any part of the backup is missing or has changed, or if its
     /// metadata cannot be read. A [restore](Self::restore) refuses the same backups as damaged.
     pub fn verify(mut self) -> Result<Manifest, RecoveryError> {
         let metadata = self.read_metadata();
@@ -146,9 +146,9 @@ impl Backup {
         let mut state = Vec::new();
         let last = match self.next_group() {
             Some((GroupId::METADATA, last)) if self.copy_state(&mut state, |_| {}).is_ok() => last,
-            _ => return Err(self.damaged("it has no metadata")),
+            _ => return Err(self.corrupt("it has no metadata")),
         };
-        let metadata = read_metadata(&mut &state[..]).map_err(|error| self.damaged(error))?;
+        let metadata = read_metadata(&mut &state[..]).map_err(|error| self.corrupt(error))?;
         let free_node = metadata.members.free_node();
         let cluster = self.reader.contents.manifest.cluster;
         Ok((Predecessor { cluster, ancestors: metadata.predecessors, free_node }, last, state))
@@ -192,14 +192,14 @@ impl Backup {
         let manifest = std::mem::take(&mut self.reader.contents.manifest);
         match self.failure.take() {
             Some(ReadError::Io(error)) => Err(RecoveryError::io(USE, &self.path)(error)),
-            Some(ReadError::Damaged(reason)) => Err(self.damaged(reason)),
+            Some(ReadError::Corrupt(reason)) => Err(self.corrupt(reason)),
             None if manifest.groups.is_sorted_by(|group, next| group.id < next.id) => Ok(manifest),
-            None => Err(self.damaged("it has two groups with the same id")),
+            None => Err(self.corrupt("it has two groups with the same id")),
         }
     }
 
-    fn damaged(&self, reason: impl fmt::Display) -> RecoveryError {
-        RecoveryError::BackupDamaged(self.path.clone(), reason.to_string())
+    fn corrupt(&self, reason: impl fmt::Display) -> RecoveryError {
+        RecoveryError::BackupCorrupt(self.path.clone(), reason.to_string())
     }
 }
 

@@ -113,7 +113,7 @@ impl<R: Read> BackupReader<R> {
         let (name, content) = tar::read_member(&mut self.input)?;
         let mut kinds = [Kind::Cluster, Kind::Group, Kind::State, Kind::Error, Kind::Manifest].into_iter();
         let kind = kinds.find(|kind| self.contents.next_name(*kind).as_ref() == Some(&name));
-        let kind = kind.ok_or(ReadError::Damaged(match self.contents.last {
+        let kind = kind.ok_or(ReadError::Corrupt(match self.contents.last {
             None => "its format is not known here, perhaps because a later release has written it",
             Some(_) => "its parts are not in the right order",
         }))?;

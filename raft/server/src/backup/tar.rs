@@ -19,11 +19,11 @@ pub(crate) enum ReadError {
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error("{0}")]
-    Damaged(&'static str),
+    Corrupt(&'static str),
 }
 
 impl ReadError {
-    pub(super) const CHANGED: Self = Self::Damaged("a part of it does not match its checksum");
+    pub(super) const CHANGED: Self = Self::Corrupt("a part of it does not match its checksum");
 }
 
 /// Returns the header of a file that only its owner may read. `name` has at most 100 bytes.
@@ -70,7 +70,7 @@ pub(super) fn read_member(input: &mut dyn Read) -> Result<(String, Vec<u8>), Rea
     let size = usize::from_str_radix(text(&found[124..136]), 8);
     let size = size.ok().filter(|size| *size <= MEMBER_BYTES_MAX && found == header(name, *size));
     let size =
-        size.ok_or(ReadError::Damaged("it is not a backup, or a header does not match its checksum"))?;
+        size.ok_or(ReadError::Corrupt("it is not a backup, or a header does not match its checksum"))?;
     let mut content = read_exactly(input, size.next_multiple_of(BLOCK_BYTES))?;
     if content.drain(size..).any(|byte| byte != 0) {
         return Err(ReadError::CHANGED);
@@ -87,7 +87,7 @@ pub(super) fn read_end(input: &mut dyn Read, first_name: &str) -> Result<(), Rea
     let mut next = Vec::new();
     input.take(first_name.len() as u64).read_to_end(&mut next)?;
     if next == first_name.as_bytes() {
-        Err(ReadError::Damaged("another backup follows its end"))
+        Err(ReadError::Corrupt("another backup follows its end"))
     } else {
         Ok(())
     }
@@ -97,5 +97,5 @@ pub(super) fn read_end(input: &mut dyn Read, first_name: &str) -> Result<(), Rea
 fn read_exactly(input: &mut dyn Read, size: usize) -> Result<Vec<u8>, ReadError> {
     let mut bytes = Vec::new();
     input.take(size as u64).read_to_end(&mut bytes)?;
-    if bytes.len() == size { Ok(bytes) } else { Err(ReadError::Damaged("it is cut short")) }
+    if bytes.len() == size { Ok(bytes) } else { Err(ReadError::Corrupt("it is cut short")) }
 }

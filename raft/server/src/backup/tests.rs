@@ -126,9 +126,9 @@ fn restored_directory_starts_only_if_verified_and_loss_is_accepted() {
     changed[bytes.windows(5).position(|word| word == b"fence").unwrap()] = b'p';
     let mut twice = bytes.clone();
     twice[bytes.windows(6).position(|word| word == br#""id":2"#).unwrap() + 5] = b'0';
-    for damaged in [&changed[..], &twice, &bytes[..bytes.len() - 1]] {
-        let error = backup(damaged).accept_loss().restore(directory.path(), |_| {}).unwrap_err();
-        assert!(matches!(error, RecoveryError::BackupDamaged(..)), "{error}");
+    for corrupt in [&changed[..], &twice, &bytes[..bytes.len() - 1]] {
+        let error = backup(corrupt).accept_loss().restore(directory.path(), |_| {}).unwrap_err();
+        assert!(matches!(error, RecoveryError::BackupCorrupt(..)), "{error}");
         start().unwrap_err();
     }
     let error = backup(&bytes).restore(directory.path(), |_| {}).unwrap_err();
@@ -157,7 +157,7 @@ fn a_backup_with_right_hashes_that_cannot_be_restored_is_not_verified() {
         }
         writer.finish().unwrap();
         for result in [backup(&bytes).verify(), backup(&bytes).restore(directory.path(), |_| {})] {
-            assert!(matches!(result, Err(RecoveryError::BackupDamaged(..))), "{ids:?}: {result:?}");
+            assert!(matches!(result, Err(RecoveryError::BackupCorrupt(..))), "{ids:?}: {result:?}");
         }
     }
 }

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use crate::{
-    node::{Outcome, Refusal, RefusalReason, UnknownReason},
-    sessions::SessionRefusal,
+    node::{Outcome, Rejection, RejectionReason, UnknownReason},
+    sessions::SessionRejection,
     state::EncodingError,
     tcp::Role,
     util::invalid_address,
@@ -16,7 +16,7 @@ use crate::{
 pub enum CallError {
     /// The command was refused, and will never take effect. Or the read was refused.
     #[error(transparent)]
-    Refused(#[from] Refusal),
+    Rejected(#[from] Rejection),
     /// A [`Client`](crate::Client) could not reach any server that accepts the request, so nothing was done.
     /// The text says what is wrong with each server.
     #[error(
@@ -88,7 +88,7 @@ pub enum CallError {
     ReplyNotEncoded(Arc<str>),
     /// The command has taken effect, and was sent again because its reply had not arrived. But the servers
     /// have discarded the reply, to stay within their limit (`docs/guide/limits.md`).
-    #[error("{}", SessionRefusal::ResponseDiscarded)]
+    #[error("{}", SessionRejection::ResponseDiscarded)]
     ReplyDiscarded,
     /// The closure needs a replica in this process, and there is none. This applies to
     /// [`wait_until`](crate::LocalGroup::wait_until), and to [`read`](crate::Group::read) with an on-disk state
@@ -132,7 +132,7 @@ pub enum CallError {
 }
 
 quorate_consensus::debug_with_message! {
-    CallError: Refused, Unreachable, InvalidAddress, Unauthenticated, Unknown, TimedOut, ReadTimedOut,
+    CallError: Rejected, Unreachable, InvalidAddress, Unauthenticated, Unknown, TimedOut, ReadTimedOut,
     NoGroup, GroupRemoved, OtherCluster, Forbidden, Encoding, ReplyNotEncoded, ReplyDiscarded, NoLocalReplica,
     ReadFailed, Skipped, TypeMismatch, WaitTimedOut, WouldDeadlock, AlreadyReturned
 }
@@ -142,18 +142,18 @@ impl CallError {
     pub(crate) fn check<T>(outcome: Outcome<T>) -> Result<T, Self> {
         match outcome {
             Outcome::Applied(response) => Ok(response),
-            Outcome::Refused(refusal) => Err(refusal.into()),
+            Outcome::Rejected(rejection) => Err(rejection.into()),
             Outcome::Unknown(reason) => Err(Self::Unknown(reason)),
         }
     }
 
     /// A request was sent to another server, and its response will not arrive.
     pub(crate) const UNANSWERED: Self = Self::Unknown(UnknownReason::ForwardUnanswered);
-    pub(crate) const STOPPED: Self = Self::refused(RefusalReason::Stopped);
+    pub(crate) const STOPPED: Self = Self::rejected(RejectionReason::Stopped);
     pub(crate) const UNDECIDED: Self = Self::Unknown(UnknownReason::Undecided);
 
-    pub(crate) const fn refused(reason: RefusalReason) -> Self {
-        Self::Refused(Refusal { reason, leader: None })
+    pub(crate) const fn rejected(reason: RejectionReason) -> Self {
+        Self::Rejected(Rejection { reason, leader: None })
     }
 
     pub(crate) fn unreachable() -> Self {
@@ -161,8 +161,8 @@ impl CallError {
     }
 
     /// Returns the reason if a node has refused the request.
-    pub(crate) const fn refusal_reason(&self) -> Option<RefusalReason> {
-        if let Self::Refused(refusal) = self { Some(refusal.reason) } else { None }
+    pub(crate) const fn rejection_reason(&self) -> Option<RejectionReason> {
+        if let Self::Rejected(rejection) = self { Some(rejection.reason) } else { None }
     }
 
     /// Returns whether the command may have taken effect, or may still do so.
@@ -176,7 +176,7 @@ impl CallError {
             | Self::ReplyNotEncoded(_)
             | Self::ReplyDiscarded
             | Self::AlreadyReturned => true,
-            Self::Refused(_)
+            Self::Rejected(_)
             | Self::Unreachable(_)
             | Self::Unauthenticated(_)
             | Self::InvalidAddress(_)

@@ -222,7 +222,7 @@ impl<S: State> Group<S> {
     /// # Errors
     /// [`CallError`], which is [`ReadTimedOut`](CallError::ReadTimedOut) if the servers are too slow. A query that
     /// the server does not know is retried until the timeout, because a rolling upgrade may be in progress. It then
-    /// fails with [`UnknownCommand`](crate::node::RefusalReason::UnknownCommand).
+    /// fails with [`UnknownCommand`](crate::node::RejectionReason::UnknownCommand).
     pub fn query(&self, query: impl Borrow<S::Query>) -> Result<S::Answer, CallError> {
         self.query_async(query).wait(self.timeout)
     }

@@ -36,7 +36,7 @@ use crate::{
         sync::{Mutex, unlocked},
         thread_role::ThreadRole,
     },
-    node::{Outcome, RefusalReason, Ticket, WakeUp},
+    node::{Outcome, RejectionReason, Ticket, WakeUp},
     protocol::Replies,
     sessions::{SessionCommand, SessionOptions},
     task::wake_after,
@@ -337,15 +337,15 @@ impl QueueState {
 /// Returns whether an attempt may have failed because the leader is changing.
 fn needs_new_leader(error: &CallError) -> bool {
     *error == CallError::UNANSWERED
-        || error.refusal_reason() == Some(RefusalReason::NoLeader)
+        || error.rejection_reason() == Some(RejectionReason::NoLeader)
         || may_transfer(error)
 }
 
 /// Returns whether the leader may be transferring its leadership. A follower does not learn why its leader
 /// has refused a command.
 fn may_transfer(error: &CallError) -> bool {
-    use RefusalReason::{RefusedByLeader, TransferringLeadership};
-    matches!(error.refusal_reason(), Some(TransferringLeadership | RefusedByLeader))
+    use RejectionReason::{RejectedByLeader, TransferringLeadership};
+    matches!(error.rejection_reason(), Some(TransferringLeadership | RejectedByLeader))
 }
 
 /// When this is dropped, it waits until the cluster has answered the requests that close its sessions.

@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     client::CallError,
-    node::{Completion, Refusal, RefusalReason, StopReason, Ticket},
+    node::{Completion, Rejection, RejectionReason, StopReason, Ticket},
     protocol::{Batch, GroupRequest, ReadResult, Replies, Response},
     replica::{CloseReason, ReadOptions, Replica, ReplicaSlot},
     task::spawn_inline,
@@ -102,10 +102,10 @@ impl GroupRoute {
 
     /// Adds what this route knows to the error of the last attempt of a request.
     pub(super) fn explain(&self, error: CallError, preference: Preference) -> CallError {
-        match (&error, error.refusal_reason()) {
+        match (&error, error.rejection_reason()) {
             // The replica may have stopped because its group was removed.
-            (_, Some(RefusalReason::Stopped)) => self.ended(),
-            (CallError::Unreachable(_), _) | (_, Some(RefusalReason::NoLeader)) => {
+            (_, Some(RejectionReason::Stopped)) => self.ended(),
+            (CallError::Unreachable(_), _) | (_, Some(RejectionReason::NoLeader)) => {
                 self.unreachable(preference)
             }
             _ => None,
@@ -132,7 +132,10 @@ impl GroupRoute {
             }
             (
                 None
-                | Some(CallError::Refused(Refusal { reason: RefusalReason::ReadTimeout, leader: Some(_) })),
+                | Some(CallError::Rejected(Rejection {
+                    reason: RejectionReason::ReadTimeout,
+                    leader: Some(_),
+                })),
                 _,
             ) => CallError::ReadTimedOut(
                 "this server's state machine is slow, or no leader confirms the read".into(),
@@ -155,7 +158,7 @@ impl GroupRoute {
                 let outcome_of = |result| match result {
                     // The client may be newer than the servers, and then waits for their update.
                     ReadResult::UnknownQuery => {
-                        ReadOutcome::Retry(CallError::refused(RefusalReason::UnknownCommand))
+                        ReadOutcome::Retry(CallError::rejected(RejectionReason::UnknownCommand))
                     }
                     result => ReadOutcome::Answered(Answer::Encoded(result)),
                 };
@@ -164,7 +167,7 @@ impl GroupRoute {
             Ok(response) => error_in(&response),
             Err(error) => error,
         };
-        if let Some(RefusalReason::TooLarge { size, max }) = error.refusal_reason() {
+        if let Some(RejectionReason::TooLarge { size, max }) = error.rejection_reason() {
             if count > 1 {
                 // The messages of this cluster are smaller than a batch, so each read is sent alone.
                 return Vec::new();
@@ -193,7 +196,7 @@ impl Route for GroupRoute {
                 // The replica checks the commands with code of the user, whose panic must not block the
                 // session.
                 let ticket = catch_unwind(AssertUnwindSafe(|| replica.propose(commands)));
-                let ticket = ticket.unwrap_or_else(|_| Ticket::refused(RefusalReason::UnknownCommand));
+                let ticket = ticket.unwrap_or_else(|_| Ticket::rejected(RejectionReason::UnknownCommand));
                 ticket.on_done(|outcome| on_replies(CallError::check(outcome)));
             }
             Ok(Destination::Remote(router)) => {
@@ -257,17 +260,17 @@ impl Route for GroupRoute {
                 ticket
             }
             Ok(Destination::Remote(router)) => router.await_leader(),
-            Err(_) => Ticket::refused(RefusalReason::Stopped),
+            Err(_) => Ticket::rejected(RejectionReason::Stopped),
         }
     }
 
     fn is_retryable(&self, error: &CallError) -> bool {
-        match error.refusal_reason() {
+        match error.rejection_reason() {
             // A client may be newer than the servers, and then waits for their update. But the program in
             // this process stays.
-            Some(RefusalReason::UnknownCommand) => self.replica().is_none(),
+            Some(RejectionReason::UnknownCommand) => self.replica().is_none(),
             // If the replica was moved to another server, it has stopped here, but the group continues there.
-            Some(RefusalReason::Stopped) => {
+            Some(RejectionReason::Stopped) => {
                 let stop_reason = self.replica().and_then(|replica| replica.node.stop_reason());
                 matches!(stop_reason, None | Some(StopReason::Requested)) && self.ended().is_none()
             }
@@ -284,13 +287,13 @@ fn replies_in(response: Response) -> Result<Replies, CallError> {
 /// Converts the response of one server that has not served a command or a read into an error of the cluster.
 /// If this server cannot serve it, another one may.
 const fn error_in(response: &Response) -> CallError {
-    use RefusalReason::{NoLeader, NotLeader, ReadTimeout, UnknownCommand};
+    use RejectionReason::{NoLeader, NotLeader, ReadTimeout, UnknownCommand};
     match *response {
-        Response::Refused { reason: NotLeader | ReadTimeout, .. } => CallError::refused(NoLeader),
-        Response::Refused { reason, .. } => CallError::refused(reason),
+        Response::Rejected { reason: NotLeader | ReadTimeout, .. } => CallError::rejected(NoLeader),
+        Response::Rejected { reason, .. } => CallError::rejected(reason),
         Response::GroupRemoved => CallError::GroupRemoved,
         Response::Forbidden(needs) => CallError::Forbidden { needs },
-        Response::NotUnderstood => CallError::refused(UnknownCommand),
+        Response::NotUnderstood => CallError::rejected(UnknownCommand),
         _ => CallError::UNDECIDED,
     }
 }

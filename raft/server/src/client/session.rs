@@ -25,9 +25,9 @@ use super::{connection::Attempt, queue::RequestQueue};
 use crate::{
     client::CallError,
     env::{Instant, random_u64},
-    node::{Completion, Outcome, Refusal, RefusalReason, Ticket, UnknownReason, WakeUp},
+    node::{Completion, Outcome, Rejection, RejectionReason, Ticket, UnknownReason, WakeUp},
     protocol::{BATCH_BYTES, Replies, Reply, batch_len, is_batch_due},
-    sessions::{SessionCommand, SessionId, SessionOptions, SessionRefusal, SessionResponse},
+    sessions::{SessionCommand, SessionId, SessionOptions, SessionRejection, SessionResponse},
     task::block_on_timeout,
     util::backoff::BackoffRange,
 };
@@ -53,7 +53,7 @@ pub(super) struct Call {
 enum CallState {
     Queued(Ticket<CommandResult>),
     /// The caller has seen a refusal. If it waits again, the command returns to the queue.
-    Refused(Command),
+    Rejected(Command),
     /// The caller has seen the result, and gets this error from now on.
     Ended(CallError),
 }
@@ -61,7 +61,7 @@ enum CallState {
 /// How a command leaves the queue.
 enum CommandResult {
     Final(Result<Reply, CallError>),
-    Refused(CallError, Command),
+    Rejected(CallError, Command),
 }
 
 #[derive(Default)]
@@ -89,7 +89,7 @@ struct QueuedCommand {
     command: Command,
     caller: Completion<CommandResult>,
     /// Why the last attempt was refused, and how long it took.
-    refusal: Option<(CallError, Duration)>,
+    rejection: Option<(CallError, Duration)>,
     /// When the caller stops waiting, and for how long it does.
     wait: Option<(Instant, Duration)>,
     /// Whether it needs a request of its own, because its batch was refused for a reason that may concern
@@ -101,8 +101,8 @@ struct QueuedCommand {
 
 impl QueuedCommand {
     /// Returns whether `refusal` reports a full disk, and the [grace period](STORAGE_FULL_GRACE) is not over.
-    fn awaits_leader_with_space(&mut self, refusal: &CallError) -> bool {
-        if refusal.refusal_reason() != Some(RefusalReason::StorageFull) {
+    fn awaits_leader_with_space(&mut self, rejection: &CallError) -> bool {
+        if rejection.rejection_reason() != Some(RejectionReason::StorageFull) {
             return false;
         }
         let since = self.storage_full_since.get_or_insert_with(Instant::now);
@@ -166,7 +166,7 @@ impl Call {
             let end = match &mut self.stage {
                 CallState::Queued(ticket) => ready!(Pin::new(ticket).poll(context)).applied(),
                 CallState::Ended(error) => return Poll::Ready(Err(error.clone())),
-                CallState::Refused(command) => {
+                CallState::Rejected(command) => {
                     let command = Command {
                         payload: mem::take(&mut command.payload),
                         sequence: Arc::clone(&self.sequence),
@@ -183,9 +183,9 @@ impl Call {
                     );
                     result
                 }
-                CommandResult::Refused(refusal, command) => {
-                    let error = if command.is_in_doubt { in_doubt(&refusal) } else { refusal };
-                    self.stage = CallState::Refused(command);
+                CommandResult::Rejected(rejection, command) => {
+                    let error = if command.is_in_doubt { in_doubt(&rejection) } else { rejection };
+                    self.stage = CallState::Rejected(command);
                     Err(error)
                 }
             });
@@ -215,12 +215,12 @@ fn push(queue: &Arc<RequestQueue>, command: Command) -> Ticket<CommandResult> {
 }
 
 /// Returns the error for a command that is refused, after an earlier attempt may have been applied.
-fn in_doubt(refusal: &CallError) -> CallError {
-    match *refusal {
+fn in_doubt(rejection: &CallError) -> CallError {
+    match *rejection {
         CallError::OtherCluster { expected, found, .. } => {
             CallError::OtherCluster { expected, found, was_sent: true }
         }
-        CallError::Refused(Refusal { reason: RefusalReason::StateMachineFailed { index }, .. }) => {
+        CallError::Rejected(Rejection { reason: RejectionReason::StateMachineFailed { index }, .. }) => {
             CallError::Unknown(UnknownReason::StateMachineFailed { index })
         }
         _ => CallError::UNDECIDED,
@@ -228,15 +228,15 @@ fn in_doubt(refusal: &CallError) -> CallError {
 }
 
 /// Returns whether the cluster may accept other commands, although it has refused one with this error.
-fn may_concern_one(refusal: &CallError) -> bool {
-    use RefusalReason::{TooLarge, UnknownCommand, VersionPending};
-    matches!(refusal.refusal_reason(), Some(TooLarge { .. } | UnknownCommand | VersionPending))
-        || matches!(refusal, CallError::Forbidden { .. })
+fn may_concern_one(rejection: &CallError) -> bool {
+    use RejectionReason::{TooLarge, UnknownCommand, VersionPending};
+    matches!(rejection.rejection_reason(), Some(TooLarge { .. } | UnknownCommand | VersionPending))
+        || matches!(rejection, CallError::Forbidden { .. })
 }
 
 /// Returns whether a request for these commands is the first attempt of one of them.
 fn attempt_of<'a>(mut slots: impl Iterator<Item = &'a QueuedCommand>) -> Attempt {
-    let is_new = slots.any(|slot| slot.refusal.is_none() && !slot.command.is_in_doubt);
+    let is_new = slots.any(|slot| slot.rejection.is_none() && !slot.command.is_in_doubt);
     if is_new { Attempt::First } else { Attempt::Retry }
 }
 
@@ -257,7 +257,7 @@ impl SessionState {
         let slot = QueuedCommand {
             command,
             caller,
-            refusal: None,
+            rejection: None,
             wait: None,
             is_alone: false,
             storage_full_since: None,
@@ -316,15 +316,15 @@ impl SessionState {
     pub(super) fn unblock_window(&mut self) -> Option<WakeUp> {
         while *self.ready.last()? >= self.window_end() {
             let (&first, slot) = self.slots.first_key_value()?;
-            let (refusal, _) = slot.refusal.clone()?;
+            let (rejection, _) = slot.rejection.clone()?;
             // If the cluster refuses all commands, the window must still limit how many are sent.
             let remaining = self.slots.range(..self.window_end()).count() as u64;
             let is_overtaken = remaining <= self.options.window / 2 && !slot.command.is_in_doubt;
-            if !(may_concern_one(&refusal) || is_overtaken) || !self.paused.remove(&first) {
+            if !(may_concern_one(&rejection) || is_overtaken) || !self.paused.remove(&first) {
                 break;
             }
             if slot.command.is_in_doubt {
-                return self.end(first, |command| CommandResult::Refused(refusal, command));
+                return self.end(first, |command| CommandResult::Rejected(rejection, command));
             }
             let slot = self.slots.remove(&first)?;
             let sequence = self.assign_sequence(&slot.command);
@@ -385,8 +385,8 @@ impl SessionState {
         self.in_flight -= batch.sequences.len();
         let sequences = batch.sequences.iter().copied();
         match outcome {
-            Err(refusal) if !refusal.may_have_taken_effect() => sequences
-                .filter_map(|sequence| self.on_refusal(sequence, refusal.clone(), batch, is_retryable))
+            Err(rejection) if !rejection.may_have_taken_effect() => sequences
+                .filter_map(|sequence| self.on_rejection(sequence, rejection.clone(), batch, is_retryable))
                 .collect(),
             outcome => {
                 let mut responses = outcome.unwrap_or_default().into_iter();
@@ -405,69 +405,69 @@ impl SessionState {
         is_retryable: bool,
     ) -> Vec<WakeUp> {
         self.is_opening = false;
-        let (refusal, is_retryable) = match outcome.map(|mut responses| responses.pop().flatten()) {
+        let (rejection, is_retryable) = match outcome.map(|mut responses| responses.pop().flatten()) {
             Ok(Some(SessionResponse::Opened(id))) => {
                 self.id = Some(id);
                 self.nonce = None;
                 return Vec::new();
             }
-            Err(refusal) if !refusal.may_have_taken_effect() => (refusal, is_retryable),
+            Err(rejection) if !rejection.may_have_taken_effect() => (rejection, is_retryable),
             // The session may have been opened. The next attempt replaces it.
             _ => (CallError::Unreachable("the request to open a session has got no answer".into()), true),
         };
         let later = self.ready.split_off(&self.window_end());
         let waiting = mem::replace(&mut self.ready, later).into_iter();
         waiting
-            .filter_map(|sequence| self.on_refusal(sequence, refusal.clone(), batch, is_retryable))
+            .filter_map(|sequence| self.on_rejection(sequence, rejection.clone(), batch, is_retryable))
             .collect()
     }
 
-    fn on_refusal(
+    fn on_rejection(
         &mut self,
         sequence: u64,
-        refusal: CallError,
+        rejection: CallError,
         batch: &CommandBatch,
         is_retryable: bool,
     ) -> Option<WakeUp> {
         let slot = self.slots.get_mut(&sequence)?;
-        let is_refused_again =
-            refusal.refusal_reason() == Some(RefusalReason::RefusedByLeader) && slot.refusal.is_some();
-        if batch.sequences.len() > 1 && (may_concern_one(&refusal) || is_refused_again) {
+        let is_rejected_again = rejection.rejection_reason() == Some(RejectionReason::RejectedByLeader)
+            && slot.rejection.is_some();
+        if batch.sequences.len() > 1 && (may_concern_one(&rejection) || is_rejected_again) {
             slot.is_alone = true;
             self.ready.insert(sequence);
-        } else if is_retryable || slot.awaits_leader_with_space(&refusal) {
-            slot.refusal = Some((refusal, batch.sent_at.elapsed()));
+        } else if is_retryable || slot.awaits_leader_with_space(&rejection) {
+            slot.rejection = Some((rejection, batch.sent_at.elapsed()));
             self.paused.insert(sequence);
         } else {
-            return self.end(sequence, |command| CommandResult::Refused(refusal, command));
+            return self.end(sequence, |command| CommandResult::Rejected(rejection, command));
         }
         None
     }
 
     /// `response` is `None` if the outcome of the command is unknown.
     fn on_response(&mut self, sequence: u64, response: Option<SessionResponse>) -> Option<WakeUp> {
-        use SessionRefusal::{Acknowledged, Expired, ResponseDiscarded, WindowFull};
-        let QueuedCommand { command, refusal, .. } = self.slots.get_mut(&sequence)?;
+        use SessionRejection::{Acknowledged, Expired, ResponseDiscarded, WindowFull};
+        let QueuedCommand { command, rejection, .. } = self.slots.get_mut(&sequence)?;
         let end = match response {
             Some(SessionResponse::Applied(reply)) => Some(Ok(reply)),
-            Some(SessionResponse::Refused(ResponseDiscarded)) => Some(Err(CallError::ReplyDiscarded)),
+            Some(SessionResponse::Rejected(ResponseDiscarded)) => Some(Err(CallError::ReplyDiscarded)),
             // The servers have forgotten whether they have applied it. In a new session, it could be applied
             // again.
-            Some(SessionResponse::Refused(Expired | Acknowledged)) if command.is_in_doubt => {
+            Some(SessionResponse::Rejected(Expired | Acknowledged)) if command.is_in_doubt => {
                 Some(Err(CallError::UNDECIDED))
             }
-            Some(SessionResponse::Refused(Expired)) => {
+            Some(SessionResponse::Rejected(Expired)) => {
                 if self.id == command.session {
                     self.id = None;
                 }
                 command.session = None;
                 None
             }
-            Some(SessionResponse::Refused(WindowFull)) => None,
+            Some(SessionResponse::Rejected(WindowFull)) => None,
             Some(_) => Some(Err(CallError::TypeMismatch)),
             None => {
                 command.is_in_doubt = true;
-                *refusal = None;
+                *rejection = None;
                 None
             }
         };
@@ -482,11 +482,11 @@ impl SessionState {
     fn on_timeout(&mut self, sequence: u64) {
         let Some(slot) = self.slots.get_mut(&sequence) else { return };
         slot.wait = None;
-        if let Some((refusal, _)) = slot.refusal.clone()
+        if let Some((rejection, _)) = slot.rejection.clone()
             && !slot.command.is_in_doubt
             && (self.paused.remove(&sequence) || self.ready.remove(&sequence))
         {
-            drop(self.end(sequence, |command| CommandResult::Refused(refusal, command)));
+            drop(self.end(sequence, |command| CommandResult::Rejected(rejection, command)));
         }
     }
 
@@ -499,11 +499,12 @@ impl SessionState {
     /// Makes the paused commands ready, except those for which nobody waits any more.
     pub(super) fn resume(&mut self) {
         for sequence in mem::take(&mut self.paused) {
-            let Some(QueuedCommand { command, caller, refusal, wait, .. }) = self.slots.get(&sequence) else {
+            let Some(QueuedCommand { command, caller, rejection, wait, .. }) = self.slots.get(&sequence)
+            else {
                 continue;
             };
             // If the caller's timeout passed during an attempt, it could not be told that nothing was done.
-            let is_too_late = refusal.as_ref().zip(*wait).is_some_and(|((_, took), (since, timeout))| {
+            let is_too_late = rejection.as_ref().zip(*wait).is_some_and(|((_, took), (since, timeout))| {
                 !command.is_in_doubt && since.elapsed() + *took + BackoffRange::REQUEST.min > timeout
             });
             if caller.is_abandoned() {

@@ -33,7 +33,7 @@ use crate::{
     group::GroupId,
     health::Kind,
     metadata::ServerId,
-    node::{Export, Outcome, RefusalReason, Ticket},
+    node::{Export, Outcome, RejectionReason, Ticket},
     protocol::PeerRequest,
     replica::Replicas,
     task::{block_on, sleep, timeout, until},
@@ -65,8 +65,8 @@ impl Backups {
             let servers = servers.into_iter().chain([self.metadata.server]).collect();
             let mut sources = block_on(self.find_sources(&self.all_groups(), &servers));
             let (problem, paused) = match sources.awaited() {
-                Some((group, refusal)) if group == GroupId::METADATA || waited < COPY_TIMEOUT => {
-                    let cause = self.explain(group, refusal, &self.peers.collect_status(PROBE_TIMEOUT));
+                Some((group, rejection)) if group == GroupId::METADATA || waited < COPY_TIMEOUT => {
+                    let cause = self.explain(group, rejection, &self.peers.collect_status(PROBE_TIMEOUT));
                     (CutError::NoSource { group: self.metadata.describe(group), cause }, Duration::ZERO)
                 }
                 _ => {
@@ -129,7 +129,7 @@ struct Sources {
     found: BTreeMap<GroupId, ServerId>,
     /// The groups that no server can copy now, each with the best reason. That is `Stopped` if no replica has
     /// answered.
-    unavailable: BTreeMap<GroupId, RefusalReason>,
+    unavailable: BTreeMap<GroupId, RejectionReason>,
 }
 
 /// Why the groups were not copied at one instant.
@@ -168,7 +168,7 @@ impl Sources {
     }
 
     /// Returns a group that may be available soon, and why it is not now.
-    fn awaited(&self) -> Option<(GroupId, RefusalReason)> {
+    fn awaited(&self) -> Option<(GroupId, RejectionReason)> {
         let mut awaited = self.unavailable.iter().filter(|(_, reason)| !needs_operator(**reason));
         awaited.next().map(|(group, reason)| (*group, *reason))
     }
@@ -179,8 +179,8 @@ impl Sources {
 }
 
 /// Returns whether it is of no use to wait for a replica that gives this reason.
-const fn needs_operator(reason: RefusalReason) -> bool {
-    matches!(reason, RefusalReason::StateMachineFailed { .. })
+const fn needs_operator(reason: RejectionReason) -> bool {
+    matches!(reason, RejectionReason::StateMachineFailed { .. })
 }
 
 impl Backups {
@@ -191,7 +191,7 @@ impl Backups {
 
     /// Looks for a server with a current state of each group, among `servers`. Prefers this one.
     async fn find_sources(&self, groups: &BTreeSet<GroupId>, servers: &BTreeSet<ServerId>) -> Sources {
-        let unavailable = groups.iter().map(|group| (*group, RefusalReason::Stopped)).collect();
+        let unavailable = groups.iter().map(|group| (*group, RejectionReason::Stopped)).collect();
         let mut sources = Sources { unavailable, ..Sources::default() };
         let own = self.metadata.server;
         for server in [own].into_iter().chain(servers.iter().copied().filter(|server| *server != own)) {
@@ -214,10 +214,10 @@ impl Backups {
                         sources.unavailable.remove(&group);
                         sources.found.insert(group, server);
                     }
-                    (Some(RefusalReason::Stopped), _) | (_, None) => {}
+                    (Some(RejectionReason::Stopped), _) | (_, None) => {}
                     // It is worth waiting if any replica may recover by itself.
                     (Some(new), Some(known))
-                        if *known == RefusalReason::Stopped || needs_operator(*known) =>
+                        if *known == RejectionReason::Stopped || needs_operator(*known) =>
                     {
                         *known = new;
                     }
@@ -300,8 +300,8 @@ impl Backups {
 
     /// Says why a group refuses requests. A replica that hangs cannot tell, so its refusal would blame the
     /// other servers.
-    fn explain(&self, group: GroupId, reason: RefusalReason, status: &ClusterStatus) -> String {
-        let reason = if reason == RefusalReason::Stopped { RefusalReason::NoLeader } else { reason };
+    fn explain(&self, group: GroupId, reason: RejectionReason, status: &ClusterStatus) -> String {
+        let reason = if reason == RejectionReason::Stopped { RejectionReason::NoLeader } else { reason };
         let name = Some(self.metadata.name_of(group));
         let mut conditions =
             status.servers.values().flat_map(|server| server.conditions.iter().map(|it| (server.id, it)));
@@ -348,8 +348,8 @@ struct Exports(Vec<(GroupManifest, WriteSnapshotFn)>);
 // What each server does for a backup: it pauses its replicas, and copies their states.
 impl Backups {
     /// Returns for each group why this server has no current state of it, or `None` if it has.
-    pub(crate) async fn export_blockers(&self, groups: &[GroupId]) -> Vec<Option<RefusalReason>> {
-        let stopped = || Ticket::refused(RefusalReason::Stopped);
+    pub(crate) async fn export_blockers(&self, groups: &[GroupId]) -> Vec<Option<RejectionReason>> {
+        let stopped = || Ticket::rejected(RejectionReason::Stopped);
         let barrier =
             |group: &GroupId| self.replicas.get(*group).map_or_else(stopped, |it| it.read_barrier());
         let barriers: Vec<_> = groups.iter().map(barrier).collect();
@@ -360,9 +360,9 @@ impl Backups {
                 Some(Outcome::Applied(())) => self
                     .replicas
                     .failure_of(*group)
-                    .map(|it| RefusalReason::StateMachineFailed { index: it.index }),
-                Some(Outcome::Refused(refusal)) => Some(refusal.reason),
-                Some(Outcome::Unknown(_)) | None => Some(RefusalReason::ReadTimeout),
+                    .map(|it| RejectionReason::StateMachineFailed { index: it.index }),
+                Some(Outcome::Rejected(rejection)) => Some(rejection.reason),
+                Some(Outcome::Unknown(_)) | None => Some(RejectionReason::ReadTimeout),
             });
         }
         blockers
@@ -402,7 +402,7 @@ impl Backups {
                     exports.push((manifest, write));
                     continue;
                 }
-                Some(Outcome::Refused(refusal)) => refusal.to_string(),
+                Some(Outcome::Rejected(rejection)) => rejection.to_string(),
                 Some(Outcome::Unknown(reason)) => reason.to_string(),
                 None => "its state machine does not answer".to_owned(),
             };

@@ -15,7 +15,7 @@ use crate::{
     admin::rpc::{self, Rpc as _},
     client::{ConnectionPool, expand_seeds},
     metadata::{OptionalAddress, ServerId},
-    protocol::{AnnounceReply, Rejection, Response},
+    protocol::{AnnounceReply, ErrorResponse, Response},
     replica::MetadataCache,
     task::{any, sleep},
     util::backoff::BackoffRange,
@@ -107,9 +107,9 @@ pub(crate) fn serve_announce(
     metadata: &MetadataCache,
     server: ServerId,
     address: &OptionalAddress,
-) -> Result<AnnounceReply, Rejection> {
+) -> Result<AnnounceReply, ErrorResponse> {
     if metadata.snapshot().members.was_removed(server) {
-        return Err(Rejection::Removed);
+        return Err(ErrorResponse::Removed);
     }
     metadata.on_announce(server, address);
     Ok((metadata.server, metadata.latest_addresses()))

@@ -4,12 +4,12 @@ use std::{ops::Deref, sync::Arc, time::Duration};
 
 use super::{GRACE_PERIOD, OPERATION_TIMEOUT, RESPONSE_TIMEOUT, retry};
 use crate::{
-    admin::{AdminError, BlockedOn, RefusalCause, refused},
+    admin::{AdminError, BlockedOn, RejectionCause, rejected},
     env::Instant,
     group::GroupId,
     metadata::{GroupReply, MetadataCommand, MetadataReply, ServerId},
-    node::{NodeStatus, Outcome, RefusalReason, StatusChanges},
-    protocol::{Rejection, Reply},
+    node::{NodeStatus, Outcome, RejectionReason, StatusChanges},
+    protocol::{ErrorResponse, Reply},
     replica::{MetadataCache, Replica},
     sessions::SessionResponse,
     task::{block_on, timeout},
@@ -91,7 +91,7 @@ impl MetadataStore {
         let replies = self.retry(limit, |rest| {
             block_on(timeout(rest.min(RESPONSE_TIMEOUT), self.propose(commands)))?.applied().map(Ok)
         })?;
-        let replies = replies.or_else(|error| refused(RefusalCause::NotPossible, error.to_string()))?;
+        let replies = replies.or_else(|error| rejected(RejectionCause::NotPossible, error.to_string()))?;
         for reply in &replies {
             if let MetadataReply::Groups(reply) = reply {
                 self.check_reply(*reply)?;
@@ -126,7 +126,7 @@ impl MetadataStore {
             let is_last = begin.elapsed() >= GRACE_PERIOD;
             match attempt() {
                 Err(AdminError::InProgress(reason)) if is_last => {
-                    return Some(refused(RefusalCause::Unhealthy, reason));
+                    return Some(rejected(RejectionCause::Unhealthy, reason));
                 }
                 Err(AdminError::InProgress(reason)) => blocked_on.set(reason),
                 end => return end.transpose(),
@@ -139,9 +139,9 @@ impl MetadataStore {
     pub(super) fn check_reply(&self, reply: GroupReply) -> Result<(), AdminError> {
         let name = |server| self.describe_server(server);
         let cause = match reply {
-            GroupReply::NoGroup => RefusalCause::UnknownGroup,
-            GroupReply::NoServer(_) => RefusalCause::UnknownServer,
-            _ => RefusalCause::NotPossible,
+            GroupReply::NoGroup => RejectionCause::UnknownGroup,
+            GroupReply::NoServer(_) => RejectionCause::UnknownServer,
+            _ => RejectionCause::NotPossible,
         };
         let message = match reply {
             GroupReply::Done | GroupReply::Is(_) => return Ok(()),
@@ -161,7 +161,7 @@ impl MetadataStore {
                 format!("the group has a replica on {} already: choose another server", name(server))
             }
         };
-        refused(cause, message)
+        rejected(cause, message)
     }
 
     /// Names a server for an operator.
@@ -190,19 +190,19 @@ impl MetadataStore {
             return Ok(node);
         }
         let known = list(addresses.keys().map(|server| self.describe_server(*server)));
-        refused(
-            RefusalCause::UnknownServer,
+        rejected(
+            RejectionCause::UnknownServer,
             format!("no server {server} belongs to the cluster; its servers are {known}"),
         )
     }
 
     /// Fails if this server cannot begin an operation. The caller must not wait here, because another server
     /// may know a leader.
-    pub(crate) fn require_leader(&self) -> Result<(), RefusalReason> {
+    pub(crate) fn require_leader(&self) -> Result<(), RejectionReason> {
         if self.replica.node.stop_reason().is_some() {
-            return Err(RefusalReason::Stopped);
+            return Err(RejectionReason::Stopped);
         }
-        if self.has_leader() { Ok(()) } else { Err(RefusalReason::NoLeader) }
+        if self.has_leader() { Ok(()) } else { Err(RejectionReason::NoLeader) }
     }
 
     /// Looks up a group. Outdated metadata may name one that was removed and created again. They are used
@@ -211,29 +211,30 @@ impl MetadataStore {
         &self,
         name: &str,
         must_exist: bool,
-    ) -> Result<Option<GroupId>, Rejection> {
+    ) -> Result<Option<GroupId>, ErrorResponse> {
         let has_synced = timeout(LOOKUP_TIMEOUT, self.sync()).await == Some(true);
         if must_exist && !has_synced {
             self.require_leader()?;
-            return Err(RefusalReason::NoLeader.into());
+            return Err(RejectionReason::NoLeader.into());
         }
         match self.group_named(name) {
-            Some(_) if !self.has_synced() => Err(RefusalReason::NoLeader.into()),
-            None if must_exist => Err(Rejection::OperationRefused(
-                RefusalCause::UnknownGroup,
+            Some(_) if !self.has_synced() => Err(RejectionReason::NoLeader.into()),
+            None if must_exist => Err(ErrorResponse::OperationRejected(
+                RejectionCause::UnknownGroup,
                 format!("there is no group {name}"),
             )),
             found => Ok(found),
         }
     }
 
-    pub(crate) async fn find_server(&self, server: &str) -> Result<ServerId, Rejection> {
+    pub(crate) async fn find_server(&self, server: &str) -> Result<ServerId, ErrorResponse> {
         self.require_leader()?;
         if timeout(LOOKUP_TIMEOUT, self.sync()).await != Some(true) {
-            return Err(RefusalReason::NoLeader.into());
+            return Err(RejectionReason::NoLeader.into());
         }
-        self.server_named(server)
-            .map_err(|error| Rejection::OperationRefused(RefusalCause::UnknownServer, error.to_string()))
+        self.server_named(server).map_err(|error| {
+            ErrorResponse::OperationRejected(RejectionCause::UnknownServer, error.to_string())
+        })
     }
 }
 

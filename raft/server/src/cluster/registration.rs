@@ -12,8 +12,8 @@ use crate::{
         MemberChange, MemberInfo, MemberReply, MetadataCommand, MetadataReply, NewMember, OptionalAddress,
         ServerId,
     },
-    node::RefusalReason,
-    protocol::Rejection,
+    node::RejectionReason,
+    protocol::ErrorResponse,
     task::{sleep, timeout},
     util::backoff::BackoffRange,
 };
@@ -54,7 +54,7 @@ impl Registrar {
                         info!(self.conditions.logger(), # "membership", "this server has moved to {address}, and the others know it");
                     }
                 }
-                Some(Err(Rejection::Failed(reason))) => {
+                Some(Err(ErrorResponse::Failed(reason))) => {
                     event!(
                         self.conditions,
                         "address_taken",
@@ -72,10 +72,10 @@ impl Registrar {
         &self,
         new_member: NewMember,
         clock_ms: u64,
-    ) -> Result<MemberInfo, Rejection> {
+    ) -> Result<MemberInfo, ErrorResponse> {
         match check_clocks(clock_ms) {
             Ok(()) => self.register(new_member).await,
-            Err(apart) => Err(Rejection::Failed(format!(
+            Err(apart) => Err(ErrorResponse::Failed(format!(
                 "the clocks of the two machines are {apart:.0?} apart: set both by NTP, then start it again"
             ))),
         }
@@ -83,24 +83,26 @@ impl Registrar {
 
     /// Adds a server to the table of members, or updates its address. Returns the information with which it
     /// can start.
-    async fn register(&self, new_member: NewMember) -> Result<MemberInfo, Rejection> {
+    async fn register(&self, new_member: NewMember) -> Result<MemberInfo, ErrorResponse> {
         if !self.metadata.sync().await {
-            return Err(RefusalReason::NoLeader.into());
+            return Err(RejectionReason::NoLeader.into());
         }
         self.check_registration(&new_member).await?;
         let outcome =
             self.metadata.propose(&[MetadataCommand::Members(MemberChange::Register(new_member))]).await;
         let replies = self.metadata.result_of(outcome)?;
-        match replies.map_err(|error| Rejection::Failed(error.to_string()))?[..] {
+        match replies.map_err(|error| ErrorResponse::Failed(error.to_string()))?[..] {
             [MetadataReply::Members(MemberReply::Registered { node })] => Ok(self.member_info(node)),
-            [MetadataReply::Members(MemberReply::AddressTaken { by })] => Err(Rejection::AddressTaken(by)),
-            [MetadataReply::Members(MemberReply::WasRemoved { .. })] => Err(Rejection::Removed),
-            _ => Err(Rejection::Unknown),
+            [MetadataReply::Members(MemberReply::AddressTaken { by })] => {
+                Err(ErrorResponse::AddressTaken(by))
+            }
+            [MetadataReply::Members(MemberReply::WasRemoved { .. })] => Err(ErrorResponse::Removed),
+            _ => Err(ErrorResponse::Unknown),
         }
     }
 
     /// Fails if the registration would take the address or the place of a server that is running.
-    async fn check_registration(&self, new_member: &NewMember) -> Result<(), Rejection> {
+    async fn check_registration(&self, new_member: &NewMember) -> Result<(), ErrorResponse> {
         let NewMember { address, dir_id, .. } = new_member;
         let Some(address) = address.get() else { return Ok(()) };
         let members = &self.metadata.snapshot().members;
@@ -110,13 +112,13 @@ impl Registrar {
             return Ok(());
         }
         if self.metadata.address_of(other).as_deref() == Some(address) {
-            return Err(Rejection::Failed(format!(
+            return Err(ErrorResponse::Failed(format!(
                 "{other} is running at {address}: give each server its own address, and check `advertise`"
             )));
         }
         // The other server has moved, and will register its new address in a moment. Until then, the table
         // would take a new server at the old address for its successor.
-        if known.is_none() { Err(RefusalReason::NoLeader.into()) } else { Ok(()) }
+        if known.is_none() { Err(RejectionReason::NoLeader.into()) } else { Ok(()) }
     }
 
     /// Returns the information with which the server that was registered as `node` starts.

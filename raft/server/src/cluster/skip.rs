@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     admin::{
-        AdminError, BlockedOn, RefusalCause, refused,
+        AdminError, BlockedOn, RejectionCause, rejected,
         rpc::{self, Rpc as _},
     },
     consensus::{LogIndex, NodeId},
@@ -21,7 +21,7 @@ use crate::{
     log::internals::LogRepair as _,
     metadata::{GroupChange, MetadataCommand, Placement, ServerId, Skip},
     node::{FailureCause, Method},
-    protocol::{Rejection, Response},
+    protocol::{ErrorResponse, Response},
     replica::Replicas,
     task::{TaskSet, block_on, join_all, sleep, timeout},
     util::backoff::BackoffRange,
@@ -56,7 +56,7 @@ impl Skipper {
         self.metadata.retry_with_grace(blocked_on, || {
             let placement = self.metadata.snapshot().groups.group(group).cloned();
             let Some(placement) = placement else {
-                return refused(RefusalCause::UnknownGroup, "the group was removed");
+                return rejected(RejectionCause::UnknownGroup, "the group was removed");
             };
             if placement.skipped.contains(&index) {
                 return Ok(Some(()));
@@ -98,10 +98,10 @@ impl Skipper {
                 Ok(promise @ Response::Value(_)) => {
                     members.extend(
                         rpc::PromiseSkip::decode(promise)
-                            .or_else(|it| refused(RefusalCause::NotPossible, it.to_string()))?,
+                            .or_else(|it| rejected(RejectionCause::NotPossible, it.to_string()))?,
                     );
                 }
-                Ok(Response::Failed(reason)) => return refused(RefusalCause::NotPossible, reason),
+                Ok(Response::Failed(reason)) => return rejected(RejectionCause::NotPossible, reason),
                 Ok(Response::InProgress(reason)) => waiting.push((node, reason)),
                 _ => waiting.push((node, format!("{} does not answer", ServerId::of(node)))),
             }
@@ -112,8 +112,8 @@ impl Skipper {
                 "{reason}, so it cannot promise that it has not applied index {index}. Try again when it has failed there too. If \
                  it is lost for good, remove it first, but a skip then voids any replies that it has given since that command"
             ))),
-            None if members.is_empty() => refused(
-                RefusalCause::NotPossible,
+            None if members.is_empty() => rejected(
+                RejectionCause::NotPossible,
                 format!("no replica has failed at index {index}: check the index and the group"),
             ),
             None => Ok(waiting.into_iter().map(|(node, _)| node).collect()),
@@ -127,28 +127,30 @@ impl Skipper {
         group: GroupId,
         index: u64,
         round: Option<u64>,
-    ) -> Result<Vec<NodeId>, Rejection> {
+    ) -> Result<Vec<NodeId>, ErrorResponse> {
         let members = self.check_not_applied(group, index)?;
         let Some(round) = round else { return Ok(members) };
         if let Err(error) = self.skips.promise(group, index, round) {
             let server = self.metadata.server;
-            return Err(Rejection::InProgress(format!("{server} cannot write to its directory ({error})")));
+            return Err(ErrorResponse::InProgress(format!(
+                "{server} cannot write to its directory ({error})"
+            )));
         }
         // The replica may have gone on before it saw the promise.
         self.check_not_applied(group, index)
     }
 
-    fn check_not_applied(&self, group: GroupId, index: u64) -> Result<Vec<NodeId>, Rejection> {
+    fn check_not_applied(&self, group: GroupId, index: u64) -> Result<Vec<NodeId>, ErrorResponse> {
         let server = self.metadata.server;
         let replica = self.replicas.running(group);
-        let waits = |reason: &str| Err(Rejection::InProgress(format!("{server} {reason}")));
+        let waits = |reason: &str| Err(ErrorResponse::InProgress(format!("{server} {reason}")));
         let has_applied = |advice: &str| {
-            Err(Rejection::Failed(format!(
+            Err(ErrorResponse::Failed(format!(
                 "{server} has applied index {index}, so it cannot be skipped: {advice}"
             )))
         };
         if self.replicas.applied_before_stop(group) >= index {
-            return Err(Rejection::Failed(format!(
+            return Err(ErrorResponse::Failed(format!(
                 "{server} has applied index {index} before it was restarted, so it cannot be skipped: go back to the earlier program"
             )));
         }
@@ -176,7 +178,7 @@ impl Skipper {
             Ordering::Equal if failure.cause == FailureCause::BatchCommit => {
                 waits("is retrying a failed batch")
             }
-            Ordering::Equal if failure.method != Method::Apply => Err(Rejection::Failed(format!(
+            Ordering::Equal if failure.method != Method::Apply => Err(ErrorResponse::Failed(format!(
                 "`{}` has failed on {server}, and only commands can be skipped: correct the program, and restart the servers",
                 failure.method
             ))),

@@ -20,7 +20,7 @@ use crate::{
     group::{GroupId, server_of},
     metadata::ServerId,
     metrics::Encoder,
-    protocol::{Rejection, ReplicaDigest},
+    protocol::{ErrorResponse, ReplicaDigest},
     replica::{Digests, Replicas},
     sessions::SystemCommand,
     task::{TaskSet, timeout},
@@ -107,12 +107,12 @@ impl Verifier {
 
     /// Has a replica on this server add a `Digest` entry to the log, and returns its index or that of a later
     /// one.
-    pub(crate) async fn add_digest_entry(&self, group: GroupId) -> Result<u64, Rejection> {
+    pub(crate) async fn add_digest_entry(&self, group: GroupId) -> Result<u64, ErrorResponse> {
         let replica = self.replicas.running(group).filter(|replica| replica.group != GroupId::METADATA);
         let replica = replica.ok_or_else(|| self.metadata.no_replica(group))?;
         let outcome = timeout(PROBE_TIMEOUT, replica.submit(SystemCommand::Digest.encode_plain())).await;
-        let _response = self.metadata.result_of(outcome.ok_or(Rejection::Unknown)?)?;
-        Ok(self.digests.of(group).last().ok_or(Rejection::Unknown)?.index)
+        let _response = self.metadata.result_of(outcome.ok_or(ErrorResponse::Unknown)?)?;
+        Ok(self.digests.of(group).last().ok_or(ErrorResponse::Unknown)?.index)
     }
 
     /// Compares the new digests of this server with those of the others. A digest that never ends delays only
@@ -154,7 +154,7 @@ impl Verifier {
             return self.compare(replica.group).await;
         }
         // The digest cancels this, unless the entry is lost.
-        digests.repeat_later(replica.group);
+        digests.retry_later(replica.group);
         let _index = self.add_digest_entry(replica.group).await;
     }
 
@@ -177,7 +177,7 @@ impl Verifier {
         if results.differences.contains_key(&group)
             || (!comparison.is_alone() && comparison.unchecked.contains_key(&own))
         {
-            self.digests.repeat_later(group);
+            self.digests.retry_later(group);
         }
     }
 
@@ -206,7 +206,7 @@ impl Verifier {
         let help = "Comparisons of the replicas on this server with those on other servers, by their outcome";
         out.counters("quorate_comparisons", help, "outcome", outcomes);
         let help = "Groups with a replica on this server whose replicas have different states";
-        out.gauge("quorate_groups_differing", help, differing as u64);
+        out.gauge("quorate_groups_diverged", help, differing as u64);
         let help = "Replicas on this server that are never compared, because their states supply no digest";
         out.gauge("quorate_replicas_without_digest", help, self.digests.without_digest());
         let labels = |it: Comparison| {
@@ -214,7 +214,7 @@ impl Verifier {
         };
         let help = "1 for each `group` whose replicas differ. Further labels are the `servers` by their states, and the `entries` among which the cause is";
         let differences = self.differences().into_iter().map(|difference| (labels(difference), 1));
-        out.labelled_gauges("quorate_replicas_differ", help, differences);
+        out.labelled_gauges("quorate_replicas_diverged", help, differences);
     }
 }
 

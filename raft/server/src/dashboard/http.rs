@@ -72,10 +72,10 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Option<Request>, Response> {
         Some("GET") => false,
         Some("HEAD") => true,
         _ => {
-            let mut refusal =
+            let mut rejection =
                 Response::text("405 Method Not Allowed", "Only GET and HEAD requests are supported.\n");
-            refusal.headers = "Allow: GET, HEAD\r\n".to_owned();
-            return Err(refusal);
+            rejection.headers = "Allow: GET, HEAD\r\n".to_owned();
+            return Err(rejection);
         }
     };
     let mut hosts = request.headers.iter().filter(|header| header.name.eq_ignore_ascii_case("host"));
@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     fn status(request: &[u8]) -> &'static str {
-        parse(request).map_or_else(|refusal| refusal.status, |_| "fine")
+        parse(request).map_or_else(|rejection| rejection.status, |_| "fine")
     }
 
     #[test]

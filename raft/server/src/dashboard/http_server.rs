@@ -141,7 +141,7 @@ impl Connection {
             self.response = match http::parse(&self.request) {
                 Ok(None) => None,
                 Ok(Some(request)) => Some(pages.answer(&request).encode(request.is_head)),
-                Err(refusal) => Some(refusal.encode(false)),
+                Err(rejection) => Some(rejection.encode(false)),
             };
         }
         while let Some(rest) = self.response.as_mut().filter(|rest| !rest.is_empty()) {

@@ -35,7 +35,7 @@ use crate::{
     group::GroupId,
     log::{FileSystem, OpenMode},
     node::Method,
-    util::{atomic_file, codec, resource_errors::is_damage},
+    util::{atomic_file, codec, resource_errors::is_corruption},
 };
 
 /// The size of a record: a checksum, the length of the value, and the encoded group and its [`Record`],
@@ -114,7 +114,7 @@ impl ApplyingFile {
     pub(crate) fn open(files: Arc<dyn FileSystem>, path: PathBuf) -> Result<Self, ServerError> {
         let bytes = match atomic_file::read(&*files, &path) {
             Ok(bytes) => bytes,
-            Err(error) if is_damage(&error) => {
+            Err(error) if is_corruption(&error) => {
                 // A page that cannot be read cannot be written in parts either, so only a new file can hold
                 // markers.
                 let _removed = files.remove(&path);
@@ -276,15 +276,15 @@ mod tests {
     }
 
     #[test]
-    fn call_is_refused_after_three_crashes_and_retried_at_the_next_start() {
+    fn call_is_rejected_after_three_crashes_and_retried_at_the_next_start() {
         let directory = tempfile::tempdir().unwrap();
-        let refused = [Some(7); 6].map(|ends_at| run(directory.path(), ends_at));
-        assert_eq!(refused, [None, None, None, Some(7), None, Some(7)]);
+        let rejected = [Some(7); 6].map(|ends_at| run(directory.path(), ends_at));
+        assert_eq!(rejected, [None, None, None, Some(7), None, Some(7)]);
         assert_eq!([None; 2].map(|ends_at| run(directory.path(), ends_at)), [None; 2], "the bug is fixed");
     }
 
     #[test]
-    fn crashing_calls_of_two_groups_are_both_refused_after_five_starts() {
+    fn crashing_calls_of_two_groups_are_both_rejected_after_five_starts() {
         // Bit `n` of `winners` says which group is the first to reach its fatal call at start `n`.
         for winners in 0..64_u32 {
             let directory = tempfile::tempdir().unwrap();
@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn crashes_at_different_calls_refuse_no_call() {
+    fn crashes_at_different_calls_reject_no_call() {
         let directory = tempfile::tempdir().unwrap();
         for ends_at in [3, 4, 5, 4, 9, 2, 1, 3, 2] {
             assert_eq!(run(directory.path(), Some(ends_at)), None);

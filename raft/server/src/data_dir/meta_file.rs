@@ -43,7 +43,7 @@ impl MetaFile {
         let value = match copies(&*self.files, path) {
             Ok([first, second]) => first
                 .or(second)
-                .ok_or_else(|| ServerError::Damaged { path: path.clone(), problem: "is damaged" })?,
+                .ok_or_else(|| ServerError::Corrupt { path: path.clone(), problem: "is damaged" })?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(cause) => return Err(ServerError::Directory { path: directory(), cause }),
         };

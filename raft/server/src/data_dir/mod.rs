@@ -77,7 +77,7 @@ impl DataDir {
         if !has_identity && names.contains(&PathBuf::from("log")) {
             let problem =
                 "holds a log, but no file `identity`: check the path, and restore that file if you can";
-            return Err(ServerError::Damaged { path, problem });
+            return Err(ServerError::Corrupt { path, problem });
         }
         let foreign = names
             .iter()
@@ -150,7 +150,7 @@ impl DataDir {
         let Stage::Member { info, log } = self.identity.stage.clone() else { return Ok(()) };
         match log {
             None => self.set_stage(Stage::Member { info, log: Some(opened) }),
-            Some(log) if log != opened => Err(ServerError::Damaged {
+            Some(log) if log != opened => Err(ServerError::Corrupt {
                 path: self.join("log"),
                 problem: "is not the log that this server had: its data are lost",
             }),
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_missing_or_newer_identity_is_an_error() {
+    fn corrupt_missing_or_newer_identity_is_an_error() {
         let directory = tempfile::tempdir().unwrap();
         let open = || DataDir::open(crate::env::file_system(), directory.path()).map(drop);
         open().unwrap();
@@ -199,25 +199,25 @@ mod tests {
         let bytes = fs::read(&identity).unwrap();
         let half = bytes.len() / 2;
         for at in (0..64).chain([half - 1]) {
-            let mut damaged = bytes.clone();
+            let mut corrupt = bytes.clone();
             for one in [at, half + at] {
-                damaged[one] ^= 1;
-                fs::write(&identity, &damaged).unwrap();
+                corrupt[one] ^= 1;
+                fs::write(&identity, &corrupt).unwrap();
                 DataDir::open(crate::env::file_system(), directory.path())
                     .unwrap()
                     .identity_file
                     .repair(&crate::logging::discard());
                 assert_eq!(fs::read(&identity).unwrap(), bytes, "byte {one}");
-                damaged[one] ^= 1;
+                corrupt[one] ^= 1;
             }
-            (damaged[at], damaged[half + at]) = (!bytes[at], !bytes[at]);
-            fs::write(&identity, damaged).unwrap();
-            assert!(matches!(open(), Err(ServerError::Damaged { .. })), "byte {at}");
+            (corrupt[at], corrupt[half + at]) = (!bytes[at], !bytes[at]);
+            fs::write(&identity, corrupt).unwrap();
+            assert!(matches!(open(), Err(ServerError::Corrupt { .. })), "byte {at}");
         }
         fs::write(&identity, meta_file::contents(&[2, 1, 2, 3])).unwrap();
         assert!(matches!(open(), Err(ServerError::UnknownFormat(_))));
         fs::remove_file(&identity).unwrap();
         fs::create_dir(directory.path().join("log")).unwrap();
-        assert!(matches!(open(), Err(ServerError::Damaged { .. })));
+        assert!(matches!(open(), Err(ServerError::Corrupt { .. })));
     }
 }

@@ -25,7 +25,7 @@ pub(crate) use self::{
     },
 };
 pub(crate) use crate::sessions::Reply;
-use crate::{group::GroupId, metadata::ServerId, node::RefusalReason, tcp::Role, util::codec};
+use crate::{group::GroupId, metadata::ServerId, node::RejectionReason, tcp::Role, util::codec};
 
 /// The interval at which a server that owes a response sends pongs, and at which its client checks for them. Both
 /// count intervals and not time, so that a pause of their own process does not count.
@@ -71,8 +71,8 @@ pub(crate) enum Response {
     },
     Topology(Topology),
     /// The request was certainly not executed. `redirect` is the address of a server that may be able to.
-    Refused {
-        reason: RefusalReason,
+    Rejected {
+        reason: RejectionReason,
         redirect: Option<String>,
     },
     /// It is unknown whether the request was executed, or will still be.
@@ -114,13 +114,13 @@ pub(crate) enum Response {
     /// This member is listed at the address of the server that wants to join.
     AddressTaken(ServerId),
     /// The request of an operator is refused. The text says what to do.
-    OperationRefused(RefusalCause, String),
+    OperationRejected(RejectionCause, String),
 }
 
-/// Why an `Admin`'s request was [refused](crate::admin::AdminError::Refused).
+/// Why an `Admin`'s request was [refused](crate::admin::AdminError::Rejected).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
-pub enum RefusalCause {
+pub enum RejectionCause {
     /// It is not possible in this cluster, such as the removal of the last voter. This is also the cause of
     /// all failures that have no other one.
     NotPossible,
@@ -141,8 +141,8 @@ pub enum RefusalCause {
 }
 
 /// Why a server does not return what was requested. Each variant becomes the [`Response`] of the same name.
-pub(crate) enum Rejection {
-    Refused { reason: RefusalReason, redirect: Option<String> },
+pub(crate) enum ErrorResponse {
+    Rejected { reason: RejectionReason, redirect: Option<String> },
     Unknown,
     Failed(String),
     InProgress(String),
@@ -150,27 +150,27 @@ pub(crate) enum Rejection {
     GroupRemoved,
     Removed,
     AddressTaken(ServerId),
-    OperationRefused(RefusalCause, String),
+    OperationRejected(RejectionCause, String),
 }
 
-impl From<RefusalReason> for Rejection {
-    fn from(reason: RefusalReason) -> Self {
-        Self::Refused { reason, redirect: None }
+impl From<RejectionReason> for ErrorResponse {
+    fn from(reason: RejectionReason) -> Self {
+        Self::Rejected { reason, redirect: None }
     }
 }
 
-impl From<Rejection> for Response {
-    fn from(rejection: Rejection) -> Self {
+impl From<ErrorResponse> for Response {
+    fn from(rejection: ErrorResponse) -> Self {
         match rejection {
-            Rejection::Refused { reason, redirect } => Self::Refused { reason, redirect },
-            Rejection::Unknown => Self::Unknown,
-            Rejection::Failed(reason) => Self::Failed(reason),
-            Rejection::InProgress(text) => Self::InProgress(text),
-            Rejection::NoReplica => Self::NoReplica,
-            Rejection::GroupRemoved => Self::GroupRemoved,
-            Rejection::Removed => Self::Removed,
-            Rejection::AddressTaken(by) => Self::AddressTaken(by),
-            Rejection::OperationRefused(cause, message) => Self::OperationRefused(cause, message),
+            ErrorResponse::Rejected { reason, redirect } => Self::Rejected { reason, redirect },
+            ErrorResponse::Unknown => Self::Unknown,
+            ErrorResponse::Failed(reason) => Self::Failed(reason),
+            ErrorResponse::InProgress(text) => Self::InProgress(text),
+            ErrorResponse::NoReplica => Self::NoReplica,
+            ErrorResponse::GroupRemoved => Self::GroupRemoved,
+            ErrorResponse::Removed => Self::Removed,
+            ErrorResponse::AddressTaken(by) => Self::AddressTaken(by),
+            ErrorResponse::OperationRejected(cause, message) => Self::OperationRejected(cause, message),
         }
     }
 }
@@ -231,8 +231,8 @@ impl Response {
     }
 
     /// Returns a refusal that does not name another server.
-    pub(crate) const fn refused(reason: RefusalReason) -> Self {
-        Self::Refused { reason, redirect: None }
+    pub(crate) const fn rejected(reason: RejectionReason) -> Self {
+        Self::Rejected { reason, redirect: None }
     }
 }
 
@@ -273,7 +273,7 @@ mod tests {
                 Response::Read { results: vec![ReadResult::Value("ok".into())], index: 9 },
                 &[1, 1, 1, 0, 2, b'o', b'k', 9],
             ),
-            (Response::refused(RefusalReason::NotLeader), &[1, 3, 1, 0]),
+            (Response::rejected(RejectionReason::NotLeader), &[1, 3, 1, 0]),
             (Response::Unknown, &[1, 4]),
             (Response::NotUnderstood, &[1, 6]),
             (Response::Value("{}".into()), &[1, 17, 2, b'{', b'}']),

@@ -17,7 +17,7 @@ use crate::{
 
 impl Request {
     /// Returns the response for a caller that must not send this request, or `None` if `role` may send it.
-    pub(crate) fn refusal_for(&self, role: Role) -> Option<Response> {
+    pub(crate) fn rejection_for(&self, role: Role) -> Option<Response> {
         match self.required_role() {
             Some(needs) if role >= needs => None,
             Some(needs) => Some(Response::Forbidden(needs)),
@@ -90,7 +90,7 @@ mod tests {
         let (reads, consistency) = (Batch(vec![Read::State]), Consistency::Local);
         let read = GroupRequest::Read { reads, consistency, in_background: false };
         for request in [read, propose(SessionCommand::Plain("x".into()))] {
-            assert_eq!(request.clone().to(GroupId::MAIN).refusal_for(Client), None);
+            assert_eq!(request.clone().to(GroupId::MAIN).rejection_for(Client), None);
             assert_eq!(request.to(GroupId::METADATA).required_role(), None);
         }
         assert_eq!(propose(SessionCommand::AdvanceTime).to(GroupId::METADATA).required_role(), Some(Server));

@@ -36,7 +36,7 @@ impl fmt::Display for DataDirReport {
             }
             write!(f, ", {}", self.condition(held))?;
         }
-        self.damage.iter().try_for_each(|damage| write!(f, "\n  ! {damage}"))
+        self.corruption.iter().try_for_each(|corruption| write!(f, "\n  ! {corruption}"))
     }
 }
 
@@ -45,18 +45,19 @@ impl DataDirReport {
     fn condition(&self, held: &GroupDataReport) -> String {
         // A log with many damaged places would fill the screen.
         const RUNS_SHOWN: usize = 3;
-        let runs = held.parts.iter().flat_map(|part| &part.damaged);
+        let runs = held.parts.iter().flat_map(|part| &part.corrupt);
         let mut runs = runs.map(|run| describe_entries(run.first, run.last));
-        let mut damage: Vec<_> = runs.by_ref().take(RUNS_SHOWN).collect();
-        damage.extend(Some(runs.count()).filter(|more| *more > 0).map(|more| format!("{more} more places")));
-        let is_snapshot_damaged = held.parts.last().is_some_and(|part| part.is_snapshot_damaged);
-        if is_snapshot_damaged {
-            damage.push("the snapshot".to_owned());
+        let mut corruption: Vec<_> = runs.by_ref().take(RUNS_SHOWN).collect();
+        corruption
+            .extend(Some(runs.count()).filter(|more| *more > 0).map(|more| format!("{more} more places")));
+        let is_snapshot_corrupt = held.parts.last().is_some_and(|part| part.is_snapshot_corrupt);
+        if is_snapshot_corrupt {
+            corruption.push("the snapshot".to_owned());
         }
-        damage.extend(self.damage.as_ref().map(|_| "see below".to_owned()));
-        damage.extend(held.damage.clone());
-        match (damage.is_empty(), held.has_lost_entries()) {
-            (false, _) => format!("damaged: {}", damage.join(", ")),
+        corruption.extend(self.corruption.as_ref().map(|_| "see below".to_owned()));
+        corruption.extend(held.corruption.clone());
+        match (corruption.is_empty(), held.has_lost_entries()) {
+            (false, _) => format!("damaged: {}", corruption.join(", ")),
             (true, true) => "has lost entries".to_owned(),
             (true, false) => "intact".to_owned(),
         }

@@ -23,7 +23,7 @@ use crate::{
     },
     metadata::{ClusterMetadata, InitialMembers},
     node::internals::checkpoint_index,
-    util::resource_errors::is_damage,
+    util::resource_errors::is_corruption,
 };
 
 /// The size of the entries that are read at once, in bytes.
@@ -43,7 +43,7 @@ pub(super) struct DataDirReport {
     pub(super) groups: BTreeMap<GroupId, GroupDataReport>,
     /// A description of damage that the server cannot repair, and that affects all groups. The server does
     /// not start, but a recovery still uses everything that can be read.
-    pub(super) damage: Option<String>,
+    pub(super) corruption: Option<String>,
 }
 
 /// The identity of the server.
@@ -62,7 +62,7 @@ pub(super) struct GroupDataReport {
     /// The id of the group's replica on this server, unless damage hides it.
     pub(super) replica: Option<NodeId>,
     /// A description of damage that the server cannot repair, and that affects only this group.
-    pub(super) damage: Option<String>,
+    pub(super) corruption: Option<String>,
     /// The entries, oldest first. There are several parts if the log has gaps of which nothing is known.
     pub(super) parts: Vec<LogSummary>,
     /// Whether the last part has the last entry that the replica has written.
@@ -97,14 +97,14 @@ pub(super) struct UsableSnapshot {
 ///
 /// Returns `None` if there is no such damage, or if the directory does not belong to a member of a cluster.
 #[must_use]
-pub fn damage_beside_log(directory: &Path, incarnation: u64) -> Option<String> {
+pub fn corruption_outside_log(directory: &Path, incarnation: u64) -> Option<String> {
     let (report, _) = DataDirReport::without_log(directory).ok()?;
-    if report.expects_other_log(incarnation) { Some(OTHER_LOG.to_owned()) } else { report.damage }
+    if report.expects_other_log(incarnation) { Some(OTHER_LOG.to_owned()) } else { report.corruption }
 }
 
 /// Describes damage without the advice to empty the directory, because a recovery may need it.
 fn describe(error: &OpenError) -> String {
-    if let OpenError::Damaged(damage) = error { damage.to_string() } else { error.to_string() }
+    if let OpenError::Corrupt(corruption) = error { corruption.to_string() } else { error.to_string() }
 }
 
 impl DataDirReport {
@@ -117,13 +117,13 @@ impl DataDirReport {
         let directory = fs::canonicalize(directory).map_err(RecoveryError::io("read", directory))?;
         let (mut report, skips) = Self::without_log(&directory)?;
         let states = match file_system().list(&directory.join("states")) {
-            Err(error) if !is_damage(&error) => return Err(RecoveryError::io("read", &directory)(error)),
+            Err(error) if !is_corruption(&error) => return Err(RecoveryError::io("read", &directory)(error)),
             listed => listed.unwrap_or_default(),
         };
         match OfflineLog::open(file_system(), &directory.join("log"), report.log) {
             // It may be from another cluster, whose entries have the same indexes and terms.
             Ok(log) if report.expects_other_log(log.incarnation()) => {
-                report.damage = Some(OTHER_LOG.to_owned());
+                report.corruption = Some(OTHER_LOG.to_owned());
             }
             Ok(log) => {
                 let node = report.server.as_ref().map(|server| server.node);
@@ -133,9 +133,9 @@ impl DataDirReport {
                     report.groups.insert(group, held);
                 }
                 report.log = Some(log.incarnation());
-                report.damage = report.damage.take().or_else(|| log.damage().map(describe));
+                report.corruption = report.corruption.take().or_else(|| log.corruption().map(describe));
             }
-            Err(error) if error.is_damage() => report.damage = Some(describe(&error)),
+            Err(error) if error.is_corruption() => report.corruption = Some(describe(&error)),
             Err(error) => return Err(error.into()),
         }
         Ok(report)
@@ -148,7 +148,8 @@ impl DataDirReport {
         if !names.contains(&PathBuf::from("log")) {
             return Err(RecoveryError::NoMember(directory.to_owned()));
         }
-        let (server, log, damage) = match MetaFile::new(file_system(), directory.join("identity")).read() {
+        let (server, log, corruption) = match MetaFile::new(file_system(), directory.join("identity")).read()
+        {
             Ok(Some(IdentityFile { stage: Stage::Member { info, log }, dir_id, .. })) => {
                 let cluster = info.initial_members.cluster();
                 let node = info.node.node_id();
@@ -159,19 +160,23 @@ impl DataDirReport {
             Ok(None) => {
                 (None, None, Some(format!("the file `identity` in {} is missing", directory.display())))
             }
-            Err(ServerError::Damaged { path, problem }) => {
+            Err(ServerError::Corrupt { path, problem }) => {
                 (None, None, Some(format!("{} {problem}", path.display())))
             }
             Err(error) => return Err(error.into()),
         };
         let skips = match Skips::open(files, directory.join("skips")) {
-            Err(ServerError::Directory { path, cause }) if !is_damage(&cause) => {
+            Err(ServerError::Directory { path, cause }) if !is_corruption(&cause) => {
                 return Err(RecoveryError::io("read", &path)(cause));
             }
             opened => opened.ok(),
         };
-        let damage = damage.or_else(|| skips.is_none().then(|| "the file `skips` cannot be read".to_owned()));
-        Ok((Self { directory: directory.to_owned(), server, log, groups: BTreeMap::new(), damage }, skips))
+        let corruption =
+            corruption.or_else(|| skips.is_none().then(|| "the file `skips` cannot be read".to_owned()));
+        Ok((
+            Self { directory: directory.to_owned(), server, log, groups: BTreeMap::new(), corruption },
+            skips,
+        ))
     }
 
     fn expects_other_log(&self, incarnation: u64) -> bool {
@@ -196,7 +201,7 @@ impl GroupDataReport {
         let found = log.group(group);
         let mut report = Self {
             replica: if group <= GroupId::MAIN { server } else { None },
-            damage: found.damage.as_ref().map(describe),
+            corruption: found.corruption.as_ref().map(describe),
             is_end_known: found.is_end_known,
             ..Self::default()
         };
@@ -212,13 +217,13 @@ impl GroupDataReport {
         let current = report.current_snapshot();
         let intact = log.intact_snapshots(group)?;
         if let Some(part) = report.parts.last_mut() {
-            part.is_snapshot_damaged = current > 0 && intact.iter().all(|one| one.last.index.0 != current);
+            part.is_snapshot_corrupt = current > 0 && intact.iter().all(|one| one.last.index.0 != current);
         }
         for snapshot in intact {
             let is_marker = checkpoint_index(&snapshot).map_err(StorageError::Io)?.is_some();
             if is_marker && !is_complete && snapshot.last.index.0 == current {
-                let damage = format!("its state in the directory `states/{state}` is incomplete");
-                report.damage.get_or_insert(damage);
+                let corruption = format!("its state in the directory `states/{state}` is incomplete");
+                report.corruption.get_or_insert(corruption);
             }
             if !is_marker || report.has_state {
                 report.snapshots.push(UsableSnapshot::of(group, &snapshot).map_err(StorageError::Io)?);
@@ -233,7 +238,7 @@ impl GroupDataReport {
         let last = reader.last_index()?;
         while next <= last {
             let entries = match reader.entries(next, last, PORTION_BYTES) {
-                Err(StorageError::Damaged(_)) => {
+                Err(StorageError::Corrupt(_)) => {
                     next = next.next();
                     continue;
                 }

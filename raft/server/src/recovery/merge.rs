@@ -222,8 +222,8 @@ impl<'a> Source<'a> {
 
     /// Returns the entries from `first` on that are intact here, and that belong to the chosen log.
     fn intact_from(&self, first: u64) -> Option<EntryRange> {
-        let damaged = self.log.damaged.iter().find(|damaged| damaged.last >= first);
-        let intact = damaged.map_or(self.log.last, |damaged| damaged.first.saturating_sub(1));
+        let corrupt = self.log.corrupt.iter().find(|corrupt| corrupt.last >= first);
+        let intact = corrupt.map_or(self.log.last, |corrupt| corrupt.first.saturating_sub(1));
         let last = intact.min(self.proved);
         if first <= self.log.base || last < first {
             return None;

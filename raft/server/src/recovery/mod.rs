@@ -67,7 +67,7 @@ mod plan;
 mod tests;
 
 pub use self::{
-    inspect::damage_beside_log,
+    inspect::corruption_outside_log,
     plan::{GroupPlan, RecoveryPlan},
 };
 pub use crate::{

@@ -272,7 +272,7 @@ impl<'a> Survivors<'a> {
         let is_unreadable = |server: &NodeId| {
             let mut reports = self.reports.iter().filter(|report| report.node() == Some(*server));
             reports.any(|report| {
-                report.groups.get(&group).map_or(report.damage.is_some(), |held| !held.is_end_known)
+                report.groups.get(&group).map_or(report.corruption.is_some(), |held| !held.is_end_known)
             })
         };
         let unreadable = unknown.iter().copied().filter(is_unreadable).collect();
@@ -289,8 +289,8 @@ impl<'a> Survivors<'a> {
     /// repair.
     fn can_start(&self, replica: NodeId) -> bool {
         self.replicas.iter().any(|(from, held)| {
-            let is_damaged = self.reports[*from].damage.is_some() || held.damage.is_some();
-            held.replica == Some(replica) && !is_damaged && !held.has_lost_entries()
+            let is_corrupt = self.reports[*from].corruption.is_some() || held.corruption.is_some();
+            held.replica == Some(replica) && !is_corrupt && !held.has_lost_entries()
         })
     }
 }

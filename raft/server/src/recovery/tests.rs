@@ -11,7 +11,7 @@ use crate::{
     data_dir::{Predecessor, RestoredCluster, Skips, example, initial_snapshot},
     env::file_system,
     group::GroupId,
-    log::{DamagedEntries, internals::LogSummary},
+    log::{CorruptEntries, internals::LogSummary},
     sessions::SystemState,
 };
 
@@ -40,8 +40,8 @@ fn log(commit: u64, terms: &[(u64, u64)]) -> GroupDataReport {
 }
 
 impl GroupDataReport {
-    fn damaged(mut self, index: u64) -> Self {
-        self.parts[0].damaged.push(DamagedEntries { first: index, last: index, is_unconfirmed: false });
+    fn corrupt(mut self, index: u64) -> Self {
+        self.parts[0].corrupt.push(CorruptEntries { first: index, last: index, is_unconfirmed: false });
         self
     }
 
@@ -64,7 +64,7 @@ impl GroupDataReport {
     }
 
     fn without_snapshot(mut self) -> Self {
-        self.parts[0].is_snapshot_damaged = true;
+        self.parts[0].is_snapshot_corrupt = true;
         Self { snapshots: Vec::new(), ..self }
     }
 }
@@ -79,7 +79,7 @@ fn report(node: u64, groups: impl IntoIterator<Item = GroupDataReport>) -> DataD
         server: Some(ServerIdentity { cluster: 7, node: NodeId(node), dir_id: node, initial_members }),
         log: Some(node),
         groups: [GroupId::METADATA, GroupId::MAIN, ORDERS].into_iter().zip(groups).collect(),
-        damage: None,
+        corruption: None,
     }
 }
 
@@ -112,33 +112,37 @@ fn what_any_survivor_knows_to_be_committed_is_kept() {
 #[test]
 fn a_hole_is_filled_only_with_an_entry_of_the_same_log() {
     let chosen = || log(2, &[(1, 4), (3, 9)]);
-    assert_eq!(kept([chosen().damaged(4), log(2, &[(1, 20)])]), "9@3 of 9 from 1 2");
-    assert_eq!(kept([chosen().damaged(5), log(2, &[(1, 20)])]), "4@1 of 9 from 1");
-    assert_eq!(kept([chosen().damaged(7), log(2, &[(1, 4), (3, 6)])]), "6@3 of 9 from 1");
+    assert_eq!(kept([chosen().corrupt(4), log(2, &[(1, 20)])]), "9@3 of 9 from 1 2");
+    assert_eq!(kept([chosen().corrupt(5), log(2, &[(1, 20)])]), "4@1 of 9 from 1");
+    assert_eq!(kept([chosen().corrupt(7), log(2, &[(1, 4), (3, 6)])]), "6@3 of 9 from 1");
 }
 
 #[test]
 fn recovery_keeps_entries_up_to_the_first_without_an_intact_copy() {
-    for damage in 0..1_u64 << 12 {
-        let is_damaged = |server: u64, index: u64| (damage >> (4 * server + index - 2)) & 1 == 1;
+    for corruption in 0..1_u64 << 12 {
+        let is_corrupt = |server: u64, index: u64| (corruption >> (4 * server + index - 2)) & 1 == 1;
         let reports = (0..3).map(|server| {
-            let damaged = (2..=5).filter(|index| is_damaged(server, *index));
-            report(server + 1, [damaged.fold(log(5, &[(1, 3), (2, 5)]), GroupDataReport::damaged)])
+            let corrupt = (2..=5).filter(|index| is_corrupt(server, *index));
+            report(server + 1, [corrupt.fold(log(5, &[(1, 3), (2, 5)]), GroupDataReport::corrupt)])
         });
         let plan = RecoveryPlan::of_reports(reports.collect()).unwrap();
-        let hole = (2..=5).find(|index| (0..3).all(|server| is_damaged(server, *index)));
+        let hole = (2..=5).find(|index| (0..3).all(|server| is_corrupt(server, *index)));
         let own = &plan.groups()[0];
-        assert_eq!((own.last.index.0 + 1, own.has_loss()), (hole.unwrap_or(6), hole.is_some()), "{damage}");
+        assert_eq!(
+            (own.last.index.0 + 1, own.has_loss()),
+            (hole.unwrap_or(6), hole.is_some()),
+            "{corruption}"
+        );
         for range in &own.log.entries {
-            assert!((range.first..=range.last.index.0).all(|index| !is_damaged(range.from as u64, index)));
+            assert!((range.first..=range.last.index.0).all(|index| !is_corrupt(range.from as u64, index)));
         }
     }
 }
 
 #[test]
-fn the_snapshot_of_another_survivor_replaces_a_damaged_one_or_covers_a_hole() {
+fn the_snapshot_of_another_survivor_replaces_a_corrupt_one_or_covers_a_hole() {
     let (chosen, other) = (|| log(8, &[(1, 4), (3, 9)]), || log(6, &[(1, 4), (3, 6)]));
-    assert_eq!(kept([chosen().damaged(3), other().compacted(4)]), "9@3 of 9 from 2 1");
+    assert_eq!(kept([chosen().corrupt(3), other().compacted(4)]), "9@3 of 9 from 2 1");
     assert_eq!(kept([chosen().compacted(5).without_snapshot(), other().compacted(2)]), "9@3 of 9 from 2 1");
     assert_eq!(kept([chosen().compacted(7).without_snapshot(), other()]), "6@3 of 9 from 2");
     let alone = RecoveryPlan::of_reports(vec![report(1, [chosen().compacted(5).without_snapshot()])]);
@@ -151,10 +155,10 @@ fn the_main_group_is_recovered_without_the_metadata() {
     // The first leader of the metadata was not elected yet.
     let early = RecoveryPlan::of_reports(vec![report(1, [log(0, &[]), main()])]).unwrap();
     assert_eq!((early.groups()[1].last.index.0, early.has_loss()), (9, false));
-    let damaged =
+    let corrupt =
         RecoveryPlan::of_reports(vec![report(1, [main().compacted(5).without_snapshot(), main(), main()])])
             .unwrap();
-    assert_eq!((damaged.groups()[1].last.index.0, damaged.lost.len(), damaged.has_loss()), (9, 1, true));
+    assert_eq!((corrupt.groups()[1].last.index.0, corrupt.lost.len(), corrupt.has_loss()), (9, 1, true));
 }
 
 #[test]
@@ -168,7 +172,7 @@ fn entries_after_a_gap_are_kept_only_if_they_provably_continue_the_log() {
 
 #[test]
 fn a_loss_is_described_and_needs_consent() {
-    let text = |commit| plan([log(commit, &[(1, 9)]).damaged(5)]).to_string();
+    let text = |commit| plan([log(commit, &[(1, 9)]).corrupt(5)]).to_string();
     assert!(text(9).contains("the group orders loses entries 5 to 9"), "{}", text(9));
     assert!(text(9).contains("all of that was committed"), "{}", text(9));
     assert!(text(6).contains("at least entries 5 to 6 had been committed"), "{}", text(6));
@@ -189,7 +193,7 @@ fn the_voters_include_a_change_that_only_another_survivor_can_read() {
     let change = ConfChange::single(ChangeStep::AddVoter(NodeId(4)));
     let change = Proposal { kind: EntryKind::ConfChange, ..Proposal::command(change.to_data()) };
     let changes = vec![change.into_entry(EntryId::new(1, 3))];
-    let plan = plan([log(5, &[(1, 5)]).damaged(3), GroupDataReport { changes, ..log(3, &[(1, 3)]) }]);
+    let plan = plan([log(5, &[(1, 5)]).corrupt(3), GroupDataReport { changes, ..log(3, &[(1, 3)]) }]);
     assert!(!plan.has_loss() && !plan.has_majority(), "two of four are no majority: {plan}");
 }
 
@@ -202,9 +206,9 @@ fn only_survivors_that_can_start_count_for_a_majority() {
     forgetful.parts[0].has_lost_entries = true;
     assert!(!plan([forgetful, whole()]).has_majority(), "it may have acknowledged more");
 
-    let repairable = plan([whole().damaged(2), whole().damaged(3)]);
+    let repairable = plan([whole().corrupt(2), whole().corrupt(3)]);
     assert!(repairable.has_majority() && repairable.groups()[0].missing.is_empty());
-    let waiting = plan([whole().damaged(5), log(1, &[(1, 4)])]);
+    let waiting = plan([whole().corrupt(5), log(1, &[(1, 4)])]);
     assert!(waiting.has_loss() && waiting.has_majority(), "only n3 knows whether 5 is committed");
 }
 

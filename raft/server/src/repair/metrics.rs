@@ -8,7 +8,7 @@ use crate::metrics::{Encoder, MetricSource};
 
 #[derive(Default)]
 pub(crate) struct RepairMetrics {
-    pub(crate) damaged_groups: AtomicU64,
+    pub(crate) corrupt_groups: AtomicU64,
     pub(super) entries_repaired: Counter,
     pub(super) entries_discarded: Counter,
     pub(crate) snapshots_repaired: Counter,
@@ -18,7 +18,7 @@ pub(crate) struct RepairMetrics {
 impl MetricSource for RepairMetrics {
     fn collect(&self, out: &mut Encoder<'_>) {
         let help = "Replicas on this server with damaged entries or snapshots that are not repaired yet";
-        out.gauge("quorate_groups_damaged", help, self.damaged_groups.load(Ordering::Relaxed));
+        out.gauge("quorate_groups_corrupt", help, self.corrupt_groups.load(Ordering::Relaxed));
         let help = "Damaged entries that were fetched from another server";
         out.counter("quorate_entries_repaired", help, self.entries_repaired.get());
         let help = "Entries that were removed from the end of a log, because one of them could not be read";

@@ -160,7 +160,7 @@ impl Repairer {
     ) -> Result<RepairState, StorageError> {
         let discardable = self.discardable.remove(&group);
         let Some(reader) = log.reader(group)? else { return Ok(RepairState::Repaired) };
-        reader.read_damaged_again();
+        reader.reread_corrupt();
         loop {
             log.check_suspect_segments()?;
             let own = reader.summary();
@@ -227,7 +227,7 @@ impl Repairer {
         reader: &DiskReader,
         own: &LogSummary,
     ) -> Result<&VoterSet, StorageError> {
-        let index = own.damaged.first().map_or(0, |entries| entries.first);
+        let index = own.corrupt.first().map_or(0, |entries| entries.first);
         if self.voter_sets.get(&group).is_none_or(|(before, _)| *before != index) {
             self.voter_sets.insert(group, (index, VoterSet::before(index, reader, own)?));
         }
@@ -294,7 +294,7 @@ impl Repairer {
         peers: &dyn Peers,
     ) -> bool {
         let own = reader.summary();
-        if !own.is_snapshot_damaged {
+        if !own.is_snapshot_corrupt {
             return false;
         }
         let fetch = |first| {
@@ -320,7 +320,7 @@ impl Repairer {
     }
 
     fn record_fetch(&self, group: GroupId, own: &LogSummary, what: &str) {
-        if own.is_snapshot_damaged || own.damaged.iter().any(|entries| !entries.is_unconfirmed) {
+        if own.is_snapshot_corrupt || own.corrupt.iter().any(|entries| !entries.is_unconfirmed) {
             self.record(group, what);
         } else {
             let group = (self.describe)(group);

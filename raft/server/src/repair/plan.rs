@@ -52,14 +52,14 @@ pub(super) fn copy_step(own: &LogSummary, others: &Summaries, is_running: bool) 
     if let Some(fetch) = fetch_entries(own, others) {
         return Some(fetch);
     }
-    if own.is_snapshot_damaged {
+    if own.is_snapshot_corrupt {
         return Some(if is_running {
             Step::MakeSnapshot(own.snapshot + 1)
         } else {
             replace_snapshot(own, others)
         });
     }
-    let (Some(first), Some(last)) = (own.damaged.first(), own.damaged.last()) else {
+    let (Some(first), Some(last)) = (own.corrupt.first(), own.corrupt.last()) else {
         return Some(Step::Done);
     };
     if first.first <= own.snapshot {
@@ -85,7 +85,7 @@ pub(super) fn copy_step(own: &LogSummary, others: &Summaries, is_running: bool) 
 /// Returns the server with the newest state, and the last damaged entry that this state contains.
 pub(super) fn last_in_other_state(own: &LogSummary, others: &Summaries) -> Option<(NodeId, u64)> {
     let (from, ReplicaSummary { state, .. }) = others.iter().max_by_key(|(_, other)| other.state)?;
-    own.damaged.iter().rfind(|run| run.first <= *state).map(|run| (*from, run.last.min(*state)))
+    own.corrupt.iter().rfind(|run| run.first <= *state).map(|run| (*from, run.last.min(*state)))
 }
 
 /// Returns a step that fetches a state with the entries up to `least`.
@@ -98,12 +98,12 @@ fn fetch_state(least: u64, others: &Summaries) -> Option<Step> {
 /// beginning of the log, by itself or with the entries that follow it on its server.
 fn replace_snapshot(own: &LogSummary, others: &Summaries) -> Step {
     let reaches_log = |ReplicaSummary { log, state, .. }: &ReplicaSummary| {
-        let is_intact = log.damaged.iter().all(|run| run.last <= *state || run.first > own.base);
+        let is_intact = log.corrupt.iter().all(|run| run.last <= *state || run.first > own.base);
         *state >= log.base.max(1)
             && is_intact
             && own.term(own.base).is_some_and(|term| log.contains(own.base, term))
     };
-    let older = others.iter().find(|(_, other)| own.damaged.is_empty() && reaches_log(other));
+    let older = others.iter().find(|(_, other)| own.corrupt.is_empty() && reaches_log(other));
     if let Some(fetch) = fetch_state(own.base.max(1), others) {
         fetch
     } else if let Some((from, other)) = older {
@@ -118,9 +118,9 @@ fn replace_snapshot(own: &LogSummary, others: &Summaries) -> Step {
 
 /// Returns a step that fetches the first of the damaged entries that another server has intact.
 fn fetch_entries(own: &LogSummary, others: &Summaries) -> Option<Step> {
-    let mut damaged =
-        own.damaged.iter().flat_map(|run| (run.first..=run.last).map(|index| (index, run.last)));
-    damaged.find_map(|(first, last)| {
+    let mut corrupt =
+        own.corrupt.iter().flat_map(|run| (run.first..=run.last).map(|index| (index, run.last)));
+    corrupt.find_map(|(first, last)| {
         let term = own.term(first)?;
         let (from, _) = others.iter().find(|(_, other)| other.log.has_intact(first, term))?;
         Some(Step::FetchEntries { from: *from, first, last })
@@ -136,7 +136,7 @@ pub(super) fn quorum_step(
     voter_set: &VoterSet,
     is_lost: impl Fn(NodeId) -> bool,
 ) -> Step {
-    let Some((first, term)) = own.damaged.first().and_then(|first| Some((first, own.term(first.first)?)))
+    let Some((first, term)) = own.corrupt.first().and_then(|first| Some((first, own.term(first.first)?)))
     else {
         return Step::Done;
     };
@@ -179,7 +179,7 @@ pub(super) fn quorum_step(
     // A holder that has finished its write may have acknowledged the entry, and no power failure explains its
     // damage.
     let is_torn = |log: &LogSummary| {
-        log.damaged.iter().any(|run| run.is_unconfirmed && (run.first..=run.last).contains(&index))
+        log.corrupt.iter().any(|run| run.is_unconfirmed && (run.first..=run.last).contains(&index))
     };
     let mut holders = others.values().map(|other| &other.log).filter(|log| log.contains(index, term));
     if voter_set.voters.is_quorum(never_had) {

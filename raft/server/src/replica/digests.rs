@@ -101,7 +101,7 @@ impl Digests {
     }
 
     /// Has a group compared again after a while, even if it does not change.
-    pub(crate) fn repeat_later(&self, group: GroupId) {
+    pub(crate) fn retry_later(&self, group: GroupId) {
         self.schedule(group, REPEAT_INTERVALS);
     }
 

@@ -249,11 +249,11 @@ impl ApplyGuard {
     ) -> bool {
         // The next start must not blame the last call for the end of this process.
         self.end_batch();
-        let Some((method, refusal)) = self.current.take() else { return false };
+        let Some((method, rejection)) = self.current.take() else { return false };
         let (cause, message) = match failed {
             Ok(error) => match error.downcast_ref::<UnknownCommand>() {
                 Some(unknown) => (FailureCause::UnknownCommand, unknown.reason().to_string()),
-                None => (refusal.unwrap_or(FailureCause::Error), error.to_string()),
+                None => (rejection.unwrap_or(FailureCause::Error), error.to_string()),
             },
             Err(payload) => (FailureCause::Panic, panic_message(&**payload).to_owned()),
         };
@@ -265,7 +265,7 @@ impl ApplyGuard {
             message: shorten(message),
             command: (method == Method::Apply).then(show_command).map(shorten),
         };
-        if refusal == Some(FailureCause::BatchCommit)
+        if rejection == Some(FailureCause::BatchCommit)
             && let Some(first) = self.batch_start
         {
             failure = Failure {

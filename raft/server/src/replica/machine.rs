@@ -30,7 +30,7 @@ use crate::{
         extension::{Extension, LogClock, Report, Setup, Timestamp},
     },
     sessions::{
-        FormatError, Reply, SessionCommand, SessionRefusal, SessionResponse, SessionTable, SessionUsage,
+        FormatError, Reply, SessionCommand, SessionRejection, SessionResponse, SessionTable, SessionUsage,
         SnapshotHeader, StoredSessions, SystemCommand, SystemState, stamp,
     },
     state::{Commit, DatabaseError, UserState},
@@ -168,8 +168,8 @@ impl ReplicaMachine {
             // Servers with a newer release apply the command. If this one ignored it, its state would differ
             // from theirs.
             Err(error @ FormatError::UnknownFormat(_)) => return Err(UnknownCommand::new(error).into()),
-            Err(FormatError::Damaged) => {
-                return Ok(SessionResponse::Refused(SessionRefusal::NotUnderstood));
+            Err(FormatError::Corrupt) => {
+                return Ok(SessionResponse::Rejected(SessionRejection::NotUnderstood));
             }
         };
         self.advance_time(timestamp)?;

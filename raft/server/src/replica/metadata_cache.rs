@@ -26,8 +26,8 @@ use crate::{
         ClusterMetadata, InitialMembers, MemberInfo, MemberTable, MetadataCommand, MetadataReply,
         OptionalAddress, ServerId,
     },
-    node::{BoxError, Outcome, Refusal, UnknownCommand},
-    protocol::Rejection,
+    node::{BoxError, Outcome, Rejection, UnknownCommand},
+    protocol::ErrorResponse,
     sessions::{Reply, SystemState},
     state::{DatabaseError, UserState},
     tcp::TcpTransport,
@@ -184,20 +184,20 @@ impl MetadataCache {
     }
 
     /// Returns the rejection of a request for a group that has no replica on this server.
-    pub(crate) fn no_replica(&self, group: GroupId) -> Rejection {
+    pub(crate) fn no_replica(&self, group: GroupId) -> ErrorResponse {
         let was_removed = self.snapshot().groups.was_removed(group);
-        if was_removed { Rejection::GroupRemoved } else { Rejection::NoReplica }
+        if was_removed { ErrorResponse::GroupRemoved } else { ErrorResponse::NoReplica }
     }
 
     /// Returns the result in an outcome, or else where its client should try next.
-    pub(crate) fn result_of<T>(&self, outcome: Outcome<T>) -> Result<T, Rejection> {
+    pub(crate) fn result_of<T>(&self, outcome: Outcome<T>) -> Result<T, ErrorResponse> {
         match outcome {
             Outcome::Applied(result) => Ok(result),
-            Outcome::Refused(Refusal { reason, leader }) => Err(Rejection::Refused {
+            Outcome::Rejected(Rejection { reason, leader }) => Err(ErrorResponse::Rejected {
                 reason,
                 redirect: leader.and_then(|leader| self.address_of(ServerId::of(leader))),
             }),
-            Outcome::Unknown(_) => Err(Rejection::Unknown),
+            Outcome::Unknown(_) => Err(ErrorResponse::Unknown),
         }
     }
 

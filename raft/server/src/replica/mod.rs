@@ -40,7 +40,7 @@ use crate::{
     env::{Instant, sync::Mutex},
     group::GroupId,
     node::{
-        Consistency, Handle, NodeStatus, Outcome, RefusalReason, Ticket, internals::HandleExt as _,
+        Consistency, Handle, NodeStatus, Outcome, RejectionReason, Ticket, internals::HandleExt as _,
         internals::Outcomes,
     },
     protocol::{Read, ReadResult, Replies},
@@ -122,10 +122,10 @@ impl Replica {
     /// Proposes commands of sessions, unless servers with older programs could not apply one of them.
     pub(crate) fn propose(&self, commands: Vec<Bytes>) -> Ticket<Replies> {
         if let Some(index) = self.failed_at() {
-            return Ticket::refused(RefusalReason::StateMachineFailed { index });
+            return Ticket::rejected(RejectionReason::StateMachineFailed { index });
         }
         if self.is_version_pending(&commands) {
-            return Ticket::refused(RefusalReason::VersionPending);
+            return Ticket::rejected(RejectionReason::VersionPending);
         }
         self.node.propose_batch(commands, None, Outcomes::each)
     }
@@ -192,7 +192,7 @@ impl Replica {
                 .map(Result::transpose)
             {
                 Outcome::Applied(None) => on_waiting(),
-                end @ (Outcome::Applied(Some(_)) | Outcome::Refused(_) | Outcome::Unknown(_)) => {
+                end @ (Outcome::Applied(Some(_)) | Outcome::Rejected(_) | Outcome::Unknown(_)) => {
                     return end;
                 }
             }
@@ -201,7 +201,7 @@ impl Replica {
             options.consistency = Consistency::Local;
             match until(&mut end, change.wait()).await {
                 Some(Outcome::Applied(())) => {}
-                Some(refused) => return refused.map(|()| None),
+                Some(rejected) => return rejected.map(|()| None),
                 None => return Outcome::Applied(None),
             }
         }

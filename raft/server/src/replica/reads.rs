@@ -19,7 +19,7 @@ use super::{
     machine::{ReplicaMachine, ReplicaQuery},
 };
 use crate::{
-    node::{Completion, Consistency, Handle, Outcome, RefusalReason, internals::HandleExt as _},
+    node::{Completion, Consistency, Handle, Outcome, RejectionReason, internals::HandleExt as _},
     protocol::ReadResult,
     state::UserState,
     util::blocking_pool::BlockingPool,
@@ -86,11 +86,12 @@ impl Replica {
         watcher: Option<Completion<Duration>>,
         read: impl FnOnce(&dyn Any) -> T + Send + 'static,
     ) -> Outcome<Result<T, ReadFailure>> {
-        let refusal = || {
-            self.failed_at().map(|index| Outcome::refused(RefusalReason::StateMachineFailed { index }, None))
+        let rejection = || {
+            self.failed_at()
+                .map(|index| Outcome::rejected(RejectionReason::StateMachineFailed { index }, None))
         };
-        if let Some(refusal) = refusal() {
-            return refusal;
+        if let Some(rejection) = rejection() {
+            return rejection;
         }
         let (completion, result) = Completion::ticket();
         let job = Job { read, completion };
@@ -109,10 +110,10 @@ impl Replica {
         match self.node.query_uncounted(query, options.consistency).await {
             Outcome::Applied(()) => match result.await {
                 // A replica that has halted meanwhile drops the read.
-                dropped @ Outcome::Refused(_) => refusal().unwrap_or(dropped),
+                dropped @ Outcome::Rejected(_) => rejection().unwrap_or(dropped),
                 outcome @ (Outcome::Applied(_) | Outcome::Unknown(_)) => outcome,
             },
-            Outcome::Refused(refusal) => Outcome::Refused(refusal),
+            Outcome::Rejected(rejection) => Outcome::Rejected(rejection),
             Outcome::Unknown(reason) => Outcome::Unknown(reason),
         }
     }
@@ -134,7 +135,7 @@ impl<F: FnOnce(&dyn Any) -> T + Send + 'static, T: Send + 'static> Job<F, T> {
     fn spawn(self, state: &dyn UserState, threads: &Arc<BlockingPool>, node: Handle<ReplicaMachine>) {
         let reads = threads.tasks();
         if reads >= BACKGROUND_READS_MAX {
-            return self.completion.complete(Outcome::refused(RefusalReason::Busy, None));
+            return self.completion.complete(Outcome::rejected(RejectionReason::Busy, None));
         }
         let view = (reads < READ_THREADS_MAX).then(|| take_view(state));
         // If no thread can be started, the job is dropped, and its caller tries again.
@@ -145,7 +146,7 @@ impl<F: FnOnce(&dyn Any) -> T + Send + 'static, T: Send + 'static> Job<F, T> {
             match view.or_else(|| fetch_view(&node)) {
                 Some(Ok(view)) => self.run(&*view),
                 Some(Err(failure)) => self.completion.complete(Outcome::Applied(Err(failure))),
-                None => self.completion.complete(Outcome::refused(RefusalReason::Busy, None)),
+                None => self.completion.complete(Outcome::rejected(RejectionReason::Busy, None)),
             }
         }));
     }

@@ -101,7 +101,7 @@ fn check<S: State>(command: &Bytes) -> Result<(), UnknownCommand> {
         Ok(command) => command,
         Err(error @ FormatError::UnknownFormat(_)) => return Err(UnknownCommand::new(error)),
         // Damaged bytes are accepted here, and answered with `NotUnderstood`.
-        Err(FormatError::Damaged) => return Ok(()),
+        Err(FormatError::Corrupt) => return Ok(()),
     };
     let Some(command) = command.payload() else { return Ok(()) };
     match SystemCommand::decode(command)? {

@@ -112,6 +112,6 @@ mod tests {
         assert_eq!((versions.active(GROUP), versions.outdated()), (2, vec![GROUP]));
         versions.activate(GROUP, 3);
         assert_eq!((versions.active(GROUP), versions.outdated()), (3, vec![]));
-        assert!(matches!(versions.require(GROUP, 4), Err(ServerError::ProgramTooOld { .. })));
+        assert!(matches!(versions.require(GROUP, 4), Err(ServerError::ApplicationTooOld { .. })));
     }
 }

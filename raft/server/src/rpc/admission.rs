@@ -72,7 +72,7 @@ pub(crate) struct AdmissionControl {
 /// What a server does to a connection that asks for too much, besides letting its requests wait.
 #[derive(Clone, Copy)]
 pub(super) enum Throttle {
-    Refused,
+    Rejected,
     ReplyDropped,
     Disconnected,
 }
@@ -211,7 +211,7 @@ impl MetricSource for AdmissionControl {
         out.gauge("quorate_client_bytes", help, self.bytes.load(Ordering::Relaxed) as u64);
         out.gauge("quorate_client_budget_bytes", "The limit for that memory", self.max_bytes as u64);
         let help = "What the server has done to clients that asked for too much";
-        let names = ["refused", "reply_dropped", "disconnected"].into_iter();
+        let names = ["rejected", "reply_dropped", "disconnected"].into_iter();
         let counts = names.zip(self.throttles.iter().map(|count| count.load(Ordering::Relaxed)));
         out.counters("quorate_client_throttles", help, "action", counts);
         let help = "Requests that were refused, because the role of their caller does not allow them";

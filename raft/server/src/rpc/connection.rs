@@ -303,11 +303,11 @@ impl Connection {
     /// Passes a request to the service, if the role of the client allows it.
     fn serve(&mut self, request: Request, shared: &Shared) -> NextStep {
         self.follows_members |= matches!(request, Request::Group { .. });
-        if let Some(refusal) = request.refusal_for(self.role) {
-            if let Response::Forbidden(needs) = refusal {
+        if let Some(rejection) = request.rejection_for(self.role) {
+            if let Response::Forbidden(needs) = rejection {
                 self.report_forbidden(needs, shared);
             }
-            return NextStep::Ready(refusal);
+            return NextStep::Ready(rejection);
         }
         if let Request::Admin(AdminRequest::Backup) | Request::Peer(PeerRequest::State { .. }) = request {
             self.download_timeout = Some(IDLE_MAX);

@@ -17,7 +17,7 @@ use crate::{
         channel::{Receiver, Sender, bounded},
         thread,
     },
-    node::{Completion, Outcome, RefusalReason},
+    node::{Completion, Outcome, RejectionReason},
     protocol::Response,
     task::BoxFuture,
 };
@@ -52,7 +52,7 @@ impl Downloads {
         let running = Arc::clone(&self.0);
         let (wants, wanted) = bounded(1);
         if Arc::strong_count(&running) > DOWNLOADS_MAX + 1 {
-            return NextStep::Ready(Response::refused(RefusalReason::Busy));
+            return NextStep::Ready(Response::rejected(RejectionReason::Busy));
         }
         let run = move || {
             let mut output = ChunkWriter { chunk: Vec::new(), max_bytes: max_bytes.min(CHUNK_BYTES), wanted };
@@ -153,7 +153,7 @@ mod tests {
             downloads.begin(1, move |output| output.write_all(b"abc").inspect_err(|_| ends.send(()).unwrap()))
         };
         let waiting = [(); DOWNLOADS_MAX].map(|()| begin());
-        assert_eq!(responses(begin()), [Response::refused(RefusalReason::Busy)]);
+        assert_eq!(responses(begin()), [Response::rejected(RejectionReason::Busy)]);
         drop((waiting, ends));
         assert_eq!(ended.iter().count(), DOWNLOADS_MAX);
     }

@@ -22,7 +22,7 @@ use crate::{
     consensus::LogIndex,
     env::Instant,
     group::GroupId,
-    node::{Completion, Consistency, Outcome, RefusalReason, Ticket, internals::HandleExt as _},
+    node::{Completion, Consistency, Outcome, RejectionReason, Ticket, internals::HandleExt as _},
     protocol::{
         BATCH_BYTES, Batch, GroupRequest, Read, ReadResult, Reply, Response, STALL_TIMEOUT, reply_size,
     },
@@ -93,7 +93,7 @@ pub(super) fn serve(
         }
         // If earlier reads have waited for the same call, each further one need not wait as long again.
         (GroupRequest::Read { .. }, Some(replica)) if replica.time_in_call() >= STALL_TIMEOUT => {
-            NextStep::Ready(Response::refused(RefusalReason::ReadTimeout))
+            NextStep::Ready(Response::rejected(RejectionReason::ReadTimeout))
         }
         (GroupRequest::Read { reads: Batch(reads), consistency, in_background }, Some(replica)) => {
             let is_watch = matches!(reads[..], [Read::Watch { .. }]);
@@ -151,7 +151,7 @@ impl PendingRead {
             if kind == RequestKind::Read {
                 let (outcome, count) = match &next {
                     NextStep::Ready(Response::Read { results, .. }) => (Outcome::Applied(()), results.len()),
-                    _ => (Outcome::refused(RefusalReason::Busy, None), count),
+                    _ => (Outcome::rejected(RejectionReason::Busy, None), count),
                 };
                 node.record_queries(&outcome, queued.elapsed(), count);
             }
@@ -179,8 +179,8 @@ impl PendingRead {
         let cancelled = cancel_if_late(replica, self.options, &permit);
         let results = match until(cancelled, replica.run_read(self.options, watcher, run)).await {
             Some(Outcome::Applied(results)) => results.unwrap_or_else(|failure| vec![failure.into()]),
-            Some(refused) => return self.reject(refused),
-            None => return NextStep::Ready(Response::refused(RefusalReason::ReadTimeout)),
+            Some(rejected) => return self.reject(rejected),
+            None => return NextStep::Ready(Response::rejected(RejectionReason::ReadTimeout)),
         };
         // The state was current enough, and it never goes back.
         self.options.consistency = Consistency::Local;
@@ -196,7 +196,7 @@ impl PendingRead {
     async fn await_change(self, change: NextChange, end: Instant) -> NextStep {
         match timeout(end - Instant::now(), change.wait()).await {
             Some(Outcome::Applied(())) => self.queue(),
-            Some(refused) => self.reject(refused),
+            Some(rejected) => self.reject(rejected),
             None => self.answer(vec![ReadResult::Unchanged]),
         }
     }
@@ -337,6 +337,6 @@ fn charge(mut response: Response, permit: &Permit, max: usize) -> Response {
 }
 
 fn busy(permit: &Permit) -> Response {
-    permit.control.count(Throttle::Refused);
-    Response::refused(RefusalReason::Busy)
+    permit.control.count(Throttle::Rejected);
+    Response::rejected(RejectionReason::Busy)
 }

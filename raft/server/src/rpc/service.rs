@@ -30,7 +30,7 @@ use crate::{
     health::{Conditions, Kind},
     metadata::ServerId,
     node::{Completion, Outcome},
-    protocol::{AdminRequest, BootstrapState, GroupRequest, PeerRequest, Rejection, Request, Response},
+    protocol::{AdminRequest, BootstrapState, ErrorResponse, GroupRequest, PeerRequest, Request, Response},
     replica::Replicas,
     task::{BoxFuture, block_on},
     util::blocking_pool::BlockingPool,
@@ -90,9 +90,9 @@ impl Service for RpcService {
                 self.download(move |output| source.write_state(group, at_least, is_chosen, output))
             }
             (Request::Admin(AdminRequest::ServerStatus), None) => {
-                let damage = self.conditions.list().into_iter().find(|it| it.kind == Kind::DataDamaged);
+                let corruption = self.conditions.list().into_iter().find(|it| it.kind == Kind::DataCorrupt);
                 NextStep::Ready(Response::InProgress(
-                    damage.map_or("it is still starting".to_owned(), |it| it.message),
+                    corruption.map_or("it is still starting".to_owned(), |it| it.message),
                 ))
             }
             (_, None) => NextStep::Ready(Response::NoReplica),
@@ -255,6 +255,6 @@ impl Dispatcher {
     }
 }
 
-fn done(result: Result<(), Rejection>) -> Response {
+fn done(result: Result<(), ErrorResponse>) -> Response {
     result.map_or_else(Into::into, |()| Response::Done)
 }

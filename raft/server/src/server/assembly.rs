@@ -21,7 +21,7 @@ use crate::{
     error::ServerError,
     group::{GroupId, MAIN_NAME},
     health::Conditions,
-    log::{internals::LogRepair as _, internals::OnDamage, internals::open_log},
+    log::{internals::LogRepair as _, internals::OnCorruption, internals::open_log},
     logging,
     metadata::{MemberInfo, OptionalAddress},
     node::{Completion, Component, Host, StopReason, internals::HostExt as _},
@@ -244,7 +244,7 @@ impl StartingServer {
     fn open(&mut self, main: Arc<ReplicaSlot>, conditions: &Conditions) -> Result<Threads, ServerError> {
         let path = self.directory.join("log");
         let options = self.settings.config.disk.clone();
-        let log = open_log(&path, options, OnDamage::Repair, conditions.clone())?;
+        let log = open_log(&path, options, OnCorruption::Repair, conditions.clone())?;
         self.directory.check_log(log.incarnation())?;
         self.settings.config.tcp.address = self.address.0.clone();
         let transport =
@@ -346,8 +346,8 @@ impl StartingServer {
         loop {
             self.repair(replicas, pool, group, repairer)?;
             replicas.reconcile(group)?;
-            let is_damaged = || replicas.log().is_some_and(|log| log.is_damaged(group));
-            if replicas.get(group).is_some() || !is_damaged() {
+            let is_corrupt = || replicas.log().is_some_and(|log| log.is_corrupt(group));
+            if replicas.get(group).is_some() || !is_corrupt() {
                 return replicas.get(group).ok_or(ServerError::Removed);
             }
         }

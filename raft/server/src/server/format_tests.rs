@@ -13,17 +13,17 @@ use crate::{
     consensus::{LogIndex, NodeId},
     data_dir::{IdentityFile, Stage},
     group::GroupId,
-    log::{DamagedEntries, internals::LogSummary},
+    log::{CorruptEntries, internals::LogSummary},
     metadata::{
         ClusterMetadata, ForceNewCluster, GroupChange, GroupReply, InitialMember, InitialMembers,
         MemberChange, MemberInfo, MemberReply, MetadataCommand, MetadataReply, NewMember, ServerId, Skip,
     },
-    node::{Consistency, RefusalReason},
+    node::{Consistency, RejectionReason},
     protocol::{
         AdminCommand, AdminRequest, Batch, BootstrapState, GroupRequest, PeerRequest, Read, ReadResult,
         ReplicaSummary, Reply, Request, Response, Topology, VersionSupport,
     },
-    sessions::{SessionId, SessionRefusal, SessionResponse, SystemCommand},
+    sessions::{SessionId, SessionRejection, SessionResponse, SystemCommand},
     util::codec::{decode, encode},
 };
 
@@ -190,11 +190,11 @@ fn group_responses() -> Vec<Response> {
         SessionResponse::Opened(SessionId { index: LogIndex(300), nonce: 9 }),
         SessionResponse::Closed,
         SessionResponse::Done,
-        SessionResponse::Refused(SessionRefusal::Expired),
-        SessionResponse::Refused(SessionRefusal::Acknowledged),
-        SessionResponse::Refused(SessionRefusal::WindowFull),
-        SessionResponse::Refused(SessionRefusal::NotUnderstood),
-        SessionResponse::Refused(SessionRefusal::ResponseDiscarded),
+        SessionResponse::Rejected(SessionRejection::Expired),
+        SessionResponse::Rejected(SessionRejection::Acknowledged),
+        SessionResponse::Rejected(SessionRejection::WindowFull),
+        SessionResponse::Rejected(SessionRejection::NotUnderstood),
+        SessionResponse::Rejected(SessionRejection::ResponseDiscarded),
     ];
     let results = [
         ReadResult::Value("reply".into()),
@@ -203,19 +203,19 @@ fn group_responses() -> Vec<Response> {
         ReadResult::Failed("why".to_owned()),
     ];
     let reasons = [
-        RefusalReason::NoLeader,
-        RefusalReason::NotLeader,
-        RefusalReason::TooLarge { size: 300, max: 200 },
-        RefusalReason::UnknownCommand,
-        RefusalReason::Busy,
-        RefusalReason::StorageFull,
-        RefusalReason::TransferringLeadership,
-        RefusalReason::Overwritten,
-        RefusalReason::RefusedByLeader,
-        RefusalReason::ReadTimeout,
-        RefusalReason::Stopped,
-        RefusalReason::VersionPending,
-        RefusalReason::StateMachineFailed { index: LogIndex(300) },
+        RejectionReason::NoLeader,
+        RejectionReason::NotLeader,
+        RejectionReason::TooLarge { size: 300, max: 200 },
+        RejectionReason::UnknownCommand,
+        RejectionReason::Busy,
+        RejectionReason::StorageFull,
+        RejectionReason::TransferringLeadership,
+        RejectionReason::Overwritten,
+        RejectionReason::RejectedByLeader,
+        RejectionReason::ReadTimeout,
+        RejectionReason::Stopped,
+        RejectionReason::VersionPending,
+        RejectionReason::StateMachineFailed { index: LogIndex(300) },
     ];
     let mut responses = vec![Response::Topology(Topology {
         members: vec![address(1), address(2)],
@@ -229,7 +229,7 @@ fn group_responses() -> Vec<Response> {
     responses.extend(of_sessions.map(|response| Response::Applied(vec![Some(response)])));
     responses.push(Response::Partial(vec![None]));
     responses.extend(results.map(|result| Response::Read { results: vec![result], index: 300 }));
-    responses.extend(reasons.map(|reason| Response::Refused { reason, redirect: Some(address(2)) }));
+    responses.extend(reasons.map(|reason| Response::Rejected { reason, redirect: Some(address(2)) }));
     responses
 }
 
@@ -255,18 +255,18 @@ fn responses() -> Vec<Response> {
         Response::of(&member_info()),
         Response::of(&(ServerId(1), [None, Some(replica_summary())], [ServerId(3)])),
         Response::of(&[VersionSupport { known: 3, needed: 2 }]),
-        Response::of(&[None, Some(RefusalReason::StateMachineFailed { index: LogIndex(300) })]),
+        Response::of(&[None, Some(RejectionReason::StateMachineFailed { index: LogIndex(300) })]),
     ];
     responses.extend(group_responses());
-    responses.push(Response::OperationRefused(
-        crate::admin::RefusalCause::UnknownGroup,
+    responses.push(Response::OperationRejected(
+        crate::admin::RejectionCause::UnknownGroup,
         "there is no group orders".to_owned(),
     ));
     responses
 }
 
 fn replica_summary() -> ReplicaSummary {
-    let damaged = vec![DamagedEntries { first: 301, last: 302, is_unconfirmed: true }];
+    let corrupt = vec![CorruptEntries { first: 301, last: 302, is_unconfirmed: true }];
     let (replica, terms) = (Some(2), vec![(200, 3), (290, 4)]);
     let log = LogSummary {
         replica,
@@ -275,7 +275,7 @@ fn replica_summary() -> ReplicaSummary {
         last: 302,
         terms,
         snapshot: 250,
-        damaged,
+        corrupt,
         ..LogSummary::default()
     };
     ReplicaSummary { log, state: 299, leads_in: Some(4) }

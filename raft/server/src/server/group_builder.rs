@@ -154,7 +154,7 @@ impl GroupBuilder {
         }
         let group = names[0].clone();
         self.create_missing(state_type).map_err(|error| match (error, self.replicas.stop_reason()) {
-            (AdminError::Refused { message: reason, .. }, _) => ServerError::GroupRefused { group, reason },
+            (AdminError::Rejected { message: reason, .. }, _) => ServerError::GroupRejected { group, reason },
             (_, Some(reason)) => ServerError::Stopped(reason),
             (_, None) => ServerError::GroupTimedOut { group },
         })?;

@@ -46,7 +46,7 @@ impl StartingServer {
         let Some(log) = replicas.log() else { return Ok(()) };
         let mut groups = vec![GroupId::METADATA, group];
         groups.dedup();
-        groups.retain(|group| log.is_damaged(*group));
+        groups.retain(|group| log.is_corrupt(*group));
         if groups.is_empty() {
             return Ok(());
         }
@@ -65,18 +65,18 @@ impl StartingServer {
                 }
                 Some((_, RepairState::Underway | RepairState::NeedsSnapshot { .. })) => continue,
                 Some((_, RepairState::Repaired)) | None => {
-                    repairer.conditions.clear(Kind::DataDamaged);
+                    repairer.conditions.clear(Kind::DataCorrupt);
                     return Ok(());
                 }
             };
             // A log that has failed takes no repair until it is opened again.
-            log.damaged_groups().map_err(|error| ServerError::Stopped(error.into()))?;
+            log.corrupt_groups().map_err(|error| ServerError::Stopped(error.into()))?;
             if peers.is_empty() || self.settings.timeout.is_some_and(|timeout| since.elapsed() >= timeout) {
                 return Err(ServerError::NotRepaired { path: self.directory.join("log"), reason });
             }
             raise!(
                 repairer.conditions,
-                Kind::DataDamaged,
+                Kind::DataCorrupt,
                 "this server cannot start yet, because its data are damaged: {reason}"
             );
 

@@ -12,7 +12,7 @@ use crate::{
     env::{Instant, file_system, net::TcpListener, thread},
     logging::{self, Level},
     metadata::{InitialMember, InitialMembers, MemberInfo},
-    node::RefusalReason,
+    node::RejectionReason,
     state::State,
 };
 
@@ -126,13 +126,13 @@ impl<S: State> TestCluster<S> {
     /// Waits until all running servers agree on a leader of the main group, and returns its index.
     ///
     /// # Errors
-    /// [`RefusalReason::NoLeader`] if there is none after a minute, for example because a majority is stopped.
+    /// [`RejectionReason::NoLeader`] if there is none after a minute, for example because a majority is stopped.
     pub fn leader(&self) -> Result<usize, CallError> {
         let is_leader =
             |candidate: &Server<S>| self.servers().all(|server| server.leader() == Some(candidate.id()));
         let find_leader =
             || self.members.iter().position(|member| member.server.as_ref().is_some_and(is_leader));
-        poll(find_leader).ok_or(CallError::refused(RefusalReason::NoLeader))
+        poll(find_leader).ok_or(CallError::rejected(RejectionReason::NoLeader))
     }
 
     /// [Stops](Server::stop) the server at `index` if it is running, and keeps its data.

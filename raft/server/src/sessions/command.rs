@@ -16,13 +16,13 @@ use crate::{
 pub enum FormatError {
     /// The bytes end too early, or contain a number that is too large.
     #[error("the bytes are cut short or damaged: encode them with `SessionCommand`")]
-    Damaged,
+    Corrupt,
     /// The bytes were written by another version, or do not belong to sessions at all.
     #[error("format {0:#04x} is not known here: run a version that can read it")]
     UnknownFormat(u8),
 }
 
-quorate_consensus::debug_with_message!(FormatError: Damaged, UnknownFormat);
+quorate_consensus::debug_with_message!(FormatError: Corrupt, UnknownFormat);
 
 /// The id of a session. No two sessions have the same id, not even in different clusters.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
@@ -170,15 +170,15 @@ impl SessionCommand {
     /// Decodes a command, and also returns its timestamp.
     pub(crate) fn decode_with_timestamp(bytes: &Bytes) -> Result<(Self, Timestamp), FormatError> {
         let mut rest = bytes.clone();
-        let kind = rest.try_get_u8().map_err(|_| FormatError::Damaged)?;
+        let kind = rest.try_get_u8().map_err(|_| FormatError::Corrupt)?;
         if !(PLAIN..=ADVANCE_TIME).contains(&kind) {
             return Err(FormatError::UnknownFormat(kind));
         }
         let decoded = Self::decode_fields(kind, &mut rest);
         if !rest.is_empty() {
-            return Err(FormatError::Damaged);
+            return Err(FormatError::Corrupt);
         }
-        decoded.ok_or(FormatError::Damaged)
+        decoded.ok_or(FormatError::Corrupt)
     }
 
     /// Takes the timestamp and the fields from the beginning of untrusted bytes.
@@ -300,11 +300,11 @@ mod tests {
     #[test]
     fn bytes_that_are_too_many_or_too_few_are_an_error() {
         let too_long = [&SessionCommand::Close(SESSION).encode()[..], &[0]].concat();
-        assert_eq!(SessionCommand::decode(&too_long.into()), Err(FormatError::Damaged));
+        assert_eq!(SessionCommand::decode(&too_long.into()), Err(FormatError::Corrupt));
         let close = SessionCommand::Close(SESSION).encode();
         for length in 0..close.len() {
             let cut = stamp(close.slice(..length), TIMESTAMP);
-            assert_eq!(SessionCommand::decode(&cut), Err(FormatError::Damaged), "{length} bytes");
+            assert_eq!(SessionCommand::decode(&cut), Err(FormatError::Corrupt), "{length} bytes");
         }
         assert_eq!(SessionCommand::decode(&"hello".into()), Err(FormatError::UnknownFormat(b'h')));
     }

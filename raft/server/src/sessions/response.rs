@@ -19,13 +19,13 @@ pub enum SessionResponse {
     /// The session was closed.
     Closed,
     /// The command was refused, and was not passed to the state machine.
-    Refused(SessionRefusal),
+    Rejected(SessionRejection),
 }
 
 /// The reason why a committed command was not passed to the state machine.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
-pub enum SessionRefusal {
+pub enum SessionRejection {
     /// The session no longer exists: no command came for too long, it had to make room for others, or it was
     /// closed. The command may have been applied before that.
     #[error("the session has ended: open another")]
@@ -52,7 +52,7 @@ pub enum SessionRefusal {
 }
 
 quorate_consensus::debug_with_message! {
-    SessionRefusal: Expired, Acknowledged, WindowFull, NotUnderstood, ResponseDiscarded
+    SessionRejection: Expired, Acknowledged, WindowFull, NotUnderstood, ResponseDiscarded
 }
 
 /// The reply to a command for a group's state. Sessions store it.

@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     command::{SessionCommand, SessionId, SessionOptions, milliseconds},
-    response::{Reply, SessionRefusal, SessionResponse},
+    response::{Reply, SessionRejection, SessionResponse},
 };
 use crate::{consensus::LogIndex, metrics::Encoder, node::extension::Timestamp};
 
@@ -190,7 +190,7 @@ impl SessionTable {
                         self.evict();
                         SessionResponse::Applied(reply)
                     }
-                    Err(refusal) => SessionResponse::Refused(refusal),
+                    Err(rejection) => SessionResponse::Rejected(rejection),
                 }
             }
             SessionCommand::Close(session) => {
@@ -289,8 +289,8 @@ impl SessionTable {
         id: SessionId,
         index: LogIndex,
         first_outstanding: u64,
-    ) -> Result<&SessionState, SessionRefusal> {
-        let state = self.sessions.get_mut(&id).ok_or(SessionRefusal::Expired)?;
+    ) -> Result<&SessionState, SessionRejection> {
+        let state = self.sessions.get_mut(&id).ok_or(SessionRejection::Expired)?;
         self.last_uses.remove(&(state.used, id));
         state.used = index;
         self.last_uses.insert((index, id));
@@ -333,13 +333,13 @@ fn large_bytes(response: &Option<Reply>) -> Option<u64> {
 
 impl SessionState {
     /// Returns the reply to a command that was applied before, or `None` if it must be applied now.
-    fn stored(&self, sequence: u64) -> Result<Option<Reply>, SessionRefusal> {
+    fn stored(&self, sequence: u64) -> Result<Option<Reply>, SessionRejection> {
         match self.responses.get(&sequence) {
             // The responses below the first outstanding number were forgotten, so their commands would look
             // new.
-            _ if sequence < self.first_outstanding => Err(SessionRefusal::Acknowledged),
-            Some(response) => response.clone().map(Some).ok_or(SessionRefusal::ResponseDiscarded),
-            None if sequence - self.first_outstanding >= self.window => Err(SessionRefusal::WindowFull),
+            _ if sequence < self.first_outstanding => Err(SessionRejection::Acknowledged),
+            Some(response) => response.clone().map(Some).ok_or(SessionRejection::ResponseDiscarded),
+            None if sequence - self.first_outstanding >= self.window => Err(SessionRejection::WindowFull),
             None => Ok(None),
         }
     }

@@ -83,7 +83,7 @@ fn messages() -> Vec<(&'static str, Message)> {
         ("first ordered propose", ordered_propose(None)),
         ("next ordered propose", ordered_propose(Some(75))),
         ("propose accepted", Message::ProposeAccepted { sequences: vec![77, 78], first: commit }),
-        ("propose refused", Message::ProposeRefused { sequences: vec![77, 78], is_storage_full: true }),
+        ("propose refused", Message::ProposeRejected { sequences: vec![77, 78], is_storage_full: true }),
         ("transfer request", Message::TransferRequest),
         ("timeout now", Message::TimeoutNow),
         ("snapshot wanted", Message::SnapshotWanted { index: LogIndex(300) }),

@@ -54,7 +54,7 @@ fn server_starts_from_data_directories_of_every_version() {
         let server = server(made.path()).start(Counter::default()).unwrap();
         assert_eq!((server.call(3).unwrap(), server.call(4).unwrap()), (3, 7));
         // Until the log holds a snapshot, with commands after it.
-        while server.status().unwrap().counters.snapshots_made == 0 {
+        while server.status().unwrap().counters.snapshots_created == 0 {
             server.call(0).unwrap();
         }
         server.call(0).unwrap();

@@ -28,7 +28,7 @@ pub(crate) struct Checker {
     nodes: BTreeMap<(usize, GroupId), View>,
     /// The most that a node on each machine has applied with the present disk.
     applied: BTreeMap<(usize, GroupId), LogIndex>,
-    damaged: BTreeSet<usize>,
+    corrupt: BTreeSet<usize>,
     /// The machines that have an old copy of their directory.
     restored: BTreeSet<usize>,
     /// The last node that has given up its leader, or its leadership, without hearing of a later term.
@@ -39,15 +39,15 @@ impl Checker {
     /// Records that a machine has got another disk, about which nothing is known.
     pub(crate) fn on_disk_replaced(&mut self, host: usize, is_old_copy: bool) {
         self.applied.retain(|(at, _), _| *at != host);
-        self.damaged.remove(&host);
+        self.corrupt.remove(&host);
         self.restored.remove(&host);
         self.restored.extend(is_old_copy.then_some(host));
         self.groups.values_mut().for_each(|group| group.disks.retain(|(at, _), _| *at != host));
     }
 
     /// Records that a disk was damaged. Its nodes may then start without their last writes.
-    pub(crate) fn on_disk_damaged(&mut self, host: usize) {
-        self.damaged.insert(host);
+    pub(crate) fn on_disk_corrupt(&mut self, host: usize) {
+        self.corrupt.insert(host);
     }
 
     /// Returns the nodes that run on a machine.
@@ -151,7 +151,7 @@ impl Observer {
                 // anybody tells it.
                 group.votes.retain(|(term, voter), _| *voter != node.id || *term <= node.hard_state.term);
             }
-            if checker.damaged.contains(&host) {
+            if checker.corrupt.contains(&host) {
                 group.disks.remove(&(host, node.id));
             }
             self.written = node.last;

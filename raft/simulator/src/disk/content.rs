@@ -57,8 +57,8 @@ impl Content {
                 let Some(left) = free_pages.checked_sub(1) else { break };
                 free_pages = left;
             }
-            if self.is_damaged() {
-                self.overwrite_damage(&piece, &bytes[piece.range.clone()], offset);
+            if self.is_corrupt() {
+                self.overwrite_corruption(&piece, &bytes[piece.range.clone()], offset);
             }
             self.cached.write(&piece, &bytes[piece.range.clone()]);
             self.mark_dirty(piece.page);
@@ -165,12 +165,14 @@ impl Content {
     }
 
     /// Changes these bytes, both in what programs see and on the disk.
-    pub(super) fn damage(&mut self, range: Range<u64>, damage: impl Fn(u64, u8) -> u8) {
+    pub(super) fn corruption(&mut self, range: Range<u64>, corruption: impl Fn(u64, u8) -> u8) {
         let mut bytes = vec![0; usize::try_from(range.end - range.start).unwrap_or_default()];
         let count = self.cached.read(&mut bytes, range.start);
-        for (offset, byte) in range.zip(bytes).take(count).filter(|(at, byte)| damage(*at, *byte) != *byte) {
+        for (offset, byte) in
+            range.zip(bytes).take(count).filter(|(at, byte)| corruption(*at, *byte) != *byte)
+        {
             self.originals.entry(offset).or_insert(byte);
-            self.set_byte(offset, damage(offset, byte));
+            self.set_byte(offset, corruption(offset, byte));
         }
     }
 
@@ -178,11 +180,11 @@ impl Content {
         self.unreadable.insert(page);
     }
 
-    pub(super) fn is_damaged(&self) -> bool {
+    pub(super) fn is_corrupt(&self) -> bool {
         !self.originals.is_empty() || !self.unreadable.is_empty()
     }
 
-    pub(super) fn undo_damage(&mut self) {
+    pub(super) fn undo_corruption(&mut self) {
         self.unreadable.clear();
         for (offset, byte) in std::mem::take(&mut self.originals) {
             self.set_byte(offset, byte);
@@ -204,7 +206,7 @@ impl Content {
 
     /// Forgets the damage in the part of a page that a write changes. A repair writes the rest of the page as
     /// it was.
-    fn overwrite_damage(&mut self, piece: &Piece, bytes: &[u8], offset: u64) {
+    fn overwrite_corruption(&mut self, piece: &Piece, bytes: &[u8], offset: u64) {
         let (start, mut before) = (offset + piece.range.start as u64, vec![0; bytes.len()]);
         self.cached.read(&mut before, start);
         self.unreadable.remove(&piece.page);

@@ -244,8 +244,8 @@ impl SimulatedFileSystem {
     /// Returns [`io::ErrorKind::NotFound`] if there is no such file, and [`io::ErrorKind::UnexpectedEof`] if
     /// the file is too short.
     pub fn flip_bit(&self, path: &Path, offset: u64, bit: u8) -> io::Result<()> {
-        self.damage(path, offset, |content| {
-            content.damage(offset..offset + 1, |_, byte| byte ^ (1 << (bit % 8)));
+        self.corruption(path, offset, |content| {
+            content.corruption(offset..offset + 1, |_, byte| byte ^ (1 << (bit % 8)));
         })
     }
 
@@ -256,7 +256,7 @@ impl SimulatedFileSystem {
     pub fn zero_page(&self, path: &Path, offset: u64) -> io::Result<()> {
         let page = PAGE_BYTES as u64;
         let start = offset / page * page;
-        self.damage(path, offset, |content| content.damage(start..start + page, |_, _| 0))
+        self.corruption(path, offset, |content| content.corruption(start..start + page, |_, _| 0))
     }
 
     /// Replaces the page that begins at `offset` with these bytes, as a write that was meant for another
@@ -265,7 +265,7 @@ impl SimulatedFileSystem {
         let new = |at: u64, old| {
             usize::try_from(at - offset).ok().and_then(|at| page.get(at).copied()).unwrap_or(old)
         };
-        self.damage(path, offset, |content| content.damage(offset..offset + PAGE_BYTES as u64, new))
+        self.corruption(path, offset, |content| content.corruption(offset..offset + PAGE_BYTES as u64, new))
     }
 
     /// Makes the 4 KiB page that contains `offset` a bad block. Reading it fails, and so does writing only a
@@ -275,30 +275,30 @@ impl SimulatedFileSystem {
     /// The same as for [`flip_bit`](Self::flip_bit).
     pub fn make_unreadable(&self, path: &Path, offset: u64) -> io::Result<()> {
         self.zero_page(path, offset)?;
-        self.damage(path, offset, |content| content.make_unreadable(offset / PAGE_BYTES as u64))
+        self.corruption(path, offset, |content| content.make_unreadable(offset / PAGE_BYTES as u64))
     }
 
-    fn damage(&self, path: &Path, offset: u64, damage: impl FnOnce(&mut Content)) -> io::Result<()> {
+    fn corruption(&self, path: &Path, offset: u64, corruption: impl FnOnce(&mut Content)) -> io::Result<()> {
         let mut machine = self.machine.lock();
         let file = machine.file_at(path)?;
         let content = machine.content(file)?;
         if offset >= content.cached().size() {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        damage(content);
+        corruption(content);
         Ok(())
     }
 
     /// Returns the files with damage that was not overwritten.
-    pub(crate) fn damaged_files(&self) -> Vec<PathBuf> {
+    pub(crate) fn corrupt_files(&self) -> Vec<PathBuf> {
         let (mut files, machine) = (self.files(), self.machine.lock());
-        files.retain(|path| machine.file_at(path).is_ok_and(|file| machine.files[&file].is_damaged()));
+        files.retain(|path| machine.file_at(path).is_ok_and(|file| machine.files[&file].is_corrupt()));
         files
     }
 
     /// Takes back all damage that was not overwritten, as if a loose cable had caused it.
-    pub(crate) fn undo_damage(&self) {
-        self.machine.lock().files.values_mut().for_each(Content::undo_damage);
+    pub(crate) fn undo_corruption(&self) {
+        self.machine.lock().files.values_mut().for_each(Content::undo_corruption);
     }
 
     /// Makes the contents of a file durable, as the kernel may at any time. This does not count as an

@@ -250,7 +250,7 @@ fn crash_outcome_depends_on_the_seed_and_forks_are_independent() {
 }
 
 #[test]
-fn damage_is_on_the_disk_and_in_memory() {
+fn corruption_is_on_the_disk_and_in_memory() {
     let disk = disk(1);
     drop(durable(&disk, &[1; PAGE_BYTES + 10]));
     disk.flip_bit(Path::new(LOG), 3, 7).unwrap();
@@ -275,12 +275,12 @@ fn a_bad_block_fails_until_it_is_written_as_a_whole() {
 
     disk.zero_page(Path::new(LOG), 0).unwrap();
     file.write_all_at(&[3], 0).unwrap();
-    disk.undo_damage();
+    disk.undo_corruption();
     assert_eq!([0, 8, PAGE_BYTES].map(|at| contents(&disk)[at]), [3, 1, 2], "later writes stay");
 }
 
 #[test]
-fn damage_is_back_if_a_failed_sync_loses_the_write_that_replaced_it() {
+fn corruption_is_back_if_a_failed_sync_loses_the_write_that_replaced_it() {
     let is_lost = |seed: &u64| {
         let disk = disk(*seed);
         let file = durable(&disk, &[1; PAGE_BYTES]);
@@ -289,7 +289,7 @@ fn damage_is_back_if_a_failed_sync_loses_the_write_that_replaced_it() {
         disk.fail_next(Operation::SyncData, Fault::Broken);
         assert!(file.sync_data().is_err());
         let is_lost = contents(&disk).contains(&0);
-        assert_eq!(!disk.damaged_files().is_empty(), is_lost, "seed {seed}");
+        assert_eq!(!disk.corrupt_files().is_empty(), is_lost, "seed {seed}");
         is_lost
     };
     assert!((0..20).filter(is_lost).count() > 0);
@@ -326,8 +326,8 @@ fn descriptor_exhaustion_fails_open_but_not_files_that_are_open() {
     let path = Path::new("/file");
     let file = files.open(path, OpenMode::CreateNew).unwrap();
     files.withhold_descriptors(true);
-    let refused = files.open(path, OpenMode::Read).err().and_then(|error| error.raw_os_error());
-    assert_eq!(refused, Some(24), "EMFILE");
+    let rejected = files.open(path, OpenMode::Read).err().and_then(|error| error.raw_os_error());
+    assert_eq!(rejected, Some(24), "EMFILE");
     assert!(files.list(Path::new("/")).is_err());
     files.sync_directory(Path::new("/")).unwrap();
     assert_eq!(file.write_at(b"a", 0).unwrap(), 1);

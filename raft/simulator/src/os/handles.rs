@@ -149,7 +149,7 @@ impl Machine {
     }
 
     /// Sets the number of CPUs that processes see, from which servers size their thread pools. The default is 2.
-    pub fn set_processors(&self, count: usize) {
+    pub fn set_cpus(&self, count: usize) {
         self.with(|machine| machine.processors = count);
     }
 

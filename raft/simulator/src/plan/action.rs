@@ -196,7 +196,8 @@ pub enum Action {
         /// The machines whose disks are lost.
         lost: Vec<u64>,
         /// A random number that chooses one of the other disks, and damage to a file there.
-        damage: Option<u64>,
+        #[serde(rename = "damage")]
+        corruption: Option<u64>,
         /// Whether the leader is cut off first, with commands that it cannot commit, until there is a new
         /// one. Its disk is not lost.
         #[serde(default)]
@@ -512,10 +513,10 @@ impl fmt::Display for Action {
             Self::GreedyClient => f.write_str("a greedy client opens many sessions"),
             Self::LargeCommand => f.write_str("a large command and a backup pass slow links"),
             Self::Quiet { lasts, then } => write!(f, "no request comes for {lasts:?}, then: {then:?}"),
-            Self::Disaster { target, lost, damage, after_election } => {
+            Self::Disaster { target, lost, corruption, after_election } => {
                 f.write_str(if *after_election { "right after an election, " } else { "" })?;
-                let damage = if damage.is_some() { ", and another one is damaged" } else { "" };
-                write!(f, "the disks {lost:?} are lost{damage}; recovery on {target}")
+                let corruption = if corruption.is_some() { ", and another one is damaged" } else { "" };
+                write!(f, "the disks {lost:?} are lost{corruption}; recovery on {target}")
             }
             Self::RestoreBackup { target, is_fresh } => {
                 write!(f, "a {}backup is restored on {}", if *is_fresh { "fresh " } else { "" }, target)

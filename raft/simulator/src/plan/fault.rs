@@ -96,7 +96,8 @@ pub enum Fault {
     EmptyDirectory,
     /// A file of the directory is lost, cut short, or damaged in two pages in a row. That is often beyond
     /// repair.
-    DamageDirectory {
+    #[serde(rename = "damage_directory")]
+    CorruptDirectory {
         /// A random number that chooses the file and the damage.
         choice: u64,
     },
@@ -174,7 +175,7 @@ impl Fault {
             Self::FullDisk => format!("the disk of {server} is full"),
             Self::FailSync => format!("a sync fails on {server}, which then stops"),
             Self::EmptyDirectory => format!("{server} loses its disk, and is down"),
-            Self::DamageDirectory { .. } => format!("a file of {server} is damaged, and it is down"),
+            Self::CorruptDirectory { .. } => format!("a file of {server} is damaged, and it is down"),
             Self::DeleteDirectory => format!("the files of {server} are deleted, and it stops"),
             Self::CopyDirectory => format!("the directory of {server} is copied"),
             Self::RestoreDirectory => format!("{server} gets an old copy of its directory, and is down"),

@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn a_misspelled_setting_is_refused() {
+    fn a_misspelled_setting_is_rejected() {
         let json = serde_json::to_string(&Profile::Mixed.draw(1, None)).unwrap();
         let error = json.replace("lease_reads", "lease_read").parse::<Plan>().unwrap_err();
         assert!(error.to_string().contains("unknown field `lease_read`"), "{error}");
@@ -221,7 +221,7 @@ mod tests {
     #[test]
     fn invalid_setting_is_rejected_by_name() {
         type Spoil = fn(&mut Plan);
-        let refusals: [(&str, Spoil); 17] = [
+        let rejections: [(&str, Spoil); 17] = [
             ("disks.sync_min", |plan| plan.disks.sync_min = plan.disks.sync_max + SECOND),
             ("max_message_bytes", |plan| plan.nodes.max_message_bytes = usize::MAX),
             ("voters is 0", |plan| plan.voters = 0),
@@ -244,14 +244,14 @@ mod tests {
                 plan.actions[0].action = Fault::Pause.on(Target::Leader, SECOND * 1_000_000);
             }),
         ];
-        for (words, spoil) in refusals {
+        for (words, spoil) in rejections {
             let mut plan = Profile::Mixed.draw(1, None);
             (plan.fault_phase, plan.groups) = (SECOND * 10, Vec::new());
             plan.actions = vec![Planned::new(SECOND * 7, Action::RestartClients)];
             assert_eq!(plan.validate(), Ok(()));
             spoil(&mut plan);
-            let refusal = plan.validate().expect_err(words).to_string();
-            assert!(refusal.contains(words), "{words}: {refusal}");
+            let rejection = plan.validate().expect_err(words).to_string();
+            assert!(rejection.contains(words), "{words}: {rejection}");
         }
     }
 }

@@ -358,8 +358,8 @@ pub(super) fn administer(admin: &Admin, request: &AdminRequest) -> Result<(), Ad
 }
 
 fn have_answered(answered: usize, servers: usize) -> Result<(), AdminError> {
-    let failed = || AdminError::Refused {
-        cause: quorate::admin::RefusalCause::Unhealthy,
+    let failed = || AdminError::Rejected {
+        cause: quorate::admin::RejectionCause::Unhealthy,
         message: format!("{answered} of {servers} servers have answered"),
     };
     if answered == servers { Ok(()) } else { Err(failed()) }

@@ -414,8 +414,8 @@ impl Program {
         let mut batch = handle.propose_all([command(first, 0, last), large, command(third, second, last)]);
         os::sleep(random.duration(Duration::ZERO, Duration::from_millis(2)));
         self.request(Some(last), || handle.propose(command(last, 0, 0)));
-        if matches!(batch.try_take(), Some(Outcome::Refused(_))) && Process::current().is_alive() {
-            self.context.lock().groups[0].history.refused.extend([first, second, third]);
+        if matches!(batch.try_take(), Some(Outcome::Rejected(_))) && Process::current().is_alive() {
+            self.context.lock().groups[0].history.rejected.extend([first, second, third]);
         }
     }
 
@@ -430,7 +430,7 @@ impl Program {
                 Some(Outcome::Applied(contents)) => {
                     self.context.lock().groups[0].history.on_acknowledged(number, &contents.view);
                 }
-                Some(Outcome::Refused(_)) => self.context.lock().groups[0].history.refused.extend([number]),
+                Some(Outcome::Rejected(_)) => self.context.lock().groups[0].history.rejected.extend([number]),
                 Some(Outcome::Unknown(_)) | None => {}
             }
         }
@@ -442,8 +442,8 @@ impl Program {
         let outcome =
             send().wait(self.context.plan.clients.timeout).ok().filter(|_| Process::current().is_alive())?;
         let Outcome::Applied(contents) = outcome else {
-            let refused = number.filter(|_| matches!(outcome, Outcome::Refused(_)));
-            self.context.lock().groups[0].history.refused.extend(refused);
+            let rejected = number.filter(|_| matches!(outcome, Outcome::Rejected(_)));
+            self.context.lock().groups[0].history.rejected.extend(rejected);
             return None;
         };
         self.context.count(if number.is_some() { Count::Commands } else { Count::ReadsLinearizable });

@@ -39,7 +39,7 @@ pub(super) struct History {
     time_samples: Vec<TimeSample>,
     /// The commands whose clients were told that they have no effect, and those that were sent to an earlier
     /// cluster.
-    pub(super) refused: BTreeSet<u64>,
+    pub(super) rejected: BTreeSet<u64>,
 }
 
 /// Checks what the state itself has noticed.
@@ -100,7 +100,7 @@ impl History {
         kept.digests.retain(|at, _| *at <= position);
         kept.acknowledged.retain(|_, at| *at <= position);
         // A survivor's log may contain a command that a later leader had replaced.
-        kept.refused.clear();
+        kept.rejected.clear();
         kept.time_samples.clear();
         kept
     }
@@ -113,7 +113,7 @@ impl History {
                 format!("command {number} was acknowledged at position {position}, but is at {found:?}")
             })?;
         }
-        self.refused.iter().try_for_each(|number| {
+        self.rejected.iter().try_for_each(|number| {
             ensure(!contents.positions.contains_key(number), EXACTLY_ONCE, || {
                 format!("command {number} was applied, although it was refused, or sent to another cluster")
             })
@@ -146,7 +146,7 @@ mod tests {
         assert_eq!(broken(history.truncated(1).check_end(&contents)), None);
         contents.positions.extend([(7, 2), (8, 3)]);
         assert_eq!(broken(history.check_end(&contents)), None);
-        history.refused.insert(8);
+        history.rejected.insert(8);
         assert_eq!(broken(history.check_end(&contents)), Some(EXACTLY_ONCE));
     }
 }

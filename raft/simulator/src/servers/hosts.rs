@@ -105,7 +105,7 @@ pub(super) enum Directory {
     /// It belongs to this node.
     Of(NodeId),
     /// It belonged to this node, and was damaged. The server may notice that only much later.
-    Damaged(NodeId),
+    Corrupt(NodeId),
     /// It was replaced by an earlier copy, which may belong to any node or to none.
     Restored,
 }
@@ -428,7 +428,7 @@ impl Hosts {
         let host = &mut self.all[at];
         let (directory, is_correct) = match host.directory {
             Directory::Of(before) => (Directory::Of(node), node == before),
-            Directory::Damaged(before) => (host.directory, node == before),
+            Directory::Corrupt(before) => (host.directory, node == before),
             Directory::Restored if !is_unused => (Directory::Restored, true),
             Directory::New | Directory::Restored => (Directory::Of(node), is_unused),
         };

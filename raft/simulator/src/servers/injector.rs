@@ -102,10 +102,10 @@ impl Injector {
     }
 
     pub(super) fn has_firewall(&self, one: usize, other: usize) -> bool {
-        let refuses = |at, peer: usize| {
+        let rejects = |at, peer: usize| {
             self.has(at, Fault::Firewall(None)) || self.has(at, Fault::Firewall(Some(peer as u64 + 1)))
         };
-        refuses(one, other) || refuses(other, one)
+        rejects(one, other) || rejects(other, one)
     }
 
     pub(super) fn begin(&mut self, at: usize, fault: Fault, lasts: Duration) {
@@ -154,7 +154,7 @@ impl Injector {
                 _ => {}
             }
         }
-        machine.set_processors(self.context.plan.processors);
+        machine.set_cpus(self.context.plan.processors);
         machine.set_sync_time(disks.sync_min.max(sync), disks.sync_max.max(sync));
         machine.stall_disk(self.has(at, Fault::StallDisk));
         machine.set_clock_rate(rate.unwrap_or_default());

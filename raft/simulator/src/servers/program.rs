@@ -186,7 +186,7 @@ impl Program {
                 Err(
                     ServerError::GroupTimedOut { .. }
                     | ServerError::Stopped(_)
-                    | ServerError::GroupRefused { .. }
+                    | ServerError::GroupRejected { .. }
                     | ServerError::GroupRemoved { .. },
                 ) => {}
                 Err(error) => return Err(error),

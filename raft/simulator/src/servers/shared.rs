@@ -66,7 +66,7 @@ pub(crate) struct Shared {
     /// The machines on which the logger of a server never returns.
     pub(super) blocked_logs: BTreeSet<IpAddr>,
     /// The machines whose servers have warned of entries that cannot be read.
-    pub(super) damage_warnings: BTreeSet<IpAddr>,
+    pub(super) corruption_warnings: BTreeSet<IpAddr>,
     /// The group in which a command that is not deterministic was planted, until it is repaired.
     pub(super) diverged: Option<usize>,
     /// The host whose program does not start the named groups yet.
@@ -247,7 +247,7 @@ impl Drain for TraceDrain {
         let host = self.process.machine().host();
         let warning = if record.level() == Level::Warning { record.msg().to_string() } else { String::new() };
         if warning.contains("cannot be read, and") {
-            self.context.lock().damage_warnings.insert(host);
+            self.context.lock().corruption_warnings.insert(host);
         }
         if let Some((_, advice)) = warning.split_once("of its state, and the program on") {
             self.context.lock().update_advice = Some(advice.to_owned());

@@ -87,7 +87,7 @@ fn a_power_failure_during_a_recovery_leaves_nothing_that_looks_like_a_server() {
         match run_server(machine, "/new", true).unwrap() {
             Ok((_, commands)) => assert_eq!(commands, 2),
             // There is nothing yet, or a log that does not belong to any server.
-            Err(ServerError::TimedOut { .. } | ServerError::Damaged { .. }) => assert!(!is_done),
+            Err(ServerError::TimedOut { .. } | ServerError::Corrupt { .. }) => assert!(!is_done),
             Err(error) => panic!("{error}"),
         }
         !is_done
@@ -107,7 +107,7 @@ fn a_server_starts_with_a_bad_block_in_each_of_its_small_files() {
         }
         assert_eq!(run_server(&machine, "/data", false).unwrap().unwrap(), (cluster, 2));
         // The power failure may have brought the old file of incarnations back.
-        assert!(disk.damaged_files().iter().all(|path| path == incarnations));
+        assert!(disk.corrupt_files().iter().all(|path| path == incarnations));
     });
     outcome.result.unwrap_or_else(|failure| panic!("{failure}"));
 }

@@ -85,14 +85,14 @@ impl Typed {
     /// version](Replicated::introduced_in), if the programs give different replies to a command, or if the
     /// replicas differ after the update.
     #[must_use]
-    pub fn updated_from<R: Replicated>(self, earlier: R) -> Self {
+    pub fn upgraded_from<R: Replicated>(self, earlier: R) -> Self {
         self.with_earlier::<R>(Initial::in_memory(earlier))
     }
 
-    /// Like [`updated_from`](Self::updated_from), for a state on disk. Each program also opens the files of
+    /// Like [`upgraded_from`](Self::upgraded_from), for a state on disk. Each program also opens the files of
     /// the other.
     #[must_use]
-    pub fn updated_from_on_disk<D: OnDiskStateMachine>(self, earlier: OnDisk<D>) -> Self {
+    pub fn upgraded_from_on_disk<D: OnDiskStateMachine>(self, earlier: OnDisk<D>) -> Self {
         self.with_earlier::<OnDisk<D>>(Initial::OnDisk(database::erase(earlier)))
     }
 

@@ -62,7 +62,7 @@
 //! # Rolling updates
 //! If the state has a [version](quorate::Replicated::VERSION) above 1, the cluster begins that version soon
 //! after its start, or when the plan has upgraded all servers. To test the update from the program that you
-//! have released, keep its state type in your tests, and pass its initial state to [`Typed::updated_from`].
+//! have released, keep its state type in your tests, and pass its initial state to [`Typed::upgraded_from`].
 //!
 //! # States on disk
 //! For an [`OnDiskStateMachine`](quorate::state::OnDiskStateMachine), set [`TypedWorkload::State`] to

@@ -86,7 +86,7 @@ impl TypedWorkload for Counting {
         self.perhaps.update(|sum| sum + more);
         match client.call(Command::Add(more)) {
             Ok(_) => self.surely.update(|sum| sum + more),
-            Err(CallError::Refused(_)) => self.perhaps.update(|sum| sum - more),
+            Err(CallError::Rejected(_)) => self.perhaps.update(|sum| sum - more),
             Err(_) => {}
         }
         Ok(())
@@ -231,6 +231,6 @@ fn traces_show_commands_and_replies() {
 
 #[test]
 #[should_panic(expected = "needs a workload with `for_another_group`")]
-fn groups_without_workloads_are_refused() {
+fn groups_without_workloads_are_rejected() {
     Simulation::check([1], |simulation| simulation.groups(1), || typed(Counting::default()));
 }

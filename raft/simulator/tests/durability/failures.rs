@@ -50,14 +50,14 @@ fn signal_at_every_operation_loses_nothing() {
 
 /// This does not include failed syncs. After a failed sync, nothing is known about the log.
 #[test]
-fn full_disk_refuses_a_write_and_accepts_it_later_without_a_restart() {
-    let mut refusals = 0;
+fn full_disk_rejects_a_write_and_accepts_it_later_without_a_restart() {
+    let mut rejections = 0;
     for seed in seeds(30) {
         let actions = actions(seed);
-        at_each("full_disk_refuses", seed, 1, |_| {
+        at_each("full_disk_rejects", seed, 1, |_| {
             let mut node = node(seed);
             node.open().expect("nothing fails");
-            refusals += node.run_on_full_disk(&actions, |node| {
+            rejections += node.run_on_full_disk(&actions, |node| {
                 for operation in [Operation::Open, Operation::Write, Operation::Rename] {
                     node.files.fail_some(operation, Fault::NoSpace, 3);
                 }
@@ -68,7 +68,7 @@ fn full_disk_refuses_a_write_and_accepts_it_later_without_a_restart() {
             node.go_on(seed);
         });
     }
-    assert!(is_replay() || refusals > 100, "the disk was full only {refusals} times");
+    assert!(is_replay() || rejections > 100, "the disk was full only {rejections} times");
 }
 
 #[test]

@@ -14,14 +14,14 @@ use quorate::{
     GroupId, NodeId,
     consensus::{Config, EntryId, Membership, StateRole, WriteSnapshotFn},
     log::{DiskLog, DiskOptions},
-    node::{BoxError, Handle, Node, Options, Outcome, RefusalReason, StateMachine},
+    node::{BoxError, Handle, Node, Options, Outcome, RejectionReason, StateMachine},
     transport::MemNetwork,
 };
 use quorate_simulator::disk::SimulatedFileSystem;
 use slog::{Discard, Logger, o};
 
 /// How long something may take on a busy machine. This only decides when a test fails.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Counts commands.
 struct Count(u64);
@@ -104,14 +104,14 @@ impl Cluster {
     }
 
     /// Sends a command to the leader. If it is refused, returns the reason.
-    fn try_to_write(&mut self) -> Result<(), RefusalReason> {
-        let outcome = self.handle(self.leader()).propose(vec![7; 500]).wait(PATIENCE).unwrap();
+    fn try_to_write(&mut self) -> Result<(), RejectionReason> {
+        let outcome = self.handle(self.leader()).propose(vec![7; 500]).wait(TIMEOUT).unwrap();
         match outcome {
             Outcome::Applied(count) => {
                 self.count = count;
                 Ok(())
             }
-            Outcome::Refused(refusal) => Err(refusal.reason),
+            Outcome::Rejected(rejection) => Err(rejection.reason),
             Outcome::Unknown(reason) => panic!("nobody knows what became of a command: {reason}"),
         }
     }
@@ -119,7 +119,7 @@ impl Cluster {
     /// Writes until a command is refused because a disk is full.
     fn write_until_full(&mut self) {
         eventually("a command is refused for lack of room", || {
-            (self.try_to_write() == Err(RefusalReason::StorageFull)).then_some(())
+            (self.try_to_write() == Err(RejectionReason::StorageFull)).then_some(())
         });
     }
 
@@ -129,7 +129,7 @@ impl Cluster {
             eventually("a linearizable query is answered", || {
                 self.handle(at)
                     .query(())
-                    .wait(PATIENCE)
+                    .wait(TIMEOUT)
                     .unwrap()
                     .applied()
                     .filter(|count| *count == self.count)
@@ -157,13 +157,13 @@ fn eventually<T>(what: &str, mut attempt: impl FnMut() -> Option<T>) -> T {
         if let Some(result) = attempt() {
             return result;
         }
-        assert!(begin.elapsed() < PATIENCE, "waited in vain until {what}");
+        assert!(begin.elapsed() < TIMEOUT, "waited in vain until {what}");
         thread::sleep(Duration::from_millis(1));
     }
 }
 
 #[test]
-fn cluster_with_full_disks_refuses_only_writes_until_there_is_room() {
+fn cluster_with_full_disks_rejects_only_writes_until_there_is_room() {
     let mut cluster = Cluster::of_three();
     cluster.assert_writes();
     cluster.fill(&[0, 1, 2]);
@@ -188,7 +188,7 @@ fn leader_whose_disk_is_full_hands_over_to_a_node_with_room() {
     cluster.fill(&[leader]);
     // If the transfer of leadership is faster than the next command, no client learns that the disk is full.
     eventually("another node leads", || {
-        let _refused = cluster.try_to_write();
+        let _rejected = cluster.try_to_write();
         (cluster.leader() != leader).then_some(())
     });
     cluster.assert_writes();
@@ -206,7 +206,7 @@ fn follower_whose_disk_is_full_delays_nobody_and_catches_up_later() {
         cluster.assert_writes();
     }
     let applied = |cluster: &Cluster| {
-        cluster.handle(follower).query_at((), quorate::node::Consistency::Local).wait(PATIENCE).unwrap()
+        cluster.handle(follower).query_at((), quorate::node::Consistency::Local).wait(TIMEOUT).unwrap()
     };
     let behind = applied(&cluster).applied().unwrap();
     assert!(behind < cluster.count, "a full disk has taken {behind} entries of {}", cluster.count);

@@ -99,9 +99,9 @@ fn failure_at_every_operation_loses_nothing_of_any_group() {
 
 /// This uses a log that was closed.
 #[test]
-fn flipped_bit_is_refused_or_harmless_for_every_group() {
+fn flipped_bit_is_rejected_or_harmless_for_every_group() {
     const STEP: u64 = 61;
-    let (mut refused, mut intact) = (0, 0);
+    let (mut rejected, mut intact) = (0, 0);
     for seed in seeds(1) {
         let mut whole = server(seed);
         whole.run(&deeds_of(seed)).expect("nothing fails");
@@ -109,21 +109,21 @@ fn flipped_bit_is_refused_or_harmless_for_every_group() {
         let files = whole.files.files();
         let sizes: Vec<_> =
             files.iter().map(|path| whole.files.contents(path).unwrap().len() as u64).collect();
-        at_each("flipped_bit_is_refused", seed, sizes.iter().sum::<u64>() / STEP, |number| {
+        at_each("flipped_bit_is_rejected", seed, sizes.iter().sum::<u64>() / STEP, |number| {
             // Each seed uses another remainder.
             let (mut offset, mut file) = ((number - 1) * STEP + seed % STEP, 0);
             while offset >= sizes[file] {
                 (offset, file) = (offset - sizes[file], file + 1);
             }
-            let damaged = whole.files.fork(number);
-            damaged.flip_bit(&files[file], offset, u8::try_from(number % 8).unwrap()).unwrap();
+            let corrupt = whole.files.fork(number);
+            corrupt.flip_bit(&files[file], offset, u8::try_from(number % 8).unwrap()).unwrap();
             // `open` compares each group with its model, which has a single state.
-            match whole.at(damaged).open() {
+            match whole.at(corrupt).open() {
                 Ok(()) => intact += 1,
-                Err(_) => refused += 1,
+                Err(_) => rejected += 1,
             }
         });
     }
-    println!("refused {refused}, intact {intact}");
-    assert!(is_replay() || (refused > 30 && intact > 30), "refused {refused}, intact {intact}");
+    println!("refused {rejected}, intact {intact}");
+    assert!(is_replay() || (rejected > 30 && intact > 30), "refused {rejected}, intact {intact}");
 }

@@ -69,18 +69,18 @@ fn contents(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 /// In another implementation, a file of zeros or a truncated one was treated as an empty log, and the other
 /// files were deleted.
 #[test]
-fn c21_damaged_file_is_refused_and_nothing_is_touched() {
+fn c21_corrupt_file_is_rejected_and_nothing_is_touched() {
     let directory = directory();
     write_log(directory.path());
     let good = contents(directory.path());
     assert!(good.len() >= 4, "several segments and a snapshot");
     for (path, bytes) in &good {
-        for damaged in [vec![0; bytes.len()], bytes[..bytes.len() / 2].to_vec(), Vec::new()] {
-            fs::write(path, damaged).unwrap();
+        for corrupt in [vec![0; bytes.len()], bytes[..bytes.len() / 2].to_vec(), Vec::new()] {
+            fs::write(path, corrupt).unwrap();
             let found = contents(directory.path());
             let error = open(directory.path()).err().unwrap();
-            let OpenError::Damaged(damage) = &error else { panic!("another error: {error}") };
-            assert_eq!(&damage.path, path, "{error}");
+            let OpenError::Corrupt(corruption) = &error else { panic!("another error: {error}") };
+            assert_eq!(&corruption.path, path, "{error}");
             assert!(contents(directory.path()) == found, "nothing was touched");
         }
         fs::write(path, bytes).unwrap();
@@ -111,7 +111,7 @@ fn c21_missing_file_is_not_treated_as_empty() {
 /// <https://github.com/nats-io/nats-server/issues/7620>
 /// <https://github.com/camunda/camunda/issues/3573>
 #[test]
-fn j14_older_snapshot_is_no_substitute_for_a_damaged_one() {
+fn j14_older_snapshot_is_no_substitute_for_a_corrupt_one() {
     let directory = directory();
     let mut storage = open(directory.path()).unwrap();
     storage.write(&entries(1, 1, 30)).unwrap();
@@ -125,12 +125,12 @@ fn j14_older_snapshot_is_no_substitute_for_a_damaged_one() {
     let files = contents(directory.path()).into_iter();
     let snapshots: Vec<_> = files.filter(|(path, _)| path.to_str().unwrap().contains("/snapshot")).collect();
     let [(_older, _), (newest, bytes)] = &*snapshots else { panic!("the one before is kept") };
-    let mut damaged = bytes.clone();
-    damaged[500] ^= 1;
-    fs::write(newest, damaged).unwrap();
+    let mut corrupt = bytes.clone();
+    corrupt[500] ^= 1;
+    fs::write(newest, corrupt).unwrap();
     let found = contents(directory.path());
     let error = open(directory.path()).err().unwrap();
-    assert!(matches!(&error, OpenError::Damaged(damage) if damage.path == *newest), "{error}");
+    assert!(matches!(&error, OpenError::Corrupt(corruption) if corruption.path == *newest), "{error}");
     assert!(contents(directory.path()) == found, "nothing was touched");
     fs::remove_file(newest).unwrap();
     assert!(open(directory.path()).is_err(), "nor if the newest is gone");

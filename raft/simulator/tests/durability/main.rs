@@ -22,8 +22,8 @@
 )]
 #![expect(clippy::print_stdout, reason = "what was tried, and what came of it")]
 
+mod corruption;
 mod crashes;
-mod damage;
 mod failed_writes;
 mod failures;
 mod full_cluster;

@@ -145,7 +145,7 @@ impl Node {
     /// If an action is refused, it is repeated without opening the log again. Returns how many actions were
     /// refused.
     pub(crate) fn run_on_full_disk(&mut self, actions: &[Action], make_full: impl Fn(&Self)) -> u32 {
-        let mut refusals = 0;
+        let mut rejections = 0;
         for action in actions {
             // Opening a log reads all of it, and needs room for repairs. This is tested elsewhere.
             let is_opened = matches!(action, Action::Reopen | Action::Kill);
@@ -159,12 +159,12 @@ impl Node {
                     matches!(failure, Failure::Storage(StorageError::Full(_))),
                     "{action:?} on a full disk ended with {failure:?}"
                 );
-                refusals += 1;
+                rejections += 1;
             }
         }
         self.files.stop_failing();
         self.run(&[]).expect("a log goes on when there is room");
-        refusals
+        rejections
     }
 
     /// Kills the process.

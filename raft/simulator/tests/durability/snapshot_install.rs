@@ -120,7 +120,7 @@ fn j18_conflicting_entry_at_the_end_of_the_snapshot() {
 
 /// If a bit of its snapshot has flipped, the node does not start without the snapshot, and changes nothing.
 #[test]
-fn c21_damaged_snapshot_is_not_treated_as_empty() {
+fn c21_corrupt_snapshot_is_not_treated_as_empty() {
     let disk_with = |data: &'static [u8]| {
         let membership = Membership::of_voters((1..=3).map(NodeId));
         let mut disk = MemStorage::with_membership(membership.clone());
@@ -133,10 +133,10 @@ fn c21_damaged_snapshot_is_not_treated_as_empty() {
     WholeNode::run(1, |node| {
         let mut start = |disk: &MemStorage| node.start_on(disk.clone(), &Texts::default());
         assert!(start(&disk_with(b"2\nsound")).is_ok());
-        let damaged = b"2\nso\xf5nd";
-        let disk = disk_with(damaged);
+        let corrupt = b"2\nso\xf5nd";
+        let disk = disk_with(corrupt);
         assert!(matches!(start(&disk), Err(StartError::Restore(_))));
-        assert_eq!(disk.snapshot().unwrap().unwrap().data, Bytes::from_static(damaged).into());
+        assert_eq!(disk.snapshot().unwrap().unwrap().data, Bytes::from_static(corrupt).into());
         assert_eq!(disk.last_index().unwrap(), LogIndex(3));
     });
 }

@@ -17,10 +17,10 @@
 //!   cannot elect a leader. See `the_voters_include_a_change_that_only_another_survivor_can_read`.
 //! - M13: The last write of a server was damaged, and was taken for one that a crash had cut off. The server
 //!   then elected a leader without it, and an acknowledged command was lost. See
-//!   `a_server_whose_last_write_is_damaged_waits_for_the_one_that_has_it` and
+//!   `a_server_whose_last_write_is_corrupt_waits_for_the_one_that_has_it` and
 //!   `an_idle_log_confirms_its_last_write`.
 //! - M14: Each server had one damaged entry, and refused to start, although every entry was intact on two
-//!   others. See `three_servers_with_different_damaged_entries_repair_each_other` and
+//!   others. See `three_servers_with_different_corrupt_entries_repair_each_other` and
 //!   `entries_with_an_intact_copy_heal_and_the_others_stay_as_they_are`.
 
 use std::{

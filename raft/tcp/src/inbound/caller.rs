@@ -129,7 +129,7 @@ pub(crate) enum ReceiveError {
         "the checksum of a snapshot does not match: the received data is dropped, and the snapshot is sent \
          again"
     )]
-    SnapshotDamaged,
+    SnapshotCorrupt,
 }
 
 impl From<io::Error> for ReceiveError {

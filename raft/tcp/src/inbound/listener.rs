@@ -26,7 +26,7 @@ const WAKE_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// How long an address may be in use before that is an error, and the pause between two attempts.
 const BIND_TIMEOUT: Duration = Duration::from_secs(1);
-const BIND_PAUSE: Duration = Duration::from_millis(20);
+const BIND_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Listens at one of these addresses. This process may have closed the same address a moment ago. If another
 /// thread was starting a child process just then, that has a copy of the socket until it runs its own
@@ -36,7 +36,7 @@ pub(crate) fn bind(addresses: &[SocketAddr]) -> io::Result<TcpListener> {
     loop {
         match TcpListener::bind(addresses) {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse && !deadline.has_passed() => {
-                thread::sleep(BIND_PAUSE);
+                thread::sleep(BIND_RETRY_INTERVAL);
             }
             end => return end,
         }

@@ -42,7 +42,7 @@ pub(crate) fn receive(
     };
     if let Err(error) = conversation.receive_chunks(id.size, &mut spool) {
         // This is an error of the connection, so the data that was received before is still valid.
-        if matches!(error, ReceiveError::Frame(FrameError::Broken(_) | FrameError::Damaged)) {
+        if matches!(error, ReceiveError::Frame(FrameError::Broken(_) | FrameError::Corrupt)) {
             let sender = caller.node;
             let arrived = spool.arrived().bytes;
             info!(shared.logger, "a snapshot from {sender} was interrupted after {arrived} of {} bytes, and will \
@@ -100,7 +100,7 @@ impl SnapshotConnection<'_> {
     fn begin(&mut self, size: u64) -> Result<Spool, ReceiveError> {
         let max = self.shared.options.max_snapshot_bytes;
         if size > max {
-            self.writing.send_frame(Kind::SnapshotRefused, &[])?;
+            self.writing.send_frame(Kind::SnapshotRejected, &[])?;
             return Err(ReceiveError::SnapshotTooLarge { bytes: size, max });
         }
         self.shared.spools.spool(size).map_err(ReceiveError::Spool)
@@ -117,7 +117,7 @@ impl SnapshotConnection<'_> {
                 self.acknowledge(spool)?;
             } else if kind == Kind::SnapshotEnd && spool.arrived().bytes == size {
                 let is_valid = *body == spool.arrived().checksum.to_be_bytes();
-                return if is_valid { Ok(()) } else { Err(ReceiveError::SnapshotDamaged) };
+                return if is_valid { Ok(()) } else { Err(ReceiveError::SnapshotCorrupt) };
             } else if kind != Kind::Ping {
                 // The sender uses pings to show that it is still reading the data.
                 return Err(FrameError::Misplaced(kind).into());

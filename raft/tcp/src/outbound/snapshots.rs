@@ -317,7 +317,7 @@ impl Stream<'_> {
         let Frame { kind, body } = self.answers.read_next()?;
         match Prefix::decode(&body) {
             Some(held) if kind == Kind::SnapshotWanted => Ok(held),
-            _ if kind == Kind::SnapshotRefused => Err(SendError::NoRoom(size)),
+            _ if kind == Kind::SnapshotRejected => Err(SendError::NoRoom(size)),
             _ => Err(FrameError::Misplaced(kind).into()),
         }
     }

@@ -151,7 +151,7 @@ fn weight(message: &Message) -> usize {
     match message {
         Message::AppendRequest { entries, .. } => entries.bytes(),
         Message::Propose { proposals, .. } => proposals.iter().map(Proposal::size).sum(),
-        Message::ProposeAccepted { sequences, .. } | Message::ProposeRefused { sequences, .. } => {
+        Message::ProposeAccepted { sequences, .. } | Message::ProposeRejected { sequences, .. } => {
             8 * sequences.len()
         }
         Message::ReadIndex { token } | Message::ReadIndexResponse { token, .. } => token.len(),

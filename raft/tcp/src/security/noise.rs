@@ -27,7 +27,7 @@ use super::{
 };
 use crate::{
     Role,
-    connect_error::{ConnectError, Damaged},
+    connect_error::{ConnectError, Corrupt},
     env::sync::Mutex,
     hello::{ACCEPTED, CODE_OFFSET, LENGTH, SECRET_MAGIC, SecurityMode, first_bytes, read_first_bytes},
     sockets::SocketWithDeadline,
@@ -156,7 +156,7 @@ impl Codec for NoiseCodec {
                 if self.session.read_message(record.number, sealed, &mut plain[start..]).is_err() {
                     // Data that could not be decrypted must never be returned.
                     plain.truncate(start);
-                    return Err(Damaged.into());
+                    return Err(Corrupt.into());
                 }
                 record.number += 1;
                 record.bytes.clear();
@@ -193,7 +193,7 @@ impl IncomingRecord {
         let length = usize::from(u16::from_be_bytes(*length));
         // Nodes never send an empty record.
         if length <= TAG_BYTES || (self.number == 0 && length > MAX_FIRST_RECORD_BYTES) {
-            return Err(Damaged.into());
+            return Err(Corrupt.into());
         }
         Ok(LENGTH_BYTES + length - self.bytes.len())
     }

@@ -88,7 +88,7 @@ pub enum SecretError {
          again",
         place(path.as_deref())
     )]
-    Damaged {
+    Corrupt {
         /// The file that contains the secret, if it was read from one.
         path: Option<PathBuf>,
         /// The number of the line, counted from 1.
@@ -111,7 +111,7 @@ pub enum SecretError {
     NoChecksum,
 }
 
-quorate_consensus::debug_with_message!(SecretError: Unreadable, TooShort, Damaged, OtherRole, NoChecksum);
+quorate_consensus::debug_with_message!(SecretError: Unreadable, TooShort, Corrupt, OtherRole, NoChecksum);
 
 fn place(path: Option<&Path>) -> String {
     path.map(|path| format!(" in {}", path.display())).unwrap_or_default()
@@ -218,7 +218,7 @@ impl SecretList {
             if !text.is_empty() && !text.starts_with('#') {
                 let keys =
                     Keys::from_line(text).filter(|keys| all.iter().all(|other| other.role == keys.role));
-                all.push(keys.ok_or_else(|| SecretError::Damaged { path: path(), line })?);
+                all.push(keys.ok_or_else(|| SecretError::Corrupt { path: path(), line })?);
             }
         }
         let (own, others) =

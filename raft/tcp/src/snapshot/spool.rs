@@ -161,9 +161,9 @@ mod tests {
 
     use super::*;
 
-    struct Folder(PathBuf);
+    struct Directory(PathBuf);
 
-    impl Folder {
+    impl Directory {
         fn new(name: &str) -> Self {
             let path = std::env::temp_dir().join(format!("quorate-spool-{}-{name}", std::process::id()));
             fs::create_dir_all(&path).unwrap();
@@ -179,7 +179,7 @@ mod tests {
         }
     }
 
-    impl Drop for Folder {
+    impl Drop for Directory {
         fn drop(&mut self) {
             fs::remove_dir_all(&self.0).unwrap();
         }
@@ -194,8 +194,8 @@ mod tests {
 
     #[test]
     fn spooled_snapshot_can_be_read_repeatedly_from_memory_or_a_file() {
-        let folder = Folder::new("read");
-        for spools in [Spools::open(None).unwrap(), folder.spools()] {
+        let directory = Directory::new("read");
+        for spools in [Spools::open(None).unwrap(), directory.spools()] {
             let data = arrived(&spools);
             assert_eq!(data.size(), 10);
             for _ in 0..2 {
@@ -206,35 +206,35 @@ mod tests {
 
     #[test]
     fn a_file_is_removed_with_the_last_handle_on_it() {
-        let folder = Folder::new("removed");
-        let spools = folder.spools();
+        let directory = Directory::new("removed");
+        let spools = directory.spools();
         let data = arrived(&spools);
         let other = data.clone();
         drop(data);
-        assert_eq!(folder.files(), 1);
+        assert_eq!(directory.files(), 1);
         drop(other);
         drop(spools.spool(10).unwrap());
-        assert_eq!(folder.files(), 0);
+        assert_eq!(directory.files(), 0);
     }
 
     #[test]
     fn only_stale_spool_files_are_removed_on_opening() {
-        let folder = Folder::new("left");
-        std::mem::forget(arrived(&folder.spools()));
-        fs::write(folder.0.join("other"), "").unwrap();
-        assert_eq!(folder.files(), 2);
-        folder.spools();
-        assert_eq!(folder.files(), 1);
+        let directory = Directory::new("left");
+        std::mem::forget(arrived(&directory.spools()));
+        fs::write(directory.0.join("other"), "").unwrap();
+        assert_eq!(directory.files(), 2);
+        directory.spools();
+        assert_eq!(directory.files(), 1);
     }
 
     #[test]
     fn corrupted_spool_file_fails_to_read() {
-        let folder = Folder::new("changed");
-        let data = arrived(&folder.spools());
-        let path = fs::read_dir(&folder.0).unwrap().next().unwrap().unwrap().path();
-        for damaged in [&b"0123x56789"[..], b"012345678", b""] {
-            fs::write(&path, damaged).unwrap();
-            assert!(data.to_bytes().is_err(), "{damaged:?}");
+        let directory = Directory::new("changed");
+        let data = arrived(&directory.spools());
+        let path = fs::read_dir(&directory.0).unwrap().next().unwrap().unwrap().path();
+        for corrupt in [&b"0123x56789"[..], b"012345678", b""] {
+            fs::write(&path, corrupt).unwrap();
+            assert!(data.to_bytes().is_err(), "{corrupt:?}");
         }
     }
 

@@ -165,10 +165,10 @@ mod tests {
         let text = render(&BTreeMap::from([(NODE, 7), (NodeId(3), 8)]));
         assert!(parse(&text).is_some());
         for (at, bit) in (0..text.len()).flat_map(|at| (0..7).map(move |bit| (at, bit))) {
-            let mut damaged = text.clone().into_bytes();
-            damaged[at] ^= 1 << bit;
-            let damaged = String::from_utf8(damaged).unwrap();
-            assert!(parse(&damaged).is_none(), "{damaged:?}");
+            let mut corrupt = text.clone().into_bytes();
+            corrupt[at] ^= 1 << bit;
+            let corrupt = String::from_utf8(corrupt).unwrap();
+            assert!(parse(&corrupt).is_none(), "{corrupt:?}");
             assert!(parse(&text[..at]).is_none(), "cut to {at}");
         }
     }

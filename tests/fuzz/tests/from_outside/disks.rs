@@ -36,7 +36,7 @@ fn start(config: Config, storage: impl Storage + 'static) -> Result<RawNode, New
     RawNode::new(config, storage, Logger::root(Discard, o!()))
 }
 
-fn refused(change: impl FnOnce(&mut Config, &MemStorage)) -> NewError {
+fn rejected(change: impl FnOnce(&mut Config, &MemStorage)) -> NewError {
     let (mut config, disk) = (config(), compacted());
     change(&mut config, &disk);
     start(config, disk).expect_err("no crash leaves that behind")
@@ -44,16 +44,16 @@ fn refused(change: impl FnOnce(&mut Config, &MemStorage)) -> NewError {
 
 /// Each part is valid alone, but they cannot belong to the same node.
 #[test]
-fn inconsistent_storage_is_refused_with_the_reason() {
+fn inconsistent_storage_is_rejected_with_the_reason() {
     let set = |term: u64, commit| {
         let hard_state =
             HardState { term: Term(term), vote: None, commit: LogIndex(commit), ..HardState::default() };
-        refused(|_, disk| disk.set_hard_state(hard_state))
+        rejected(|_, disk| disk.set_hard_state(hard_state))
     };
     assert!(matches!(set(2, 6), NewError::CommitBeyondLog { commit: LogIndex(6), last: LogIndex(5) }));
     assert!(matches!(set(1, 5), NewError::TermBehindLog { term: Term(1), last_term: Term(2) }));
     assert!(matches!(set(u64::MAX, 5), NewError::BeyondLast { .. }));
-    let applied = |index| refused(|config, _| config.applied = LogIndex(index));
+    let applied = |index| rejected(|config, _| config.applied = LogIndex(index));
     assert!(matches!(applied(6), NewError::AppliedBeyondLog { applied: LogIndex(6), last: LogIndex(5) }));
     assert!(
         start(Config { applied: LogIndex(2), ..config() }, compacted()).is_ok(),

@@ -10,7 +10,7 @@ use quorate::{
 /// After a node had installed such a snapshot and had become leader, it proposed to leave the joint configuration again
 /// and again, because no voters would have been left.
 #[test]
-fn a_snapshot_without_voters_is_refused() {
+fn a_snapshot_without_voters_is_rejected() {
     let outgoing = MajorityConfig::new(vec![NodeId(1)]);
     let membership = Membership {
         voters: JointConfig { incoming: MajorityConfig::default(), outgoing },
@@ -23,5 +23,5 @@ fn a_snapshot_without_voters_is_refused() {
     cluster.step(envelope(2, 1, 1, Message::SnapshotRequest { snapshot }));
     cluster.process(1);
     drop(cluster.on(1, RawNode::campaign));
-    assert!(matches!(cluster.refused[..], [StepError::SnapshotWithoutVoters { from: NodeId(2), .. }]));
+    assert!(matches!(cluster.rejected[..], [StepError::SnapshotWithoutVoters { from: NodeId(2), .. }]));
 }

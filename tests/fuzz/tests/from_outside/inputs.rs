@@ -18,8 +18,8 @@ pub(crate) struct Inputs {
 
 impl Inputs {
     pub(crate) fn like(target: &str) -> Self {
-        let folder = repository().join("tests/fuzz/corpus").join(target);
-        let files = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+        let directory = repository().join("tests/fuzz/corpus").join(target);
+        let files = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
         let mut kept: Vec<_> = files.map(|path| (path.clone(), fs::read(path).unwrap())).collect();
         kept.sort_unstable();
         assert!(!kept.is_empty(), "the fuzzer's corpus is not where it is looked for");

@@ -30,7 +30,7 @@ fn program() -> Option<std::path::PathBuf> {
     let set = env::var_os("QUORATE_CHROMIUM").map(Into::into);
     let path = env::var_os("PATH").unwrap_or_default();
     let names = ["chromium", "chromium-browser", "google-chrome"];
-    let candidates = || env::split_paths(&path).flat_map(|folder| names.map(|name| folder.join(name)));
+    let candidates = || env::split_paths(&path).flat_map(|directory| names.map(|name| directory.join(name)));
     set.or_else(|| candidates().find(|program| program.is_file()))
 }
 
@@ -112,11 +112,11 @@ impl Browser {
 
     /// Stores a picture of the page in the folder `QUORATE_SCREENSHOTS`, if that is set.
     pub(super) fn keep_screenshot(&mut self, name: &str) {
-        let Some(folder) = env::var_os("QUORATE_SCREENSHOTS") else { return };
+        let Some(directory) = env::var_os("QUORATE_SCREENSHOTS") else { return };
         let picture = self.call("Page.captureScreenshot", json!({ "captureBeyondViewport": true }));
         let picture = BASE64_STANDARD.decode(picture["data"].as_str().unwrap()).unwrap();
-        fs::create_dir_all(&folder).unwrap();
-        fs::write(Path::new(&folder).join(name).with_extension("png"), picture).unwrap();
+        fs::create_dir_all(&directory).unwrap();
+        fs::write(Path::new(&directory).join(name).with_extension("png"), picture).unwrap();
     }
 }
 

@@ -72,12 +72,12 @@ fn l3_server_whose_directory_is_gone_stops_and_says_why() {
         files::copy(&path.join("old"), &path.join("log"));
     };
     let delete_identity: fn(&Path) = |path| fs::remove_file(path.join("identity")).unwrap();
-    for (damage, calls) in [(delete, true), (replace, true), (delete, false), (delete_identity, false)] {
+    for (corruption, calls) in [(delete, true), (replace, true), (delete, false), (delete_identity, false)] {
         let (data, [address]) = (tempfile::tempdir().unwrap(), real_addresses());
         let path = data.path().join("server");
         let server = server_in(&path, &address).start(Words::default()).unwrap().with_timeout(REAL_TIMEOUT);
         server.call(add("a")).unwrap();
-        damage(&path);
+        corruption(&path);
         let server = server.with_timeout(SECOND);
         assert!(!calls || server.call(add("b")).is_err());
         let reason = eventually("it stops", || server.stop_reason()).to_string();

@@ -9,7 +9,7 @@ use std::{
     thread,
 };
 
-use quorate::{Client, Server, client::CallError, node::RefusalReason, server::ServerError, tcp::Secret};
+use quorate::{Client, Server, client::CallError, node::RejectionReason, server::ServerError, tcp::Secret};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::support::*;
@@ -110,7 +110,7 @@ fn a_server_waits_while_another_thread_takes_all_descriptors() {
                 count = applied;
                 false
             }
-            Err(CallError::Refused(refusal)) => refusal.reason == RefusalReason::StorageFull,
+            Err(CallError::Rejected(rejection)) => rejection.reason == RejectionReason::StorageFull,
             Err(_) => false,
         });
         let conditions = format!("{:?}", server.server_status().conditions);

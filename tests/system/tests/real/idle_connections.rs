@@ -35,9 +35,9 @@ fn ten_thousand_idle_connections_hold_up_nobody() {
     let measure = |what: &str| {
         let begin = Instant::now();
         (0..1_000).for_each(|_| assert_eq!(client.query(count("a")), Ok(0)));
-        let (read, busy) = (begin.elapsed() / 1_000, processor_time());
+        let (read, busy) = (begin.elapsed() / 1_000, cpu_time());
         sleep(5 * SECOND);
-        let (busy, mebibytes) = ((processor_time() - busy) / 5, memory_bytes() >> 20);
+        let (busy, mebibytes) = ((cpu_time() - busy) / 5, memory_bytes() >> 20);
         println!("{what}: {read:.0?} a read, {busy:.1?} of a processor each idle second, {mebibytes} MiB");
     };
     measure("no idle connection");
@@ -52,7 +52,7 @@ fn ten_thousand_idle_connections_hold_up_nobody() {
 }
 
 /// Returns the processor time that this process has used.
-fn processor_time() -> Duration {
+fn cpu_time() -> Duration {
     let stat = fs::read_to_string("/proc/self/stat").unwrap();
     let fields = stat.rsplit_once(") ").unwrap().1.split(' ').skip(11).take(2);
     Duration::from_millis(fields.map(|ticks| ticks.parse::<u64>().unwrap() * 10).sum())

@@ -9,7 +9,7 @@ fn threads_are_named_after_their_node_and_their_part() {
     let nodes =
         Nodes::start_with(1, |nodes| (nodes.has_writer, nodes.options.compact_after_bytes) = (true, 1));
     nodes.apply(N1, "x");
-    wait_until("a snapshot is made", || nodes.status(N1).counters.snapshots_made > 0);
+    wait_until("a snapshot is made", || nodes.status(N1).counters.snapshots_created > 0);
     assert_eq!(nodes.disk(N1).gate.threads(), ["quorate-n1-writer"]);
     assert_eq!(nodes.journal(N1).gate.threads(), ["quorate-n1-applier"]);
     assert_eq!(nodes.journal(N1).snapshot_gate.threads(), ["quorate-n1-snapshot"]);
@@ -48,7 +48,7 @@ fn i7_flood_of_commands_causes_no_election() {
     };
     [leader; 2].map(|id| flood(nodes.handle(id))).into_iter().for_each(|join| join());
     let status = nodes.status(leader);
-    assert!(status.counters.requests_refused > 0, "it was no flood: {status}");
+    assert!(status.counters.requests_rejected > 0, "it was no flood: {status}");
     assert_eq!(
         (status.core.leader, status.core.hard_state.term),
         (Some(leader), before.core.hard_state.term)

@@ -77,8 +77,8 @@ fn page() -> String {
 fn the_page_begins_with_the_story_and_has_the_messages_one_click_away() {
     let mut browser =
         Browser::start().expect("there is no Chromium: install it, or name it with QUORATE_CHROMIUM");
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("trace.html");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("trace.html");
     std::fs::write(&path, page()).unwrap();
     browser.call("Page.navigate", json!({ "url": format!("file://{}", path.display()) }));
     crate::support::wait_until("it is loaded", || browser.evaluate("typeof begin === 'function'") == true);

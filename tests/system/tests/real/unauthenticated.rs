@@ -33,7 +33,7 @@ fn caller_that_sends_garbage_gets_no_answer() {
     let request =
         b"GET / HTTP/1.1\r\nHost: example.org\r\nUser-Agent: none\r\nAccept: text/html, */*\r\n\r\n";
     assert!(until_closed(stranger(&endpoint, request)).is_empty());
-    wait_until("both are counted", || endpoint.statistics().refused(ConnectionRefusal::WrongProtocol) == 2);
+    wait_until("both are counted", || endpoint.statistics().rejected(ConnectionRefusal::WrongProtocol) == 2);
     endpoint.expect_unharmed(TcpOptions::default());
 }
 
@@ -44,7 +44,7 @@ fn caller_that_sends_nothing_or_half_a_hello_times_out() {
     let half = stranger(&endpoint, &Hello::GOOD.to_bytes()[..30]);
     assert!(until_closed(silent).is_empty());
     assert!(until_closed(half).is_empty());
-    wait_until("both are counted", || endpoint.statistics().refused(ConnectionRefusal::TimedOut) == 2);
+    wait_until("both are counted", || endpoint.statistics().rejected(ConnectionRefusal::TimedOut) == 2);
     endpoint.expect_unharmed(TcpOptions::default());
 }
 
@@ -59,22 +59,22 @@ fn caller_that_sends_byte_by_byte_gets_no_more_time() {
         socket.write_all(&[**byte]).is_ok()
     });
     assert!(dripped.count() < hello.len() || until_closed(socket).is_empty());
-    wait_until("it is counted", || endpoint.statistics().refused(ConnectionRefusal::TimedOut) == 1);
+    wait_until("it is counted", || endpoint.statistics().rejected(ConnectionRefusal::TimedOut) == 1);
     endpoint.expect_unharmed(TcpOptions::default());
 }
 
 #[test]
-fn a_hello_that_was_damaged_is_refused() {
+fn a_hello_that_was_corrupt_is_rejected() {
     let endpoint = Endpoint::new(1, quick());
     let mut bytes = Hello::GOOD.to_bytes();
     bytes[25] ^= 1;
     assert!(until_closed(stranger(&endpoint, &bytes)).is_empty());
-    wait_until("it is counted", || endpoint.statistics().refused(ConnectionRefusal::Damaged) == 1);
+    wait_until("it is counted", || endpoint.statistics().rejected(ConnectionRefusal::Corrupt) == 1);
     endpoint.expect_unharmed(TcpOptions::default());
 }
 
 #[test]
-fn a_frame_of_4_gib_is_refused_before_it_comes() {
+fn a_frame_of_4_gib_is_rejected_before_it_comes() {
     let endpoint = Endpoint::new(1, quick());
     let mut socket = caller(&endpoint);
     socket.write_all(&[0, 0, 0, 0, 0xff, 0xff, 0xff, 0xff, 1]).unwrap();
@@ -96,12 +96,12 @@ fn half_a_frame_times_out() {
 #[test]
 fn invalid_frames_end_the_connection() {
     let endpoint = Endpoint::new(1, quick());
-    let mut damaged = frame(1, b"body");
-    damaged[11] ^= 1;
+    let mut corrupt = frame(1, b"body");
+    corrupt[11] ^= 1;
     let (long_ping, long_address) =
         (frame(2, &[0; 9]), frame(10, format!("{}:7000", "a".repeat(255)).as_bytes()));
     let bad = [
-        damaged,
+        corrupt,
         frame(99, b""),
         frame(3, &[0; 8]),
         frame(7, b"chunk"),

@@ -83,9 +83,9 @@ fn admin_replaces_every_server_of_a_cluster() {
         assert!(members.iter().filter(|it| it.role != ReplicaRole::Learner).map(|it| it.id.0).eq([3, 4]));
 
         admin.remove("n1").wait(TIMEOUT).unwrap();
-        let unknown = refusal(admin.remove("10.0.0.9:7000"));
+        let unknown = rejection(admin.remove("10.0.0.9:7000"));
         assert!(unknown.contains("its servers are n3 at") && unknown.contains(&addresses[3]), "{unknown}");
-        let error = refusal(admin.remove("n9"));
+        let error = rejection(admin.remove("n9"));
         assert!(error.starts_with("no server n9 belongs to the cluster; its servers are n3 at"), "{error}");
     });
 }
@@ -110,7 +110,7 @@ fn admin_moves_leaders_and_replicas() {
         assert_eq!((&group.name[..], group.leader, group.is_moving), ("orders", Some(NodeId(2)), false));
         assert!(group.servers == [2, 3, 4].map(NodeId) && group.applied > Some(0), "{group:?}");
         assert_contains(&admin.group("payments").status().unwrap_err(), "no group payments");
-        assert_contains(&refusal(admin.group("main").remove()), "cannot be removed");
+        assert_contains(&rejection(admin.group("main").remove()), "cannot be removed");
     });
 }
 
@@ -133,7 +133,7 @@ fn admin_says_at_once_why_no_server_can_help() {
         }
         let AdminError::Unreachable(text) = error_of(admin(&addresses[1..])) else { panic!("it is reached") };
         assert_eq!(text.matches("nobody answers there").count(), 2, "{text}");
-        assert!(matches!(admin(&addresses).remove("n1").wait(TIMEOUT), Err(AdminError::Refused { .. })));
+        assert!(matches!(admin(&addresses).remove("n1").wait(TIMEOUT), Err(AdminError::Rejected { .. })));
     });
 }
 
@@ -146,7 +146,7 @@ fn admin_reports_no_leader_right_after_the_majority_is_lost() {
             servers[last].run(|server| server.call(add("a"))).unwrap();
             sleep(SECOND);
             [1, 2].iter().for_each(|step| servers[(last + step) % 3].process.kill());
-            let error = refusal(admin(&[address]).with_timeout(5 * SECOND).group("main").transfer(address));
+            let error = rejection(admin(&[address]).with_timeout(5 * SECOND).group("main").transfer(address));
             assert_contains(&error, &format!("{address}: it knows no leader"));
         });
     }

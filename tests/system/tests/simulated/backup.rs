@@ -79,7 +79,7 @@ fn a_full_disk_ends_a_backup_and_is_named() {
     simulate(|| {
         let _servers = cluster_on_machines::<Words>(|builder| builder);
         os::Process::current().machine().disk().set_capacity(Some(1_000));
-        let error = refusal(admin(&ON_MACHINES).backup(FILE));
+        let error = rejection(admin(&ON_MACHINES).backup(FILE));
         assert_contains(&error, FILE);
         assert_contains(&error, "disk is full");
         assert!(!exists(FILE.as_ref()));

@@ -60,7 +60,7 @@ fn a_server_stops_with_its_last_clone_and_keeps_its_status() {
 }
 
 #[test]
-fn invalid_member_lists_are_refused_with_advice() {
+fn invalid_member_lists_are_rejected_with_advice() {
     simulate(|| {
         let server = || server("127.0.0.1:7000");
         for (builder, advice) in [

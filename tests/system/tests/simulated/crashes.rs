@@ -75,7 +75,7 @@ fn tear_last_write(machine: &Machine) {
     let is_torn = |disk: &SimulatedFileSystem| {
         disk.restart();
         let groups = inspect_in(disk, &log).unwrap().log.unwrap().groups;
-        groups.iter().any(|it| it.group == GroupId::MAIN && !it.damaged.is_empty())
+        groups.iter().any(|it| it.group == GroupId::MAIN && !it.corrupt.is_empty())
     };
     let torn = (0..100).map(|seed| machine.disk().fork(seed)).find(is_torn).unwrap();
     machine.power_off(Unsynced::Random);

@@ -49,7 +49,7 @@ fn emptied_members_create_no_second_cluster_beside_a_survivor() {
 }
 
 #[test]
-fn any_damage_to_the_identity_is_named_and_incarnations_are_optional() {
+fn any_corruption_to_the_identity_is_named_and_incarnations_are_optional() {
     simulate(|| {
         let addresses = addresses::<2>();
         let servers = cluster(&addresses);
@@ -70,9 +70,9 @@ fn any_damage_to_the_identity_is_named_and_incarnations_are_optional() {
             let length = if name == "identity" { bytes.len() / 2 } else { bytes.len() };
             // The rest of a copy is zeros.
             for at in (0..length.min(256)).chain([length - 1]) {
-                let mut damaged = bytes.clone();
-                damaged.iter_mut().skip(at).step_by(length).for_each(|byte| *byte ^= 1 << (at % 8));
-                files::write(&path, &damaged);
+                let mut corrupt = bytes.clone();
+                corrupt.iter_mut().skip(at).step_by(length).for_each(|byte| *byte ^= 1 << (at % 8));
+                files::write(&path, &corrupt);
                 check(&path);
             }
             files::write(&path, &bytes[..bytes.len() / 2]);
@@ -109,7 +109,7 @@ fn a_directory_that_cannot_be_used_is_named() {
 }
 
 #[test]
-fn new_server_refuses_a_directory_with_foreign_content() {
+fn new_server_rejects_a_directory_with_foreign_content() {
     simulate(|| {
         let open = |path: &str| lone_server_in(Path::new(path));
         assert_eq!(start_one(open("/data/1")).call(add("a")), Ok(1));
@@ -169,7 +169,7 @@ fn messages_about_repairs_name_the_group() {
         servers[0].call(add("damaged")).unwrap();
         sleep(SECOND);
         drop(servers);
-        files::damage_entry(&directory(&addresses[0]), "damaged");
+        files::corrupt_entry(&directory(&addresses[0]), "damaged");
         assert_contains(&start_error(server(&addresses[0])), "the main group");
         let log = Log::default();
         let _servers = [1, 0].map(|at| start_one(server(&addresses[at]).logger(log.logger())));

@@ -209,7 +209,7 @@ fn replicas_are_rebuilt_from_the_chosen_one_and_stay_so_after_a_restart() {
 
         let rebuild =
             |group: &str, server: &str, from: &str| admin.group(group).replica(server).rebuild_from(from);
-        assert_contains(&refusal(rebuild("main", "n1", "n1")), "from itself");
+        assert_contains(&rejection(rebuild("main", "n1", "n1")), "from itself");
         rebuild("main", "n1", "n3").wait(TIMEOUT).unwrap();
         assert_eq!(states(&verify(&admin, "main")), [vec![1, 3], vec![2]]);
         rebuild("main", "n2", &addresses[2]).wait(TIMEOUT).unwrap();
@@ -228,13 +228,13 @@ fn replicas_are_rebuilt_from_the_chosen_one_and_stay_so_after_a_restart() {
 }
 
 #[test]
-fn a_replica_keeps_its_state_if_its_rebuild_is_refused() {
+fn a_replica_keeps_its_state_if_its_rebuild_is_rejected() {
     simulate(|| {
         let (_, servers, admin) = comparing_cluster(None);
         let named = groups(&servers[..2], "jobs", &Jobs::default());
         named[0].call(Change::AddRandom).unwrap();
         let own = state(&named[0]);
-        let error = refusal(admin.group("jobs").replica("n1").rebuild_from("n3"));
+        let error = rejection(admin.group("jobs").replica("n1").rebuild_from("n3"));
         assert!(error.contains("was not rebuilt") && error.contains("does not run the group"), "{error}");
         named[0].call(Change::Add(0)).unwrap();
         assert_eq!(state(&named[0]), own);
@@ -451,7 +451,7 @@ fn a_state_with_a_slow_clone_is_compared_once_and_can_be_rebuilt() {
             named[0].with_timeout(100 * SECOND).call(time).unwrap();
             let took = begin.elapsed();
             sleep(SECOND);
-            let snapshots = u32::from(named[0].status().unwrap().counters.snapshots_made > 0);
+            let snapshots = u32::from(named[0].status().unwrap().counters.snapshots_created > 0);
             assert!(took < time * (1 + snapshots) + 2 * SECOND, "one entry was added");
             admin.group("slow").replica("n2").rebuild_from("n3").wait(100 * SECOND).unwrap();
             // A rebuild ends with a comparison.

@@ -2,7 +2,7 @@
 
 use quorate::{
     GroupId, LeadershipChange, LocalGroup, NodeId, Server,
-    admin::{AdminError, RefusalCause},
+    admin::{AdminError, RejectionCause},
     client::CallError,
     consensus::Membership,
     log::{DiskLog, DiskOptions},
@@ -102,8 +102,8 @@ fn a_recreated_group_has_nothing_of_the_removed_one() {
         assert_eq!(old[0].call(add("a")), Err(CallError::GroupRemoved));
         assert_eq!(
             remove(),
-            Err(AdminError::Refused {
-                cause: RefusalCause::UnknownGroup,
+            Err(AdminError::Rejected {
+                cause: RejectionCause::UnknownGroup,
                 message: "there is no group orders".to_owned()
             })
         );
@@ -150,7 +150,7 @@ fn a_replica_moves_to_another_server_and_back_while_it_is_used() {
         }
         assert!(calls > 0);
         assert_eq!(move_replica(free, moving).wait(TIMEOUT), Ok(()), "it was done before");
-        assert_contains(&refusal(move_replica(moving, (free + 2) % 4)), "has a replica on");
+        assert_contains(&rejection(move_replica(moving, (free + 2) % 4)), "has a replica on");
     });
 }
 
@@ -207,7 +207,7 @@ fn a_server_that_lacks_a_group_does_not_hold_up_the_next_join() {
 }
 
 #[test]
-fn invalid_groups_are_refused_with_a_reason() {
+fn invalid_groups_are_rejected_with_a_reason() {
     simulate(|| {
         let server = start_one(server("127.0.0.1:7000"));
         start_on(&server, "orders");

@@ -14,22 +14,22 @@ use serde::{Deserialize, Serialize};
 use crate::support::*;
 
 #[test]
-fn a_closure_that_waits_for_its_own_group_is_refused() {
+fn a_closure_that_waits_for_its_own_group_is_rejected() {
     simulate(|| {
         let server = server(&addresses::<1>()[0]).start(Words::default()).unwrap();
         let [own, other] = ["own", "other"].map(|name| start_on(&server, name));
         let inner = own.clone();
         let results = own.read(move |_| {
-            let refused = [
+            let rejected = [
                 inner.call(add("refused")),
                 inner.query(count("refused")),
                 inner.read(|_| 0),
                 inner.wait_until(|_| Some(0)),
             ];
-            (refused, inner.call_async(add("sent")).wait(TIMEOUT), other.call(add("word")))
+            (rejected, inner.call_async(add("sent")).wait(TIMEOUT), other.call(add("word")))
         });
-        let (refused, sent, of_other) = results.unwrap();
-        assert_eq!(refused, [const { Err(CallError::WouldDeadlock { was_sent: false }) }; 4]);
+        let (rejected, sent, of_other) = results.unwrap();
+        assert_eq!(rejected, [const { Err(CallError::WouldDeadlock { was_sent: false }) }; 4]);
         assert_eq!((sent, of_other), (Err(CallError::WouldDeadlock { was_sent: true }), Ok(1)));
         assert_eq!([own.call(add("refused")), own.call(add("sent"))], [Ok(1), Ok(2)]);
     });

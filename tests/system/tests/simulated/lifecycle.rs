@@ -92,7 +92,7 @@ impl Cluster {
         servers[0].admin().group("books").transfer("n1").wait(TIMEOUT).unwrap();
         wait_until("the log is compacted", || {
             books[0].call(add(&"x".repeat(1_000))).unwrap();
-            books[0].status().unwrap().counters.snapshots_made > 1
+            books[0].status().unwrap().counters.snapshots_created > 1
         });
         Self { addresses, servers, books, other }
     }

@@ -17,13 +17,13 @@ fn rebuild(addresses: &[impl AsRef<str>], at: usize) -> Operation {
 }
 
 #[test]
-fn a_rebuild_is_refused_if_the_group_would_lose_its_majority() {
+fn a_rebuild_is_rejected_if_the_group_would_lose_its_majority() {
     simulate(|| {
         let addresses = addresses();
         let [first, _second, third] = cluster(&addresses);
         first.call(add("a")).unwrap();
         drop(third);
-        assert_contains(&refusal(rebuild(&addresses, 0)), "would have no majority");
+        assert_contains(&rejection(rebuild(&addresses, 0)), "would have no majority");
     });
 }
 

@@ -9,7 +9,7 @@ use quorate::recovery::{RecoveryError, RecoveryPlan};
 use quorate_simulator::os::file_system;
 
 use crate::support::{
-    files::{contents, copy, damage_entry, edit, exists, find_in_log},
+    files::{contents, copy, corrupt_entry, edit, exists, find_in_log},
     *,
 };
 
@@ -57,7 +57,7 @@ fn one_survivor_starts_a_new_cluster_that_the_others_join() {
 }
 
 #[test]
-fn a_returning_server_of_the_old_cluster_is_refused_and_told_why() {
+fn a_returning_server_of_the_old_cluster_is_rejected_and_told_why() {
     simulate(|| {
         let ((addresses, plan), log, old_log) = (stopped_cluster(), Log::default(), Log::default());
         plan.execute("/new", |_, _| ()).unwrap();
@@ -123,10 +123,10 @@ fn cluster_with_keys() -> [PathBuf; 3] {
 }
 
 /// Returns the plan for copies of the directories after `damage`.
-fn plan_after<const N: usize>(from: [&PathBuf; N], damage: impl FnOnce(&[PathBuf; N])) -> RecoveryPlan {
+fn plan_after<const N: usize>(from: [&PathBuf; N], corruption: impl FnOnce(&[PathBuf; N])) -> RecoveryPlan {
     let copies = [(); N].map(|()| unused());
     from.iter().zip(&copies).for_each(|(from, to)| copy(from, to));
-    damage(&copies);
+    corruption(&copies);
     RecoveryPlan::of(copies).unwrap()
 }
 
@@ -151,9 +151,9 @@ fn make_gap(directory: &Path, number: usize) {
 fn nothing_is_lost_while_each_entry_is_intact_somewhere() {
     simulate(|| {
         let [one, two, three] = &cluster_with_keys();
-        for damaged in [&[30, 60][..], &[130, 60, 90]] {
+        for corrupt in [&[30, 60][..], &[130, 60, 90]] {
             let plan = plan_after([one, two, three], |copies| {
-                copies.iter().zip(damaged).for_each(|(copy, number)| damage_entry(copy, &key(*number)));
+                copies.iter().zip(corrupt).for_each(|(copy, number)| corrupt_entry(copy, &key(*number)));
             });
             assert!(
                 plan.has_majority() && plan.to_string().contains("first start them as they are"),
@@ -181,7 +181,7 @@ fn a_recovery_that_loses_entries_needs_consent() {
     simulate(|| {
         let [one, two, three] = &cluster_with_keys();
         let hole =
-            plan_after([one, two, three], |it| it[..2].iter().for_each(|it| damage_entry(it, &key(120))));
+            plan_after([one, two, three], |it| it[..2].iter().for_each(|it| corrupt_entry(it, &key(120))));
         let cut_short = plan_after([one, three], |[one, _]| {
             edit(&find_in_log(one, &key(0)).0, |bytes| bytes.truncate(4096));
         });
@@ -190,9 +190,9 @@ fn a_recovery_that_loses_entries_needs_consent() {
             (cut_short, KEYS.1, "the end of the log cannot be read on n1"),
             (plan_after([one], |[one]| make_gap(one, 40)), 40, "the main group loses entries"),
         ] {
-            let refused = plan.execute("/new", |_, _| ());
+            let rejected = plan.execute("/new", |_, _| ());
             assert!(
-                matches!(&refused, Err(RecoveryError::LossNotAccepted(it)) if it.contains(loss)),
+                matches!(&rejected, Err(RecoveryError::LossNotAccepted(it)) if it.contains(loss)),
                 "{plan}"
             );
             assert!(!exists("/new".as_ref()));
@@ -202,14 +202,14 @@ fn a_recovery_that_loses_entries_needs_consent() {
 }
 
 #[test]
-fn the_snapshot_before_a_damaged_one_is_used() {
+fn the_snapshot_before_a_corrupt_one_is_used() {
     simulate(|| {
         let (path, mut count) = (unused(), 0);
         let server = start_one(server_in(&path, "127.0.0.1:0").configure(|config| {
             config.node.compact_after_bytes = 4_000;
         }));
         // The log must not begin with its first entry any more.
-        while count < 80 || server.status().unwrap().counters.snapshots_made < 2 {
+        while count < 80 || server.status().unwrap().counters.snapshots_created < 2 {
             server.call(add(&key(count))).unwrap();
             count += 1;
         }

@@ -194,13 +194,13 @@ impl Endpoint {
 
     /// Waits until an attempt to connect to `node` has failed for this reason.
     pub(crate) fn expect_refused_by(&self, node: u64, reason: ConnectionRefusal) {
-        wait_until(reason.name(), || self.peer(node).refused(reason) > 0);
+        wait_until(reason.name(), || self.peer(node).rejected(reason) > 0);
         assert!(!self.peer(node).is_connected);
     }
 
     /// Waits until this endpoint has refused a caller for this reason.
     pub(crate) fn expect_to_refuse(&self, reason: ConnectionRefusal) {
-        wait_until(reason.name(), || self.statistics().refused(reason) > 0);
+        wait_until(reason.name(), || self.statistics().rejected(reason) > 0);
     }
 
     /// Checks that node 1 is unharmed: no stranger is left, and a node with these options gets through.
@@ -359,7 +359,7 @@ impl PeerStatistics {
     }
 
     /// Returns how many attempts to connect to any peer have failed for this reason.
-    pub(crate) fn refused(&self, reason: ConnectionRefusal) -> u64 {
+    pub(crate) fn rejected(&self, reason: ConnectionRefusal) -> u64 {
         by_reason(&self.page, "attempts_refused_total", reason.name())
     }
 }
@@ -381,7 +381,7 @@ impl TransportStatistics {
         }
     }
 
-    pub(crate) fn refused(&self, reason: ConnectionRefusal) -> u64 {
+    pub(crate) fn rejected(&self, reason: ConnectionRefusal) -> u64 {
         by_reason(&self.page, "incoming_refused_total", reason.name())
     }
 }

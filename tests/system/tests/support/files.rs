@@ -53,7 +53,7 @@ pub(crate) fn find_in_log(directory: &Path, word: &str) -> (PathBuf, usize) {
 }
 
 /// Flips a bit in the entry that contains `word`.
-pub(crate) fn damage_entry(directory: &Path, word: &str) {
+pub(crate) fn corrupt_entry(directory: &Path, word: &str) {
     let (segment, at) = find_in_log(directory, word);
     edit(&segment, |bytes| bytes[at] ^= 1);
 }

@@ -469,7 +469,7 @@ impl Nodes {
     pub(crate) fn apply(&self, id: NodeId, command: &str) -> usize {
         match outcome(self.handle(id).propose(command.to_owned())) {
             Outcome::Applied(response) => response,
-            other @ (Outcome::Refused(_) | Outcome::Unknown(_)) => panic!("{other:?}"),
+            other @ (Outcome::Rejected(_) | Outcome::Unknown(_)) => panic!("{other:?}"),
         }
     }
 

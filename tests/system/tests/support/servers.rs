@@ -173,7 +173,7 @@ pub(crate) fn start_error(builder: ServerBuilder<Words>) -> String {
 
 /// Waits until an operation fails, and returns why.
 #[track_caller]
-pub(crate) fn refusal(mut operation: quorate::admin::Operation) -> String {
+pub(crate) fn rejection(mut operation: quorate::admin::Operation) -> String {
     operation.wait(timeout()).unwrap_err().to_string()
 }
 

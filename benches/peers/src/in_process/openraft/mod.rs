@@ -31,7 +31,7 @@ use super::Case;
 use crate::Failure;
 
 /// How long a cluster may take to elect its leader.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// As many as the machines have on which this runs first of all; more do not help three nodes.
 const THREADS: usize = 2;
@@ -196,7 +196,7 @@ async fn start() -> Result<Vec<Raft>, Failure> {
     }
     if let Some(first) = nodes.first() {
         first.initialize(ids).await?;
-        first.wait(Some(PATIENCE)).current_leader(1, "the first node is to lead").await?;
+        first.wait(Some(TIMEOUT)).current_leader(1, "the first node is to lead").await?;
     }
     Ok(nodes)
 }

@@ -161,7 +161,7 @@ proptest! {
 }
 
 #[test]
-fn empty_membership_refuses_all_changes() {
+fn empty_membership_rejects_all_changes() {
     let nobody = Membership::default();
     let change = ConfChange::single(ChangeStep::AddVoter(NodeId(1)));
     assert_eq!(nobody.after(&change), Err(ChangeError::NotBootstrapped));
@@ -169,7 +169,7 @@ fn empty_membership_refuses_all_changes() {
 }
 
 #[test]
-fn step_for_node_0_is_refused_or_ignored_if_committed() {
+fn step_for_node_0_is_rejected_or_ignored_if_committed() {
     let membership = Membership::of_voters([NodeId(1)]);
     let change = |transition| {
         ConfChange::of([ChangeStep::Remove(NodeId(0)), ChangeStep::AddVoter(NodeId(2))], transition)
@@ -182,7 +182,7 @@ fn step_for_node_0_is_refused_or_ignored_if_committed() {
 }
 
 #[test]
-fn second_encoding_of_a_change_is_refused() {
+fn second_encoding_of_a_change_is_rejected() {
     let single = ConfChange::single(ChangeStep::AddVoter(NodeId(2))).to_data();
     let with_default_id = [&[SINGLE_WITH_ID][..], &[0; 8], &single[1..]].concat();
     let without_step = vec![SINGLE_V2, 0, 0, 0, 0];

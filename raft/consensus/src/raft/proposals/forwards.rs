@@ -45,7 +45,7 @@ struct SentForward {
 
 impl PendingForwards {
     /// After so many election timeouts without an answer, the outcome of a proposal is reported as unknown.
-    const TIMEOUT: u32 = 2;
+    const TIMEOUT_FACTOR: u32 = 2;
     /// It gets one more tick for so many bytes of the largest message, which has to cross a link twice.
     const BYTES_PER_TICK: usize = 4 << 10;
 
@@ -113,11 +113,11 @@ impl PendingForwards {
     }
 
     /// Refuses the proposals that were not sent, and so cannot be in any log.
-    pub(crate) fn refuse_unsent(&mut self) {
+    pub(crate) fn reject_unsent(&mut self) {
         self.unsent_bytes = 0;
         for (batch, _) in self.unsent.drain(..) {
             for id in batch.iter().filter_map(Proposal::forward_id) {
-                self.ended.push(Forward { id, outcome: ForwardOutcome::Refused });
+                self.ended.push(Forward { id, outcome: ForwardOutcome::Rejected });
             }
         }
     }
@@ -163,18 +163,18 @@ impl PendingForwards {
     pub(crate) fn on_committed(&mut self, term: Term) {
         while let Some(sent) = self.sent.front().filter(|sent| sent.term < term) {
             let outcome =
-                if sent.may_be_in_snapshot { ForwardOutcome::Unknown } else { ForwardOutcome::Refused };
+                if sent.may_be_in_snapshot { ForwardOutcome::Unknown } else { ForwardOutcome::Rejected };
             self.end(0, outcome);
         }
     }
 
     pub(crate) fn tick(&mut self, now: Tick, election_ticks: u32) {
         let for_size = u32::try_from(self.window.largest() / Self::BYTES_PER_TICK).unwrap_or(u32::MAX);
-        let timeout = election_ticks.saturating_mul(Self::TIMEOUT).saturating_add(for_size);
+        let timeout = election_ticks.saturating_mul(Self::TIMEOUT_FACTOR).saturating_add(for_size);
         while self.sent.front().is_some_and(|sent| now > sent.since + timeout) {
             // Otherwise, the last batch would wait for one timeout after another.
             if self.window.is_full() {
-                self.refuse_unsent();
+                self.reject_unsent();
             }
             self.end(0, ForwardOutcome::Unknown);
         }
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn proposal_behind_a_full_window_is_refused_when_the_leader_is_silent() {
+    fn proposal_behind_a_full_window_is_rejected_when_the_leader_is_silent() {
         let config = Config { max_inflight_messages: 1, ..Config::new(NodeId(3), 0) };
         let mut pending = PendingForwards::new(&config, 1);
         let [sent, held] = [(); 2].map(|()| queue(&mut pending));
@@ -315,7 +315,7 @@ mod tests {
         assert!(!pending.can_send());
         assert_eq!(
             ended_at(&mut pending, 21),
-            [(held, ForwardOutcome::Refused), (sent, ForwardOutcome::Unknown)]
+            [(held, ForwardOutcome::Rejected), (sent, ForwardOutcome::Unknown)]
         );
         assert_eq!(pending.bytes(), 0);
     }

@@ -160,7 +160,7 @@ impl Raft {
             self.forwards.on_committed(term);
         }
         let Role::Follower { leader: Some(leader) } = self.role else {
-            self.forwards.refuse_unsent();
+            self.forwards.reject_unsent();
             return Ok(());
         };
         while self.forwards.can_send() {
@@ -226,7 +226,7 @@ impl Raft {
     ) {
         let last = self.log.last_index();
         let mut accepted = Vec::new();
-        let mut refused = Vec::new();
+        let mut rejected = Vec::new();
         for batch in Proposal::batches(proposals) {
             let (Some(first), Role::Leader(leader)) = (batch.first(), &mut self.role) else { return };
             // The context of another library may look like an id.
@@ -245,13 +245,13 @@ impl Raft {
                 Acceptance::Late => self.ignore(from, "propose", "it came before, or was overtaken"),
                 Acceptance::TooManyBoots => {
                     debug!(self.logger, "{from} has started too often in this term -> refuse its proposal");
-                    refused.extend(sequences);
+                    rejected.extend(sequences);
                 }
                 Acceptance::New => match self.append_forwarded(batch) {
                     Ok(()) => accepted.extend(sequences),
                     Err(error) => {
                         debug!(self.logger, "{error} -> refuse a proposal from {from}");
-                        refused.extend(sequences);
+                        rejected.extend(sequences);
                     }
                 },
             }
@@ -267,9 +267,9 @@ impl Raft {
         if is_behind && !accepted.is_empty() {
             self.send(from, Message::ProposeAccepted { sequences: accepted, first: last.next() });
         }
-        if !refused.is_empty() {
+        if !rejected.is_empty() {
             let is_storage_full = self.is_storage_full;
-            self.send(from, Message::ProposeRefused { sequences: refused, is_storage_full });
+            self.send(from, Message::ProposeRejected { sequences: rejected, is_storage_full });
         }
     }
 
@@ -293,8 +293,8 @@ impl Raft {
         }
     }
 
-    pub(crate) fn on_propose_refused(&mut self, sequences: Vec<u64>, is_storage_full: bool) {
-        let outcome = if is_storage_full { ForwardOutcome::StorageFull } else { ForwardOutcome::Refused };
+    pub(crate) fn on_propose_rejected(&mut self, sequences: Vec<u64>, is_storage_full: bool) {
+        let outcome = if is_storage_full { ForwardOutcome::StorageFull } else { ForwardOutcome::Rejected };
         self.forwards.on_answers(sequences.into_iter().map(|sequence| (sequence, outcome)), self.now);
     }
 }

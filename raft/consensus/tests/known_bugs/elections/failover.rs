@@ -136,5 +136,5 @@ fn proposals_that_were_forwarded_to_a_leader_that_is_down_end_without_a_tick() {
     report_n1(&mut cluster, 2);
     report_n1(&mut cluster, 3);
     cluster.settle();
-    assert_eq!(cluster.node(2).forwards.pop().map(|forward| forward.outcome), Some(ForwardOutcome::Refused));
+    assert_eq!(cluster.node(2).forwards.pop().map(|forward| forward.outcome), Some(ForwardOutcome::Rejected));
 }

@@ -97,14 +97,14 @@ fn a10_vote_that_comes_twice() {
 /// stored this vote as its own, in place of the vote for itself.
 /// <https://github.com/databendlabs/openraft/commit/b06cbb37>
 #[test]
-fn a12_refusals_change_no_vote() {
+fn a12_rejections_change_no_vote() {
     let mut cluster = Cluster::with_config(3, |config| config.pre_vote = false);
-    let refusal =
+    let rejection =
         |from, term| envelope(from, 1, term, Message::VoteResponse { granted: false, committed: None });
     cluster.on(1, RawNode::campaign).unwrap();
-    cluster.step(refusal(2, 1));
+    cluster.step(rejection(2, 1));
     assert_eq!(cluster.status(1).hard_state.vote, Some(NodeId(1)));
-    cluster.step(refusal(2, 5));
+    cluster.step(rejection(2, 5));
     let HardState { term, vote, .. } = cluster.status(1).hard_state;
     assert_eq!((term.0, vote), (5, None), "whom n2 has voted for there binds n2 alone");
     cluster.take_sent();

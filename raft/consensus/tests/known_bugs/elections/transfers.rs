@@ -69,14 +69,14 @@ fn g2_transfer_succeeds_while_clients_keep_writing() {
     cluster.settle();
     cluster.heal();
     hand_over(&mut cluster, 2);
-    let mut refused = 0;
+    let mut rejected = 0;
     // Clients propose a command after each delivery of messages, and after each tick.
     for number in 0..60 {
         let text = format!("during {number}");
         match cluster.on(1, |raw| raw.propose(command(&text))) {
             Ok(Proposed::Appended(_)) => taken.push(text),
             Ok(Proposed::Forwarded(_)) => break,
-            Err(_) => refused += 1,
+            Err(_) => rejected += 1,
         }
         if number % 6 == 0 {
             cluster.tick(1, 1);
@@ -86,7 +86,7 @@ fn g2_transfer_succeeds_while_clients_keep_writing() {
     cluster.lose_in_flight();
     cluster.pass(3);
     assert!(cluster.leads(2) && cluster.term(2) == 2, "the first attempt succeeds");
-    assert!(taken.len() > 10 && refused > 0, "{} are taken, and {refused} refused", taken.len());
+    assert!(taken.len() > 10 && rejected > 0, "{} are taken, and {rejected} refused", taken.len());
     assert_eq!(cluster.applied(2), taken);
     cluster.assert_agreement();
 }
@@ -205,17 +205,17 @@ fn g5_timeout_now_arrives_late() {
 /// answered.
 /// <https://github.com/rabbitmq/ra/issues/228>
 #[test]
-fn g6_proposals_during_a_transfer_are_refused() {
+fn g6_proposals_during_a_transfer_are_rejected() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.lose("timeout_now");
     hand_over(&mut cluster, 2);
-    let refused = cluster.on(1, |raw| raw.propose(command("here")));
-    assert_eq!(refused, Err(ProposeError::TransferringLeadership { to: NodeId(2) }));
+    let rejected = cluster.on(1, |raw| raw.propose(command("here")));
+    assert_eq!(rejected, Err(ProposeError::TransferringLeadership { to: NodeId(2) }));
     cluster.propose(3, "passed on");
     cluster.settle();
     let forwards: Vec<_> = cluster.node(3).forwards.drain(..).map(|forward| forward.outcome).collect();
-    assert_eq!(forwards, [ForwardOutcome::Refused], "without a tick");
+    assert_eq!(forwards, [ForwardOutcome::Rejected], "without a tick");
     cluster.pass(ELECTION);
     cluster.propose(1, "here, later");
     cluster.propose(3, "passed on, later");

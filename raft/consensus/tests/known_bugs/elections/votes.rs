@@ -27,17 +27,17 @@ fn j1_candidate_that_lost_remembers_its_vote() {
     // n2 has won the election. Its log is longer, so the follower has to reject the append.
     cluster.step(append(2, 1, 2, EntryId::new(1, 3), Entries::EMPTY));
     assert_eq!(cluster.role(1), StateRole::Follower);
-    let refuses = |cluster: &mut Cluster, when: &str| {
+    let rejects = |cluster: &mut Cluster, when: &str| {
         cluster.take_sent();
         cluster.step(vote_request(3, 1, 2, EntryId::new(1, 2)));
         assert_eq!(cluster.take_sent(), ["n1@2 → n3 VoteResponse granted=false"], "{when}");
     };
-    refuses(&mut cluster, "while it follows n2");
+    rejects(&mut cluster, "while it follows n2");
     cluster.on(1, RawNode::forget_leader);
-    refuses(&mut cluster, "when it follows nobody");
+    rejects(&mut cluster, "when it follows nobody");
     cluster.crash(1);
     cluster.restart(1);
-    refuses(&mut cluster, "when it has started again");
+    rejects(&mut cluster, "when it has started again");
 }
 
 /// J3: A voter compared the candidate's log only with the entries on its own disk, while another entry was

@@ -54,7 +54,7 @@ fn with_joiner(voters: &[u64]) -> Cluster {
 }
 
 #[test]
-fn joining_node_that_has_elected_itself_refuses_the_leader() {
+fn joining_node_that_has_elected_itself_rejects_the_leader() {
     // A restart raises a term, so the leader's term is later, earlier, and the same.
     for (restarted, has_snapshot) in
         [(Some(1), false), (Some(1), true), (Some(2), false), (None, false), (None, true)]
@@ -70,7 +70,7 @@ fn joining_node_that_has_elected_itself_refuses_the_leader() {
             cluster.elect(id);
         }
         cluster.change_by(1, add_learner(2));
-        assert!(matches!(cluster.refused[..], [StepError::OtherCluster { from: NodeId(1) }, ..]));
+        assert!(matches!(cluster.rejected[..], [StepError::OtherCluster { from: NodeId(1) }, ..]));
         assert_eq!(cluster.progress(1, 2).matched.0, 0);
     }
 }
@@ -110,14 +110,14 @@ fn single_voter_does_not_take_a_leader_of_its_own_cluster_for_a_stranger() {
     assert_eq!(cluster.membership(1), "voters=[n1]");
     cluster.step(heartbeat.clone());
     cluster.pass(2);
-    assert!(cluster.refused.is_empty(), "{:?}", cluster.refused);
+    assert!(cluster.rejected.is_empty(), "{:?}", cluster.rejected);
 
     // Now it really is the only one, and a message of the former leader comes late.
     cluster.change(2, [remove(2), remove(3)]);
     cluster.settle();
     assert!(cluster.leads(1));
     cluster.step(heartbeat);
-    assert!(cluster.refused.is_empty(), "{:?}", cluster.refused);
+    assert!(cluster.rejected.is_empty(), "{:?}", cluster.rejected);
 }
 
 #[test]

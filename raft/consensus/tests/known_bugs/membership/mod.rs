@@ -255,27 +255,27 @@ fn e12_both_sides_of_a_partition_change_the_membership() {
 /// <https://github.com/cockroachdb/cockroach/issues/105797>
 /// <https://github.com/etcd-io/etcd/issues/8373>
 #[test]
-fn e13_refused_change_returns_an_error_and_appends_nothing() {
+fn e13_rejected_change_returns_an_error_and_appends_nothing() {
     let mut cluster = Cluster::with_spares(3, 2);
     cluster.elect(1);
     cluster.settle();
-    let refusal = |cluster: &mut Cluster, id, change: ConfChange| {
+    let rejection = |cluster: &mut Cluster, id, change: ConfChange| {
         let before = cluster.status(id).last_index;
-        let refusal = cluster.try_change(id, &change).unwrap_err();
-        assert_eq!(cluster.status(id).last_index, before, "{refusal}");
-        refusal
+        let rejection = cluster.try_change(id, &change).unwrap_err();
+        assert_eq!(cluster.status(id).last_index, before, "{rejection}");
+        rejection
     };
     let not_leader = ConfChangeError::NotLeader { leader: Some(NodeId(1)) };
-    assert_eq!(refusal(&mut cluster, 2, single(add_voter(4))), not_leader);
+    assert_eq!(rejection(&mut cluster, 2, single(add_voter(4))), not_leader);
     let not_joint = ConfChangeError::Change(ChangeError::NotJoint);
-    assert_eq!(refusal(&mut cluster, 1, ConfChange::leave_joint()), not_joint);
+    assert_eq!(rejection(&mut cluster, 1, ConfChange::leave_joint()), not_joint);
     cluster.change(1, [add_voter(4)]);
     let in_flight = ConfChangeError::InFlight { index: LogIndex(2), applied: LogIndex(1) };
-    assert_eq!(refusal(&mut cluster, 1, single(add_voter(5))), in_flight);
+    assert_eq!(rejection(&mut cluster, 1, single(add_voter(5))), in_flight);
     cluster.settle();
     cluster.on(1, |raw| raw.transfer_leader(NodeId(2))).unwrap();
     let transferring = ConfChangeError::TransferringLeadership { to: NodeId(2) };
-    assert_eq!(refusal(&mut cluster, 1, single(add_voter(5))), transferring);
+    assert_eq!(rejection(&mut cluster, 1, single(add_voter(5))), transferring);
 }
 
 /// E14: Nodes crashed when the last voter was removed, or when a member was removed while the leader was
@@ -289,8 +289,8 @@ fn e14_last_voter_is_not_removed() {
     let mut cluster = Cluster::of(1);
     cluster.elect(1);
     for step in [remove(1), add_learner(1)] {
-        let refused = cluster.try_change(1, &single(step));
-        assert_eq!(refused, Err(ConfChangeError::Change(ChangeError::NoVoters)));
+        let rejected = cluster.try_change(1, &single(step));
+        assert_eq!(rejected, Err(ConfChangeError::Change(ChangeError::NoVoters)));
     }
     // If the leader has not checked the change, it is in the log. Then every node ignores it.
     let mut cluster = Cluster::of(3);
@@ -320,7 +320,7 @@ fn e14_removed_member_still_answers() {
     cluster.settle();
     let ignored = cluster.status(1).ignored;
     late.into_iter().for_each(|answer| cluster.step(answer));
-    assert_eq!((cluster.status(1).ignored, cluster.refused.len()), (ignored + 2, 0));
+    assert_eq!((cluster.status(1).ignored, cluster.rejected.len()), (ignored + 2, 0));
     assert!(cluster.leads(1));
 }
 
@@ -354,7 +354,7 @@ fn e15_smaller_quorum_completes_waiting_operations() {
 /// <https://github.com/databendlabs/openraft/commit/bcc9ac2c>
 /// <https://github.com/databendlabs/openraft/commit/cd7ff90e>
 #[test]
-fn e18_operations_on_a_node_without_a_cluster_are_refused() {
+fn e18_operations_on_a_node_without_a_cluster_are_rejected() {
     let mut cluster = Cluster::of(1);
     let nowhere = MemStorage::with_membership(Membership::default());
     *cluster.node(1) = Node::new(Config::new(NodeId(1), 1), nowhere, IoMode::AtOnce);

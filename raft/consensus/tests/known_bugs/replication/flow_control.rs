@@ -32,8 +32,8 @@ fn h1_uncommitted_bytes_return_to_zero() {
     for round in 0..20 {
         cluster.propose(1, "twenty bytes or more");
         cluster.propose(1, "twenty bytes or more");
-        let refused = cluster.on(1, |raw| raw.propose(command("this is too much by a lot")));
-        assert_eq!(refused, Err(ProposeError::Busy { uncommitted: 72 }), "round {round}");
+        let rejected = cluster.on(1, |raw| raw.propose(command("this is too much by a lot")));
+        assert_eq!(rejected, Err(ProposeError::Busy { uncommitted: 72 }), "round {round}");
         cluster.settle();
         assert_eq!(cluster.status(1).uncommitted_bytes, 0);
     }
@@ -52,8 +52,8 @@ fn batch_of_commands_is_accepted_completely_or_not_at_all() {
     let last = cluster.status(1).last_index;
     assert_eq!(last, LogIndex(3), "the second follows it");
     // There is room for the first one, but not for all of them.
-    let refused = cluster.on(1, |raw| raw.propose_all(vec![command("a"), twenty(), twenty()]));
-    assert_eq!(refused, Err(ProposeError::Busy { uncommitted: 72 }));
+    let rejected = cluster.on(1, |raw| raw.propose_all(vec![command("a"), twenty(), twenty()]));
+    assert_eq!(rejected, Err(ProposeError::Busy { uncommitted: 72 }));
     let too_large = cluster.on(1, |raw| raw.propose_all(vec![command("a"), vec![7; 2_000].into()]));
     assert!(matches!(too_large, Err(ProposeError::TooLarge { .. })));
     assert_eq!(cluster.status(1).last_index, last, "nothing of it is in the log");
@@ -103,8 +103,8 @@ fn leader_with_a_slow_disk_limits_its_unwritten_entries() {
         cluster.settle();
     }
     assert_eq!(cluster.committed(1), 3, "the followers hold all of it");
-    let refused = cluster.on(1, |raw| raw.propose(command("this is too much by a lot")));
-    assert_eq!(refused, Err(ProposeError::Busy { uncommitted: 72 }));
+    let rejected = cluster.on(1, |raw| raw.propose(command("this is too much by a lot")));
+    assert_eq!(rejected, Err(ProposeError::Busy { uncommitted: 72 }));
     cluster.finish_writes(1);
     assert_eq!(cluster.status(1).uncommitted_bytes, 0);
 }
@@ -119,8 +119,8 @@ fn h1_uncommitted_bytes_return_to_zero_after_membership_changes() {
     for change in [&there, &back, &there, &back] {
         cluster.on(1, |raw| raw.propose_conf_change(change)).unwrap();
         let counted = cluster.status(1).uncommitted_bytes;
-        let refused = cluster.on(1, |raw| raw.propose_conf_change(change));
-        assert!(matches!(refused, Err(ConfChangeError::InFlight { .. })));
+        let rejected = cluster.on(1, |raw| raw.propose_conf_change(change));
+        assert!(matches!(rejected, Err(ConfChangeError::InFlight { .. })));
         assert!(counted > 0 && cluster.status(1).uncommitted_bytes == counted);
         cluster.settle();
         assert_eq!(cluster.status(1).uncommitted_bytes, 0);

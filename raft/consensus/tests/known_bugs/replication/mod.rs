@@ -229,10 +229,10 @@ fn b11_arbitrary_append_causes_no_panic() {
             }
         }
     }
-    let is_refusal = |error: &StepError| {
-        matches!(error, StepError::MalformedAppend { .. } | StepError::CommittedDiffers { .. })
+    let is_rejection = |error: &StepError| {
+        matches!(error, StepError::MalformedAppend { .. } | StepError::CommittedLogDiverged { .. })
     };
-    assert!(!cluster.refused.is_empty() && cluster.refused.iter().all(is_refusal));
+    assert!(!cluster.rejected.is_empty() && cluster.rejected.iter().all(is_rejection));
 }
 
 /// Creates a follower with entries of the terms 1, 1 and 2. Only the first one is committed.

@@ -8,7 +8,7 @@ use crate::messages::{append, empty_append, no_pre_vote, vote_request};
 /// Either RPC, 1: a request with an old term is refused, and the response contains the newer term. Deviation:
 /// an append is refused with a response to a heartbeat.
 #[test]
-fn request_of_an_older_term_is_refused() {
+fn request_of_an_older_term_is_rejected() {
     for request in [
         empty_append(),
         vote_request(EntryId::new(9, 9)),
@@ -33,7 +33,7 @@ fn vote_request_names_term_candidate_and_last_entry() {
 
 /// RequestVote, results: the term, from which a candidate learns that its own term is old.
 #[test]
-fn candidate_learns_a_newer_term_from_a_refusal() {
+fn candidate_learns_a_newer_term_from_a_rejection() {
     let mut cluster = no_pre_vote(3);
     cluster.restart_with(2, 6, None, 0);
     cluster.on(1, RawNode::campaign).unwrap();
@@ -81,7 +81,7 @@ fn append_names_previous_entries_and_commit() {
 
 /// AppendEntries, results: the term, from which a leader learns that it was replaced.
 #[test]
-fn leader_learns_a_newer_term_from_a_refusal() {
+fn leader_learns_a_newer_term_from_a_rejection() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.restart_with(2, 6, None, 0);
@@ -92,7 +92,7 @@ fn leader_learns_a_newer_term_from_a_refusal() {
 
 /// AppendEntries 2: a follower that does not have the previous entry refuses the append.
 #[test]
-fn append_is_refused_where_the_previous_entry_differs() {
+fn append_is_rejected_where_the_previous_entry_differs() {
     let cases = [
         (EntryId::ZERO, "AppendAccepted matched=0"),
         (EntryId::new(1, 1), "AppendAccepted matched=1"),
@@ -110,7 +110,7 @@ fn append_is_refused_where_the_previous_entry_differs() {
 
 /// AppendEntries 2: a refused append changes neither the log nor the commit index.
 #[test]
-fn refused_append_changes_nothing() {
+fn rejected_append_changes_nothing() {
     let mut cluster = Cluster::with_logs(&[&[1, 2], &[], &[]]);
     cluster.step(append(1, 4, EntryId::new(3, 3), run_after(3, &[4]), 4));
     assert_eq!((cluster.terms(1), cluster.committed(1)), (vec![1, 2], 0));

@@ -184,9 +184,9 @@ fn rejected_append_is_retried_with_a_lower_next_index() {
     cluster.elect(1);
     cluster.heal();
     cluster.tick(1, 1);
-    let refusal = Message::AppendRejected { rejected: LogIndex(3), hint: EntryId::new(1, 1) };
+    let rejection = Message::AppendRejected { rejected: LogIndex(3), hint: EntryId::new(1, 1) };
     cluster.lose_in_flight();
-    cluster.step(envelope(2, 1, 2, refusal));
+    cluster.step(envelope(2, 1, 2, rejection));
     let said = cluster.take_sent();
     assert!(said.len() == 1 && said[0].contains("AppendRequest previous=1@1"), "{said:?}");
 }

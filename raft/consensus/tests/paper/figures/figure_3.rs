@@ -25,11 +25,11 @@ fn at_most_one_leader_per_term_when_all_campaign_at_once() {
 
 /// Election Safety: if a second server claims to lead the same term, it is refused.
 #[test]
-fn second_leader_of_a_term_is_refused() {
+fn second_leader_of_a_term_is_rejected() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.step(append(1, 1, EntryId::new(1, 1), run_after(1, &[1]), 0));
-    assert_eq!(cluster.refused.len(), 1);
+    assert_eq!(cluster.rejected.len(), 1);
     assert!(cluster.leads(1) && cluster.terms(1) == [1]);
 }
 

@@ -70,14 +70,14 @@ fn figure_7_leader_is_elected_by_those_not_ahead_of_it() {
     cluster.restart_with(1, 7, None, 0);
     cluster.on(1, RawNode::campaign).unwrap();
     cluster.deliver(|m| kind(m) == "vote_request");
-    let refused: Vec<_> = cluster
+    let rejected: Vec<_> = cluster
         .network
         .in_flight
         .iter()
         .filter(|m| m.to_string().ends_with("=false"))
         .map(|m| m.from.0)
         .collect();
-    assert_eq!(refused, [4, 5]);
+    assert_eq!(rejected, [4, 5]);
     cluster.settle();
     assert!(cluster.leads(1));
     cluster.assert_agreement();

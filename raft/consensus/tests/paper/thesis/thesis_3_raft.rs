@@ -112,12 +112,12 @@ fn transfer_makes_the_target_leader() {
 
 /// 3.10, step 1: the prior leader stops accepting client requests.
 #[test]
-fn proposals_are_refused_during_a_transfer() {
+fn proposals_are_rejected_during_a_transfer() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.on(1, |raw| raw.transfer_leader(NodeId(3))).unwrap();
-    let refused = cluster.on(1, |raw| raw.propose("a"));
-    assert_eq!(refused, Err(ProposeError::TransferringLeadership { to: NodeId(3) }));
+    let rejected = cluster.on(1, |raw| raw.propose("a"));
+    assert_eq!(rejected, Err(ProposeError::TransferringLeadership { to: NodeId(3) }));
 }
 
 /// 3.10, step 1. Deviation: while the target is still far behind, the leader accepts client requests.
@@ -188,7 +188,7 @@ fn transfer_is_aborted_after_an_election_timeout() {
 
 /// 3.10: the target must be a voter, and there is only one transfer at a time.
 #[test]
-fn invalid_transfer_is_refused() {
+fn invalid_transfer_is_rejected() {
     let mut cluster = Cluster::with_learners(2, 1);
     cluster.elect(1);
     let mut transfer = |to| cluster.on(1, |raw| raw.transfer_leader(NodeId(to)));

@@ -95,11 +95,11 @@ fn change_of_a_deposed_leader_is_replaced() {
 
 /// 4.1: only a leader changes the membership.
 #[test]
-fn follower_refuses_a_change() {
+fn follower_rejects_a_change() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
-    let refused = cluster.try_change(2, &ConfChange::single(Remove(NodeId(3))));
-    assert_eq!(refused, Err(ConfChangeError::NotLeader { leader: Some(NodeId(1)) }));
+    let rejected = cluster.try_change(2, &ConfChange::single(Remove(NodeId(3))));
+    assert_eq!(rejected, Err(ConfChangeError::NotLeader { leader: Some(NodeId(1)) }));
 }
 
 /// 4.1: a server accepts appends from a leader that is not in its configuration. Otherwise, no server could
@@ -160,8 +160,8 @@ fn node_with_an_unapplied_change_does_not_campaign() {
     cluster.try_change(1, &ConfChange::single(AddVoter(NodeId(4)))).unwrap();
     cluster.settle();
     assert_eq!((cluster.committed(2), cluster.status(2).applied), (2, LogIndex(1)));
-    let refused = cluster.on(2, RawNode::campaign);
-    assert!(matches!(refused, Err(quorate_consensus::CampaignError::UnappliedChange)), "{refused:?}");
+    let rejected = cluster.on(2, RawNode::campaign);
+    assert!(matches!(rejected, Err(quorate_consensus::CampaignError::UnappliedChange)), "{rejected:?}");
 }
 
 /// 4.1: after all servers were restarted, they find the membership in their logs.

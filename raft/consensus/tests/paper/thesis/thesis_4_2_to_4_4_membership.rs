@@ -87,7 +87,7 @@ fn leader_ignores_vote_requests_of_a_disruptive_server() {
 /// 4.2.3: pre-votes alone are not enough, because a removed server may have a recent log. So servers that
 /// hear from a leader refuse pre-votes too.
 #[test]
-fn pre_vote_of_a_removed_server_is_refused() {
+fn pre_vote_of_a_removed_server_is_rejected() {
     let mut cluster = Cluster::of(4);
     cluster.elect(1);
     cluster.try_change(1, &ConfChange::single(Remove(NodeId(4)))).unwrap();
@@ -149,6 +149,6 @@ fn several_steps_make_a_joint_configuration() {
 fn last_voter_cannot_be_removed() {
     let mut cluster = Cluster::of(1);
     cluster.elect(1);
-    let refused = cluster.try_change(1, &ConfChange::single(Remove(NodeId(1))));
-    assert_eq!(refused, Err(ConfChangeError::Change(ChangeError::NoVoters)));
+    let rejected = cluster.try_change(1, &ConfChange::single(Remove(NodeId(1))));
+    assert_eq!(rejected, Err(ConfChangeError::Change(ChangeError::NoVoters)));
 }

@@ -75,14 +75,14 @@ fn forwarded_proposal_times_out_with_an_unknown_outcome() {
 
 /// 6.2: when a new leader has committed its log without the proposal, that can never take effect.
 #[test]
-fn forwarded_proposal_is_refused_if_the_next_leader_lacks_it() {
+fn forwarded_proposal_is_rejected_if_the_next_leader_lacks_it() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.isolate(1);
     cluster.propose(3, "a");
     cluster.tick(3, ELECTION);
     cluster.elect(2);
-    assert_eq!(cluster.node(3).forwards.pop().unwrap().outcome, ForwardOutcome::Refused);
+    assert_eq!(cluster.node(3).forwards.pop().unwrap().outcome, ForwardOutcome::Rejected);
 }
 
 /// 6.4, step 1: a leader that has not committed an entry of its own term does not know the commit index yet,

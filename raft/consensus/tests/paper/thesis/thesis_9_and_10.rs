@@ -21,7 +21,7 @@ fn pre_vote_changes_no_term_and_no_vote() {
 /// 9.6: servers refuse pre-votes while they hear from a leader, so a node that comes back does not depose the
 /// leader.
 #[test]
-fn pre_vote_is_refused_while_the_leader_is_alive() {
+fn pre_vote_is_rejected_while_the_leader_is_alive() {
     let mut cluster = Cluster::of(3);
     cluster.elect(1);
     cluster.step(envelope(

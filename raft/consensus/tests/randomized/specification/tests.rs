@@ -34,8 +34,8 @@ fn a_vote_goes_to_one_candidate_whose_log_is_up_to_date() {
 fn figure_7_follower_removes_only_conflicting_entries() {
     let leader = [1, 1, 1, 4, 4, 5, 5, 6, 6, 6];
     let mut follower = server(2, 3, &[1, 1, 1, 2, 2, 2, 3, 3, 3, 3, 3]);
-    let refusal = append(&mut follower, EntryId::new(6, 10), &[], 0);
-    assert_eq!(refusal, Reply::Rejected { rejected: LogIndex(10), hint: EntryId::new(3, 10) });
+    let rejection = append(&mut follower, EntryId::new(6, 10), &[], 0);
+    assert_eq!(rejection, Reply::Rejected { rejected: LogIndex(10), hint: EntryId::new(3, 10) });
     assert_eq!(
         append(&mut follower, EntryId::new(1, 3), &leader[3..], 5),
         Reply::Accepted { matched: LogIndex(10) }

@@ -190,7 +190,7 @@ impl SpecificationTracer {
         node: &RawNode,
     ) -> Result<(), String> {
         let server = &mut self.server;
-        let may_refuse = self.has_lease_reads
+        let may_reject = self.has_lease_reads
             || priority < self.priority
             || self.leader.is_some()
             || server.log.is_installing()
@@ -199,8 +199,8 @@ impl SpecificationTracer {
         let votes = node.hard_state().vote == Some(candidate);
         let granted = if !server.handle_vote_request(candidate, last) {
             Some(false)
-        } else if !may_refuse || !has_voted {
-            allowed(votes || may_refuse, || format!("{candidate} should get the vote, and does not"))?;
+        } else if !may_reject || !has_voted {
+            allowed(votes || may_reject, || format!("{candidate} should get the vote, and does not"))?;
             Some(votes)
         } else {
             None
@@ -259,11 +259,11 @@ impl SpecificationTracer {
             matches!(reply, Reply::VoteRequest { .. } | Reply::Vote { .. } | Reply::Accepted { .. })
         };
         compare_replies(owed.iter().filter(is_promise), held.iter())?;
-        let is_refusal = |envelope: &&Envelope| {
+        let is_rejection = |envelope: &&Envelope| {
             matches!(envelope.message, Message::AppendRejected { .. } | Message::HeartbeatResponse { .. })
         };
         let other = owed.iter().filter(|owed| !is_promise(owed));
-        compare_replies(other, ready.messages.iter().filter(is_refusal))?;
+        compare_replies(other, ready.messages.iter().filter(is_rejection))?;
         ready.messages.iter().try_for_each(|envelope| self.check_request(envelope))
     }
 

@@ -47,8 +47,8 @@ fn apply_run(pending_proposals: &mut PendingProposals, ids: &[(u64, u64)], respo
     });
 }
 
-const OVERWRITTEN: Outcome<&str> = Outcome::refused(RefusalReason::Overwritten, None);
-const PASSED: Outcome<&str> = Outcome::Unknown(UnknownReason::PassedBySnapshot);
+const OVERWRITTEN: Outcome<&str> = Outcome::rejected(RejectionReason::Overwritten, None);
+const PASSED: Outcome<&str> = Outcome::Unknown(UnknownReason::CoveredBySnapshot);
 
 #[test]
 fn i4_each_waiter_gets_the_response_to_its_own_entry() {
@@ -154,10 +154,10 @@ fn forwarded_proposal_is_resolved_according_to_the_forward_outcome() {
         pending_proposals.wait_for_forwards(id(sequence), waiter);
         ticket
     };
-    let (mut appended, mut refused, mut unknown) = (forward(1), forward(2), forward(3));
+    let (mut appended, mut rejected, mut unknown) = (forward(1), forward(2), forward(3));
     let outcomes = [
         (1, ForwardOutcome::Appended(EntryId::new(1, 2))),
-        (2, ForwardOutcome::Refused),
+        (2, ForwardOutcome::Rejected),
         (3, ForwardOutcome::Unknown),
     ];
     for (sequence, outcome) in outcomes {
@@ -165,7 +165,7 @@ fn forwarded_proposal_is_resolved_according_to_the_forward_outcome() {
     }
     apply(&mut pending_proposals, 1, 2, "two");
     assert_eq!(appended.try_take(), Some(Outcome::Applied("two")));
-    assert_eq!(refused.try_take(), Some(Outcome::refused(RefusalReason::RefusedByLeader, None)));
+    assert_eq!(rejected.try_take(), Some(Outcome::rejected(RejectionReason::RejectedByLeader, None)));
     assert_eq!(unknown.try_take(), Some(Outcome::Unknown(UnknownReason::ForwardUnanswered)));
 }
 
@@ -227,10 +227,10 @@ fn batch_covered_wholly_or_partly_by_a_snapshot_resolves_as_unknown() {
     let mut contained = wait_for_many(&mut pending_proposals, 1, 1, 5);
     let mut in_part = wait_for_many(&mut pending_proposals, 2, 5, 4);
     pending_proposals.on_restored(EntryId::new(2, 6), None, 0);
-    assert_eq!(contained.try_take(), Some(Outcome::Unknown(UnknownReason::PassedBySnapshot)));
+    assert_eq!(contained.try_take(), Some(Outcome::Unknown(UnknownReason::CoveredBySnapshot)));
     assert_eq!((in_part.try_take(), pending_proposals.len()), (None, 2));
     apply_run(&mut pending_proposals, &[(2, 7), (2, 8)], "late");
-    assert_eq!(in_part.try_take(), Some(Outcome::Unknown(UnknownReason::PassedBySnapshot)));
+    assert_eq!(in_part.try_take(), Some(Outcome::Unknown(UnknownReason::CoveredBySnapshot)));
 }
 
 #[test]

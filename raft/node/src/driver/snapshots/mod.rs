@@ -18,7 +18,7 @@ use crate::{
     env::sync::Mutex,
     health::{Kind, event, raise},
     request::{
-        outcome::{Outcome, RefusalReason},
+        outcome::{Outcome, RejectionReason},
         ticket::Completion,
     },
     snapshotter::{SharedSaver, SnapshotMade, SnapshotPlan, SnapshotTask},
@@ -63,7 +63,7 @@ impl Snapshots {
         // change. A snapshot from that time would have no voters, and no follower would accept it if this
         // node became the leader.
         if dispatch.failure.is_some() || raw.membership().voters.incoming.nodes().is_empty() {
-            return self.refuse_requests();
+            return self.reject_requests();
         }
         if self.compaction.is_in_progress() || self.compaction.awaits_restore(dispatch.last.index) {
             return;
@@ -96,9 +96,9 @@ impl Snapshots {
         dispatch.jobs.push(ApplyJob::BeginSnapshot(Box::new(plan)));
     }
 
-    pub(crate) fn refuse_requests(&mut self) {
+    pub(crate) fn reject_requests(&mut self) {
         for (_, completion) in self.requests.drain(..) {
-            completion.complete(Outcome::refused(RefusalReason::SnapshotFailed, None));
+            completion.complete(Outcome::rejected(RejectionReason::SnapshotFailed, None));
         }
     }
 
@@ -188,7 +188,7 @@ impl Snapshots {
             Ok(last) => {
                 self.compaction.on_installed(last);
                 self.complete_requests();
-                context.counters.snapshots_made += 1;
+                context.counters.snapshots_created += 1;
                 context.conditions.clear(Kind::SnapshotFailed);
                 debug!(context.logger(), "snapshot {last} is installed -> the log was compacted");
             }
@@ -205,7 +205,7 @@ impl Snapshots {
     }
 
     fn on_failed(&mut self, error: &dyn fmt::Display, dispatch: &Dispatch, context: &mut Context) {
-        self.refuse_requests();
+        self.reject_requests();
         self.compaction.on_failed(context.election_ticks);
         context.counters.snapshots_failed += 1;
         // A state that has failed has no snapshots, and that is a condition of its own.

@@ -154,7 +154,7 @@ impl<S: Storage> Storage for StreamingStorage<S> {
                 stored.last.index
             }
             Ok((stored, _)) => return Ok(stored),
-            Err(StorageError::Damaged(last)) => last,
+            Err(StorageError::Corrupt(last)) => last,
             Err(error) => return Err(error),
         };
         self.copies.fetch(replaced, self.first_index()?).map(Some)

@@ -11,21 +11,21 @@ fn leaders_share_a_memory_budget_without_starving_an_idle_one() {
         cluster.node(1).proposals.budget = budget.share();
         cluster.cut_off.insert(1);
     }
-    let is_refused = |cluster: &mut Cluster| {
+    let is_rejected = |cluster: &mut Cluster| {
         let mut ticket = cluster.propose(1, "a");
         cluster.settle();
-        ticket.try_take() == Some(refused(RefusalReason::Busy, Some(1)))
+        ticket.try_take() == Some(rejected(RejectionReason::Busy, Some(1)))
     };
-    let taken = (0..1_000).position(|_| is_refused(&mut busy));
+    let taken = (0..1_000).position(|_| is_rejected(&mut busy));
     assert!(taken > Some(1), "{taken:?}");
-    assert_eq!([(); 3].map(|()| is_refused(&mut quiet)), [false, true, true]);
+    assert_eq!([(); 3].map(|()| is_rejected(&mut quiet)), [false, true, true]);
     busy.cut_off.clear();
     busy.tick(2);
-    assert!(!is_refused(&mut busy) && !is_refused(&mut quiet), "there is room again");
+    assert!(!is_rejected(&mut busy) && !is_rejected(&mut quiet), "there is room again");
 }
 
 #[test]
-fn batch_of_commands_is_applied_or_refused_as_a_whole() {
+fn batch_of_commands_is_applied_or_rejected_as_a_whole() {
     let mut cluster = Cluster::new(3, &options());
     let propose = |cluster: &mut Cluster, commands: [&'static str; 2]| {
         let (waiter, ticket) = many::<usize>(commands.len());
@@ -44,11 +44,11 @@ fn batch_of_commands_is_applied_or_refused_as_a_whole() {
     cluster.tick(2);
     assert_eq!(kept.try_take(), Some(Outcome::Applied(3)));
     let leader = cluster.node(1).status().core.leader.map(|id| id.0);
-    assert_eq!(lost.try_take(), Some(refused(RefusalReason::Overwritten, leader)));
+    assert_eq!(lost.try_take(), Some(rejected(RejectionReason::Overwritten, leader)));
 }
 
 #[test]
-fn i1_a_command_that_the_next_leader_commits_is_never_refused() {
+fn i1_a_command_that_the_next_leader_commits_is_never_rejected() {
     let mut cluster = Cluster::new(3, &options());
     // The other nodes receive the command, but their answers to n1 are lost.
     cluster.is_lost = |envelope| envelope.to == NodeId(1);
@@ -79,7 +79,7 @@ fn i4_each_client_gets_its_own_response_after_a_leader_change() {
     assert_eq!(cluster.lines(1), ["d", "e", "f"]);
     let leader = cluster.node(1).status().core.leader.map(|id| id.0);
     for ticket in &mut lost {
-        assert_eq!(ticket.try_take(), Some(refused(RefusalReason::Overwritten, leader)));
+        assert_eq!(ticket.try_take(), Some(rejected(RejectionReason::Overwritten, leader)));
     }
     for (ticket, line) in kept.iter_mut().chain([&mut later]).zip(1..) {
         assert_eq!(ticket.try_take(), Some(Outcome::Applied(line)));
@@ -123,7 +123,7 @@ fn i3_stopping_node_resolves_pending_commands_and_queries() {
     cluster.restart(2);
     assert_eq!(appended.try_take(), Some(Outcome::Unknown(UnknownReason::Stopped)));
     assert_eq!(forwarded.try_take(), Some(Outcome::Unknown(UnknownReason::Stopped)));
-    assert_eq!(query.try_take(), Some(refused(RefusalReason::Stopped, None)));
+    assert_eq!(query.try_take(), Some(rejected(RejectionReason::Stopped, None)));
 }
 
 /// The command is committed, and the slow state machine is applying it. So the outcome is certain, whichever
@@ -149,7 +149,7 @@ fn i1_command_being_applied_is_answered_after_the_leader_steps_down() {
 }
 
 #[test]
-fn j25_command_from_an_earlier_leadership_is_refused() {
+fn j25_command_from_an_earlier_leadership_is_rejected() {
     let mut cluster = Cluster::new(3, &options());
     let term = cluster.node(1).status().core.hard_state.term;
     let propose = |cluster: &mut Cluster, id, term| {
@@ -159,7 +159,7 @@ fn j25_command_from_an_earlier_leadership_is_refused() {
         ticket
     };
     assert_eq!(propose(&mut cluster, 1, term).try_take(), Some(Outcome::Applied(1)));
-    let not_led = |leader| Some(refused(RefusalReason::TermNotLed { term }, Some(leader)));
+    let not_led = |leader| Some(rejected(RejectionReason::NotLeaderInTerm { term }, Some(leader)));
     assert_eq!(propose(&mut cluster, 2, term).try_take(), not_led(1), "a follower does not forward it");
     for (former, next) in [(1, 2), (2, 1)] {
         cluster.node(former).transfer_leader(next).on_done(drop);
@@ -175,12 +175,12 @@ fn j25_command_from_an_earlier_leadership_is_refused() {
 }
 
 #[test]
-fn unknown_forwarded_command_is_refused_and_the_others_are_applied() {
+fn unknown_forwarded_command_is_rejected_and_the_others_are_applied() {
     let mut cluster = Cluster::new(3, &options());
     let (mut before, mut newer, mut after) =
         (cluster.propose(2, "a"), cluster.propose(2, "newer"), cluster.propose(2, "b"));
     cluster.settle();
-    assert_eq!(newer.try_take(), Some(refused(RefusalReason::RefusedByLeader, Some(1))));
+    assert_eq!(newer.try_take(), Some(rejected(RejectionReason::RejectedByLeader, Some(1))));
     assert_eq!(before.try_take(), Some(Outcome::Applied(1)));
     assert_eq!(after.try_take(), Some(Outcome::Applied(2)));
     assert_eq!(cluster.lines(3), ["a", "b"]);
@@ -205,8 +205,8 @@ fn a_command_waits_for_a_leader_as_long_as_the_options_say() {
     cluster.tick(29);
     assert_eq!(late.try_take(), None);
     cluster.tick(1);
-    assert_eq!(late.try_take(), Some(refused(RefusalReason::NoLeader, None)));
+    assert_eq!(late.try_take(), Some(rejected(RejectionReason::NoLeader, None)));
     let mut stopped = cluster.propose(1, "d");
     cluster.restart(1);
-    assert_eq!(stopped.try_take(), Some(refused(RefusalReason::Stopped, None)));
+    assert_eq!(stopped.try_take(), Some(rejected(RejectionReason::Stopped, None)));
 }

@@ -54,7 +54,7 @@ fn d10_snapshot_passes_over_the_command_of_a_deposed_leader() {
     cluster.cut_off.clear();
     cluster.tick(5);
     assert_eq!(cluster.node(1).context.counters.snapshots_restored, 1);
-    assert_eq!(below.try_take(), Some(Outcome::Unknown(UnknownReason::PassedBySnapshot)));
+    assert_eq!(below.try_take(), Some(Outcome::Unknown(UnknownReason::CoveredBySnapshot)));
     assert_eq!(cluster.lines(1), cluster.lines(leader));
 }
 
@@ -122,11 +122,11 @@ impl Cluster {
 #[test]
 fn follower_catches_up_from_the_log_after_a_slow_snapshot_transfer() {
     let (mut cluster, snapshot) = Cluster::with_a_snapshot_on_its_way(u64::MAX);
-    let made = cluster.node(1).context.counters.snapshots_made;
+    let made = cluster.node(1).context.counters.snapshots_created;
     // This is more than ten election timeouts.
     cluster.write_while_a_snapshot_travels(110);
     assert!(
-        cluster.node(1).context.counters.snapshots_made > made + 5,
+        cluster.node(1).context.counters.snapshots_created > made + 5,
         "the leader makes newer ones meanwhile"
     );
     assert_eq!(cluster.snapshot_under_way(), Some(snapshot.last.index), "which do not take its place");

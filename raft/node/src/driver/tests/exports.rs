@@ -56,7 +56,7 @@ fn export_waits_for_a_leader_until_the_request_timeout() {
     assert!(late.try_take().is_none());
     cluster.tick(3);
     let outcome = late.try_take().unwrap().map(drop);
-    assert_eq!(outcome, refused(RefusalReason::ReadTimeout, None));
+    assert_eq!(outcome, rejected(RejectionReason::ReadTimeout, None));
 }
 
 /// When a snapshot arrives from the leader, its membership is active before its state is restored.

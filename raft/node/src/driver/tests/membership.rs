@@ -36,7 +36,7 @@ pub(super) fn add_voter(node: u64) -> ConfChange {
 pub(super) fn text(outcome: Option<Outcome<Membership>>) -> String {
     match outcome {
         Some(Outcome::Applied(membership)) => membership.to_string(),
-        Some(Outcome::Refused(refusal)) => refusal.to_string(),
+        Some(Outcome::Rejected(rejection)) => rejection.to_string(),
         Some(Outcome::Unknown(reason)) => format!("unknown: {reason}"),
         None => "pending".to_owned(),
     }
@@ -100,21 +100,21 @@ fn pending_change_has_an_unknown_outcome_when_its_leader_steps_down() {
 }
 
 #[test]
-fn a_change_is_refused_with_its_reason_and_on_a_follower_with_the_leader() {
+fn a_change_is_rejected_with_its_reason_and_on_a_follower_with_the_leader() {
     let mut cluster = Cluster::new(3, &options());
     let mut elsewhere = cluster.change(2, &add_voter(4));
-    assert_eq!(elsewhere.try_take(), Some(refused(RefusalReason::NotLeader, Some(1))));
+    assert_eq!(elsewhere.try_take(), Some(rejected(RejectionReason::NotLeader, Some(1))));
     let mut elsewhere = cluster.change_from(2, None, None);
-    assert_eq!(elsewhere.try_take(), Some(refused(RefusalReason::NotLeader, Some(1))));
+    assert_eq!(elsewhere.try_take(), Some(rejected(RejectionReason::NotLeader, Some(1))));
     let nonsense = ConfChangeError::Change(ChangeError::NotJoint);
     let mut leave = cluster.change(1, &ConfChange::leave_joint());
-    assert_eq!(leave.try_take(), Some(refused(RefusalReason::ConfChange(nonsense), Some(1))));
+    assert_eq!(leave.try_take(), Some(rejected(RejectionReason::ConfChange(nonsense), Some(1))));
     let mut first = cluster.change(1, &add_voter(4));
     let mut second = cluster.change(1, &add_voter(5));
-    let Some(Outcome::Refused(refusal)) = second.try_take() else { panic!("one at a time") };
+    let Some(Outcome::Rejected(rejection)) = second.try_take() else { panic!("one at a time") };
     assert!(
-        matches!(refusal.reason, RefusalReason::ConfChange(ConfChangeError::InFlight { .. })),
-        "{refusal}"
+        matches!(rejection.reason, RejectionReason::ConfChange(ConfChangeError::InFlight { .. })),
+        "{rejection}"
     );
     cluster.settle();
     assert_eq!(text(first.try_take()), "voters=[n1 n2 n3 n4]");
@@ -139,7 +139,7 @@ fn a_snapshot_and_a_restart_keep_the_membership() {
     let mut cluster = Cluster::new(3, &Options { compact_after_bytes: 100, ..options() });
     cluster.change(1, &ConfChange::single(ChangeStep::Remove(NodeId(3)))).on_done(drop);
     cluster.settle();
-    while cluster.node(1).context.counters.snapshots_made == 0 {
+    while cluster.node(1).context.counters.snapshots_created == 0 {
         cluster.propose(1, "x").on_done(drop);
         cluster.settle();
         cluster.nodes[0].make_snapshot();
@@ -213,7 +213,7 @@ fn change_of_several_voters_ends_when_the_joint_configuration_is_left() {
 }
 
 #[test]
-fn change_that_was_planned_from_an_earlier_membership_is_refused() {
+fn change_that_was_planned_from_an_earlier_membership_is_rejected() {
     let mut cluster = Cluster::new(3, &options());
     let before = cluster.node(1).raw.membership().clone();
     let mut remove = |node| {
@@ -223,7 +223,7 @@ fn change_that_was_planned_from_an_earlier_membership_is_refused() {
         ticket.try_take()
     };
     assert_eq!(text(remove(3)), "voters=[n1 n2]");
-    assert_eq!(remove(2), Some(refused(RefusalReason::Membership(MembershipError::Outdated), Some(1))));
+    assert_eq!(remove(2), Some(rejected(RejectionReason::Membership(MembershipError::Outdated), Some(1))));
 }
 
 #[test]

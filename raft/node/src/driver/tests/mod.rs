@@ -17,7 +17,7 @@ use super::{
 };
 use crate::snapshotter::SnapshotTask;
 use crate::{
-    Completion, Consistency, Outcome, RefusalReason, StopReason, Ticket, UnknownReason,
+    Completion, Consistency, Outcome, RejectionReason, StopReason, Ticket, UnknownReason,
     applier::ApplyJob,
     consensus::{MemStorage, Message, Term},
     request::batch::Waiter,
@@ -273,8 +273,8 @@ impl Cluster {
     }
 }
 
-fn refused<T>(reason: RefusalReason, leader: Option<u64>) -> Outcome<T> {
-    Outcome::refused(reason, leader.map(NodeId))
+fn rejected<T>(reason: RejectionReason, leader: Option<u64>) -> Outcome<T> {
+    Outcome::rejected(reason, leader.map(NodeId))
 }
 
 #[test]
@@ -294,12 +294,12 @@ fn a_batch_ends_once_and_before_its_responses() {
 }
 
 #[test]
-fn without_a_leader_a_proposal_is_refused_and_a_query_waits() {
+fn without_a_leader_a_proposal_is_rejected_and_a_query_waits() {
     let mut cluster = Cluster::new(3, &options());
     cluster.cut_off = [1, 2, 3].into();
     cluster.tick(30);
     let (mut proposal, mut query) = (cluster.propose(2, "a"), cluster.query(2));
-    assert_eq!(proposal.try_take(), Some(refused(RefusalReason::NoLeader, None)));
+    assert_eq!(proposal.try_take(), Some(rejected(RejectionReason::NoLeader, None)));
     cluster.tick(3);
     assert_eq!(query.try_take(), None);
     cluster.cut_off.clear();
@@ -315,7 +315,7 @@ fn query_without_a_quorum_times_out() {
     cluster.tick(100);
     assert_eq!(query.try_take(), None);
     cluster.tick(1);
-    assert_eq!(query.try_take(), Some(refused(RefusalReason::ReadTimeout, None)));
+    assert_eq!(query.try_take(), Some(rejected(RejectionReason::ReadTimeout, None)));
     assert_eq!(cluster.node(1).status().waiting_queries, 0);
 }
 
@@ -388,7 +388,7 @@ fn a_snapshot_that_panics_is_counted_and_tried_again_without_further_commands() 
     assert!(cluster.node(1).take_snapshot_task().is_none());
     cluster.tick(1);
     assert!(cluster.nodes[0].make_snapshot());
-    assert_eq!(cluster.node(1).context.counters.snapshots_made, 1);
+    assert_eq!(cluster.node(1).context.counters.snapshots_created, 1);
 }
 
 #[test]
@@ -437,12 +437,12 @@ fn invalid_messages_are_counted_and_ignored() {
 }
 
 #[test]
-fn requests_beyond_max_pending_requests_are_refused() {
+fn requests_beyond_max_pending_requests_are_rejected() {
     let mut cluster = Cluster::new(1, &Options { max_pending_requests: 2, ..options() });
     let mut tickets: Vec<_> = ["a", "b", "c"].map(|command| cluster.propose(1, command)).into();
     let mut queries: Vec<_> = (0..3).map(|_| cluster.query(1)).collect();
-    assert_eq!(tickets[2].try_take(), Some(refused(RefusalReason::Busy, Some(1))));
-    assert_eq!(queries[2].try_take(), Some(refused(RefusalReason::Busy, Some(1))));
+    assert_eq!(tickets[2].try_take(), Some(rejected(RejectionReason::Busy, Some(1))));
+    assert_eq!(queries[2].try_take(), Some(rejected(RejectionReason::Busy, Some(1))));
     cluster.settle();
     assert_eq!(tickets[1].try_take(), Some(Outcome::Applied(2)));
     assert!(queries[1].try_take().is_some());

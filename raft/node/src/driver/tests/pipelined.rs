@@ -140,7 +140,7 @@ impl Schedule {
     fn applied(&self) -> impl Iterator<Item = (&String, usize)> {
         self.outcomes.iter().filter_map(|(command, outcome)| match outcome {
             Outcome::Applied(line) => Some((command, *line)),
-            Outcome::Refused(_) | Outcome::Unknown(_) => None,
+            Outcome::Rejected(_) | Outcome::Unknown(_) => None,
         })
     }
 
@@ -157,7 +157,7 @@ impl Schedule {
                 assert!(lines.len() >= *known, "{} lines, but {known} commands were known", lines.len());
                 false
             }
-            Some(Outcome::Refused(_)) => false,
+            Some(Outcome::Rejected(_)) => false,
             Some(Outcome::Unknown(reason)) => panic!("a query changes nothing, and yet: {reason}"),
             None => true,
         });
@@ -197,7 +197,7 @@ impl Schedule {
             let times = lines.iter().filter(|line| *line == command).count();
             match outcome {
                 Outcome::Applied(_) => assert_eq!(times, 1, "{command}"),
-                Outcome::Refused(refusal) => assert_eq!(times, 0, "{command}: {refusal}"),
+                Outcome::Rejected(rejection) => assert_eq!(times, 0, "{command}: {rejection}"),
                 Outcome::Unknown(_) => assert!(times <= 1, "{command}"),
             }
         }
@@ -219,7 +219,7 @@ fn outcomes_are_correct_under_random_pipeline_delays() {
         applied += schedule.applied().count();
         for slow in &schedule.nodes {
             let counters = slow.member.driver.status().counters;
-            made += counters.snapshots_made;
+            made += counters.snapshots_created;
             restored += counters.snapshots_restored;
             grouped += counters.readys_written - counters.syncs;
         }

@@ -60,7 +60,7 @@ fn at_least_query_waits_for_its_index_but_not_for_a_leader() {
     assert_eq!(behind.try_take(), answer(&["a"]));
     let mut never = cluster.query_at(3, Consistency::AtLeast(LogIndex(1_000)));
     cluster.tick(101);
-    assert_eq!(never.try_take(), Some(refused(RefusalReason::ReadTimeout, Some(1))));
+    assert_eq!(never.try_take(), Some(rejected(RejectionReason::ReadTimeout, Some(1))));
 }
 
 #[test]
@@ -139,6 +139,6 @@ fn query_and_command_wait_for_a_leader_for_the_leader_timeout() {
     cluster.tick(7);
     assert_eq!((query.try_take(), command.try_take()), (None, None));
     cluster.tick(1);
-    assert_eq!(query.try_take(), Some(Outcome::refused(RefusalReason::NoLeader, None)));
-    assert_eq!(command.try_take(), Some(Outcome::refused(RefusalReason::NoLeader, None)));
+    assert_eq!(query.try_take(), Some(Outcome::rejected(RejectionReason::NoLeader, None)));
+    assert_eq!(command.try_take(), Some(Outcome::rejected(RejectionReason::NoLeader, None)));
 }

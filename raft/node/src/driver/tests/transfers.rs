@@ -18,7 +18,7 @@ fn a_transfer_is_done_when_its_target_leads() {
     cluster.settle();
     assert_eq!(ticket.try_take(), Some(Outcome::Applied(())));
     assert_eq!(cluster.node(3).status().core.role, StateRole::Leader);
-    assert_eq!(proposal.try_take(), Some(refused(RefusalReason::TransferringLeadership, Some(1))));
+    assert_eq!(proposal.try_take(), Some(rejected(RejectionReason::TransferringLeadership, Some(1))));
     let mut again = cluster.transfer(1, 3);
     cluster.settle();
     assert_eq!(again.try_take(), Some(Outcome::Applied(())), "it leads already");
@@ -28,20 +28,20 @@ fn a_transfer_is_done_when_its_target_leads() {
 fn a_transfer_that_fails_says_why() {
     let mut cluster = Cluster::new(3, &options());
     let mut elsewhere = cluster.transfer(2, 3);
-    assert_eq!(elsewhere.try_take(), Some(refused(RefusalReason::NotLeader, Some(1))));
+    assert_eq!(elsewhere.try_take(), Some(rejected(RejectionReason::NotLeader, Some(1))));
     let mut stranger = cluster.transfer(1, 9);
     let not_voter = TransferError::NotVoter { to: NodeId(9) };
-    assert_eq!(stranger.try_take(), Some(refused(RefusalReason::Transfer(not_voter), Some(1))));
+    assert_eq!(stranger.try_take(), Some(rejected(RejectionReason::Transfer(not_voter), Some(1))));
     cluster.cut_off.insert(2);
     let mut late = cluster.transfer(1, 2);
     let mut second = cluster.transfer(1, 2);
     let in_progress = TransferError::InProgress { to: NodeId(2) };
-    assert_eq!(second.try_take(), Some(refused(RefusalReason::Transfer(in_progress), Some(1))));
+    assert_eq!(second.try_take(), Some(rejected(RejectionReason::Transfer(in_progress), Some(1))));
     cluster.tick(9);
     assert_eq!(late.try_take(), None);
     cluster.tick(1);
-    let timed_out = RefusalReason::NotTransferred(TransferOutcome::TimedOut);
-    assert_eq!(late.try_take(), Some(refused(timed_out, Some(1))));
+    let timed_out = RejectionReason::NotTransferred(TransferOutcome::TimedOut);
+    assert_eq!(late.try_take(), Some(rejected(timed_out, Some(1))));
 }
 
 #[test]
@@ -50,7 +50,7 @@ fn new_transfer_request_cancels_the_pending_one() {
     cluster.cut_off.extend([2, 3]);
     let (mut first, mut second) = (cluster.transfer(1, 2), cluster.transfer(1, 3));
     cluster.settle();
-    let cancelled = refused(RefusalReason::NotTransferred(TransferOutcome::Cancelled), Some(1));
+    let cancelled = rejected(RejectionReason::NotTransferred(TransferOutcome::Cancelled), Some(1));
     assert_eq!((first.try_take(), second.try_take()), (Some(cancelled.clone()), None));
     cluster.cut_off.remove(&2);
     let mut own = cluster.transfer(1, 1);
@@ -75,8 +75,9 @@ fn a_transfer_under_load_loses_no_command_that_was_acknowledged() {
     let outcomes: Vec<_> = proposals.iter_mut().map(Ticket::try_take).collect();
     let applied = outcomes.iter().filter(|outcome| matches!(outcome, Some(Outcome::Applied(_)))).count();
     assert!(applied >= 50, "{applied}");
-    let is_known =
-        |outcome: &Option<Outcome<usize>>| matches!(outcome, Some(Outcome::Applied(_) | Outcome::Refused(_)));
+    let is_known = |outcome: &Option<Outcome<usize>>| {
+        matches!(outcome, Some(Outcome::Applied(_) | Outcome::Rejected(_)))
+    };
     assert!(outcomes.iter().all(is_known), "{outcomes:?}");
     for id in 1..=3 {
         assert_eq!(cluster.lines(id).len(), applied);

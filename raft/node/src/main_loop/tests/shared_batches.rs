@@ -35,10 +35,10 @@ fn command_does_not_overtake_another_request() {
 }
 
 #[test]
-fn refused_command_does_not_affect_its_neighbours() {
-    for refused in ["newer".to_owned(), "x".repeat(1000)] {
+fn rejected_command_does_not_affect_its_neighbours() {
+    for rejected in ["newer".to_owned(), "x".repeat(1000)] {
         let mut bench = leader();
-        let tickets = ["a", &refused, "b"].map(|command| bench.handle.propose(command.to_owned()));
+        let tickets = ["a", &rejected, "b"].map(|command| bench.handle.propose(command.to_owned()));
         bench.run();
         assert_eq!(tickets.map(response), [Some(1), None, Some(2)]);
     }
@@ -56,12 +56,12 @@ fn follower_forwards_each_command_as_a_batch_of_its_own() {
 }
 
 #[test]
-fn commands_that_the_loop_never_takes_are_refused() {
+fn commands_that_the_loop_never_takes_are_rejected() {
     let mut bench = leader();
     bench.stop();
     let tickets = ["a", "b"].map(|command| bench.handle.propose(command));
     bench.run();
     for mut ticket in tickets {
-        assert_eq!(ticket.try_take(), Some(Outcome::refused(RefusalReason::Stopped, None)));
+        assert_eq!(ticket.try_take(), Some(Outcome::rejected(RejectionReason::Stopped, None)));
     }
 }

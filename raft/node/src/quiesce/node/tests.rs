@@ -10,7 +10,7 @@ use rand_pcg::Pcg64;
 use self::servers::{ELECTION_TICKS, Servers};
 use super::Quiescence;
 use crate::{
-    Consistency, Options, Outcome, RefusalReason,
+    Consistency, Options, Outcome, RejectionReason,
     consensus::{ChangeStep, ConfChange, Config, MemStorage, NodeId, StateRole},
     main_loop::tests::{Bench, TICK},
 };
@@ -274,13 +274,13 @@ fn random_alive(servers: &Servers, random: &mut Pcg64) -> usize {
 }
 
 #[test]
-fn a_node_without_a_quorum_refuses_and_does_not_quiesce() {
+fn a_node_without_a_quorum_rejects_and_does_not_quiesce() {
     let (mut servers, leader) = quiesced(DEFAULT);
     others(leader).into_iter().for_each(|server| servers.kill(server));
     servers.pass(100);
     let mut ticket = servers.propose(leader, "in vain");
     servers.pass(1);
-    let is_refused = |outcome: &Outcome<usize>| matches!(outcome, Outcome::Refused(refusal) if refusal.reason == RefusalReason::NoLeader);
-    assert!(ticket.try_take().as_ref().is_some_and(is_refused));
+    let is_rejected = |outcome: &Outcome<usize>| matches!(outcome, Outcome::Rejected(rejection) if rejection.reason == RejectionReason::NoLeader);
+    assert!(ticket.try_take().as_ref().is_some_and(is_rejected));
     assert_ne!(servers.process(leader).driver().raw.role(), StateRole::Leader);
 }

@@ -164,12 +164,12 @@ proptest! {
     }
 
     #[test]
-    fn any_value_is_preserved_or_refused(value in any_value(true)) {
+    fn any_value_is_preserved_or_rejected(value in any_value(true)) {
         is_preserved(&value);
     }
 
     #[test]
-    fn damaged_bytes_are_a_value_or_an_error(value in any_value(false), changes: [(usize, u8); 2]) {
+    fn corrupt_bytes_are_a_value_or_an_error(value in any_value(false), changes: [(usize, u8); 2]) {
         let mut bytes = encode(&value).unwrap().to_vec();
         let length = bytes.len();
         changes.iter().for_each(|(at, byte)| bytes[at % length] = *byte);
@@ -180,7 +180,7 @@ proptest! {
 }
 
 #[test]
-fn a_value_that_would_change_is_refused() {
+fn a_value_that_would_change_is_rejected() {
     #[derive(Debug, Serialize, Deserialize)]
     struct Limit {
         #[serde(default = "ten", skip_serializing_if = "Option::is_none")]
@@ -366,7 +366,7 @@ fn no_depth_overflows_the_stack() {
 }
 
 #[test]
-fn a_value_is_refused_before_encoding_overflows_the_stack() {
+fn a_value_is_rejected_before_encoding_overflows_the_stack() {
     struct Endless;
     impl Serialize for Endless {
         fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {

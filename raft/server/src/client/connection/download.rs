@@ -9,7 +9,7 @@ use std::{
 use bytes::{Buf, Bytes};
 
 use crate::{
-    node::RefusalReason,
+    node::RejectionReason,
     protocol::{self, Request, Response},
     tcp::internals::{
         ServerConnection, Socket,
@@ -44,7 +44,7 @@ impl Download {
             Some(Response::Chunk(bytes)) => self.chunk = bytes,
             Some(Response::Done) => self.is_complete = true,
             Some(Response::Failed(reason)) => return Err(io::Error::other(reason)),
-            Some(Response::Refused { reason: RefusalReason::Busy, .. }) => {
+            Some(Response::Rejected { reason: RejectionReason::Busy, .. }) => {
                 return Err(io::Error::other("it already serves the maximum number of downloads"));
             }
             _ => return Err(io::Error::other("it is starting or stopping")),

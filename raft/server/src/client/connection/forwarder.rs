@@ -10,7 +10,7 @@ use crate::{
     client::CallError,
     env::sync::Mutex,
     group::GroupId,
-    node::{Completion, Outcome, RefusalReason, Ticket},
+    node::{Completion, Outcome, RejectionReason, Ticket},
     protocol::{GroupRequest, PeerRequest, Response},
 };
 
@@ -39,7 +39,7 @@ impl Forwarder {
     pub(crate) fn forward(&self, group: GroupId, request: GroupRequest) -> Ticket<Response> {
         let (mut completion, ticket) = Completion::ticket();
         if Arc::strong_count(&self.in_flight) > FORWARDED_MAX {
-            completion.complete(Outcome::Applied(Response::refused(RefusalReason::Busy)));
+            completion.complete(Outcome::Applied(Response::rejected(RejectionReason::Busy)));
             return ticket;
         }
         let mut routers = self.routers.lock();
@@ -56,7 +56,7 @@ impl Forwarder {
             completion.complete(Outcome::Applied(match result {
                 Ok(response) => response,
                 Err(CallError::Unknown(_)) => Response::Unknown,
-                Err(CallError::Refused(refusal)) => Response::refused(refusal.reason),
+                Err(CallError::Rejected(rejection)) => Response::rejected(rejection.reason),
                 Err(_) => Response::NoReplica,
             }));
         };

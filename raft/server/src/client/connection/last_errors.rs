@@ -3,7 +3,7 @@
 use std::fmt;
 
 use super::pool::RpcError;
-use crate::{node::RefusalReason, protocol::Response};
+use crate::{node::RejectionReason, protocol::Response};
 
 /// What is wrong with a server.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -16,24 +16,24 @@ pub(super) enum ServerProblem {
     NoGroup,
     /// It has responded, and has not served the request for this reason.
     #[error("{0}")]
-    Refused(&'static str),
+    Rejected(&'static str),
 }
 
 impl ServerProblem {
     /// Returns what is wrong with a server that gives this response.
     pub(super) const fn of(response: &Response) -> Option<Self> {
-        Some(Self::Refused(match response {
-            Response::Refused { reason: RefusalReason::NoLeader, .. } => "it knows no leader",
-            Response::Refused { reason: RefusalReason::NotLeader, .. } => "it is not the leader",
+        Some(Self::Rejected(match response {
+            Response::Rejected { reason: RejectionReason::NoLeader, .. } => "it knows no leader",
+            Response::Rejected { reason: RejectionReason::NotLeader, .. } => "it is not the leader",
             Response::NoReplica => "it runs no replica of the group",
-            Response::Refused { reason: RefusalReason::ReadTimeout, .. } => {
+            Response::Rejected { reason: RejectionReason::ReadTimeout, .. } => {
                 "it knows no leader, or its state machine is busy"
             }
-            Response::Refused { reason: RefusalReason::Stopped, .. } => "it has stopped",
-            Response::Refused { reason: RefusalReason::StateMachineFailed { .. }, .. } => {
+            Response::Rejected { reason: RejectionReason::Stopped, .. } => "it has stopped",
+            Response::Rejected { reason: RejectionReason::StateMachineFailed { .. }, .. } => {
                 "its state machine has failed"
             }
-            Response::Refused { reason: RefusalReason::StorageFull, .. } => {
+            Response::Rejected { reason: RejectionReason::StorageFull, .. } => {
                 "its disk, or its leader's, is full"
             }
             Response::Unknown => "it could not reach a majority of the servers",
@@ -95,8 +95,8 @@ mod tests {
     fn the_last_error_of_each_server_is_shown_and_the_latest_one_is_tried_last() {
         let mut errors = LastErrors::default();
         assert_eq!(errors.to_string(), "no server has answered yet");
-        errors.record("b", ServerProblem::Refused("it has stopped"));
-        errors.record("a", ServerProblem::Refused("it knows no leader"));
+        errors.record("b", ServerProblem::Rejected("it has stopped"));
+        errors.record("a", ServerProblem::Rejected("it knows no leader"));
         errors.record("b", ServerProblem::Down(RpcError::NoResponse));
         assert_eq!(errors.to_string(), "a: it knows no leader; b: it has not answered");
         assert!(errors.order_of("c") < errors.order_of("a") && errors.order_of("a") < errors.order_of("b"));

@@ -30,7 +30,7 @@ use crate::{
         thread,
     },
     metadata::ServerId,
-    node::{Completion, Outcome, RefusalReason, Ticket},
+    node::{Completion, Outcome, RejectionReason, Ticket},
     protocol::{Request, Response},
     task::timeout,
     tcp::{
@@ -47,7 +47,7 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The longest pause before a [`Attempt::Retry`] dials an address that keeps failing.
-const REDIAL_PAUSE_MAX: Duration = Duration::from_secs(2);
+const REDIAL_BACKOFF_MAX: Duration = Duration::from_secs(2);
 
 /// Whether a request is worth a connection to an address that keeps failing.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -127,12 +127,12 @@ impl ConnectionState {
     fn on_failure(&mut self) {
         let now = Instant::now();
         let failing = now - *self.failing_since.get_or_insert(now);
-        let pause = REDIAL_PAUSE_MAX.min(failing / 4);
+        let pause = REDIAL_BACKOFF_MAX.min(failing / 4);
         self.redial_at = Some(now + Backoff::new(pause, pause, random_u64()).next());
     }
 
     /// Returns the error for requests that were not sent, because the last attempt to connect has failed.
-    fn refusal(&self) -> CallError {
+    fn rejection(&self) -> CallError {
         match self.error.as_deref() {
             Some(&ConnectError::OtherCluster { expected, found }) => {
                 CallError::OtherCluster { expected, found, was_sent: false }
@@ -156,19 +156,19 @@ pub(crate) enum RpcError {
     Forbidden(Role),
     /// The server has said why.
     #[error("{0}")]
-    Refused(String),
+    Rejected(String),
 }
 
 impl RpcError {
     /// Returns whether this program and the server do not accept each other's secret or certificate.
-    pub(crate) fn is_of_credentials(&self) -> bool {
-        matches!(self, Self::Unreachable(error) if error.is_of_credentials())
+    pub(crate) fn is_credentials_error(&self) -> bool {
+        matches!(self, Self::Unreachable(error) if error.is_credentials_error())
     }
 }
 
 /// Decodes the [value](Response::Value) in a response, or says why there is none.
 pub(crate) fn value_in<T: DeserializeOwned>(response: Response) -> Result<T, RpcError> {
-    Err(RpcError::Refused(match response {
+    Err(RpcError::Rejected(match response {
         Response::Value(json) => match serde_json::from_slice(&json) {
             Ok(value) => return Ok(value),
             Err(error) => {
@@ -176,10 +176,10 @@ pub(crate) fn value_in<T: DeserializeOwned>(response: Response) -> Result<T, Rpc
             }
         },
         Response::Forbidden(needs) => return Err(RpcError::Forbidden(needs)),
-        Response::Failed(reason) | Response::OperationRefused(_, reason) | Response::InProgress(reason) => {
+        Response::Failed(reason) | Response::OperationRejected(_, reason) | Response::InProgress(reason) => {
             reason
         }
-        Response::Refused { reason, .. } => reason.to_string(),
+        Response::Rejected { reason, .. } => reason.to_string(),
         Response::NoReplica | Response::GroupRemoved => "it runs no replica of the group".to_owned(),
         Response::NoMember => "it does not belong to a cluster yet".to_owned(),
         Response::Unknown => "it could not reach a majority of the servers".to_owned(),
@@ -345,7 +345,7 @@ impl Connection {
             let was_connected = self.liveness() != Liveness::Disconnected;
             match self.send(request).await {
                 // The server may have closed the old stream at this very moment, or may have been restarted.
-                Outcome::Unknown(_) | Outcome::Refused(_) if was_connected => self.send(request).await,
+                Outcome::Unknown(_) | Outcome::Rejected(_) if was_connected => self.send(request).await,
                 outcome => outcome,
             }
         };
@@ -374,12 +374,12 @@ impl Connection {
             drop(state);
             stream.send(outgoing);
         } else if attempt == Attempt::Retry && state.redial_at.is_some_and(|time| Instant::now() < time) {
-            let refusal = state.refusal();
+            let rejection = state.rejection();
             drop(state);
-            outgoing.refuse(refusal);
+            outgoing.reject(rejection);
         } else if state.queue.len() >= QUEUED_MAX {
             drop(state);
-            outgoing.refuse(CallError::refused(RefusalReason::Busy));
+            outgoing.reject(CallError::rejected(RejectionReason::Busy));
         } else {
             state.queue.push(outgoing);
             self.connect(state);
@@ -494,12 +494,12 @@ impl Connection {
         state.is_connecting = false;
         state.error = error.map(Arc::new);
         state.on_failure();
-        let reason = state.refusal();
+        let reason = state.rejection();
         let queue = mem::take(&mut state.queue);
         // Complete the requests without holding the lock, because callbacks may send new ones.
         drop(state);
         for outgoing in queue {
-            outgoing.refuse(reason.clone());
+            outgoing.reject(reason.clone());
         }
     }
 }

@@ -34,7 +34,7 @@ use crate::{
     client::CallError,
     env::{Instant, sync::Mutex},
     group::GroupId,
-    node::{Completion, Outcome, RefusalReason, Ticket},
+    node::{Completion, Outcome, RejectionReason, Ticket},
     protocol::{GroupRequest, PONG_INTERVAL, Read, Request, Response, STALL_TIMEOUT, Topology},
     task::wake_after,
 };
@@ -160,7 +160,7 @@ impl Router {
         let addresses = self.all_candidates();
         let connections: Vec<_> = addresses.iter().map(|address| self.pool.to(address)).collect();
         connections.iter().all(|connection| connection.liveness() == Liveness::Disconnected)
-            && connections.iter().any(|connection| connection.last_error().is_of_credentials())
+            && connections.iter().any(|connection| connection.last_error().is_credentials_error())
     }
 
     /// Describes why the servers do not respond, as far as this is known.
@@ -207,7 +207,7 @@ impl Router {
     /// Completes a request, or tries the next server if this one has certainly not executed it.
     fn on_outcome(self: &Arc<Self>, sent: &Transmission, outcome: RpcResult) {
         let Some(mut routed) = self.state.lock().on_outcome(sent, &outcome) else { return };
-        if let Ok(Response::Refused { redirect: Some(address), .. }) = &outcome {
+        if let Ok(Response::Rejected { redirect: Some(address), .. }) = &outcome {
             self.probe(address, Probe::AtOnce, Attempt::First);
         }
         match reason_to_skip(&outcome) {
@@ -352,7 +352,7 @@ impl Router {
 /// servers that answer.
 fn error_of(skipped: &Skipped) -> CallError {
     let rank = |error: &&CallError| match error {
-        CallError::Refused(_) => 0,
+        CallError::Rejected(_) => 0,
         CallError::Unreachable(_) => 1,
         _ => 2,
     };
@@ -566,12 +566,13 @@ impl RouterState {
     /// Records whether and how a server has responded to a request that `took` this time.
     /// Leaves it if another one may do better.
     fn record(&mut self, source: &Arc<Connection>, outcome: &RpcResult, is_read: bool, took: Duration) {
-        let refusal = if let Ok(Response::Refused { reason, .. }) = outcome { Some(*reason) } else { None };
-        let is_busy = refusal == Some(RefusalReason::Busy);
+        let rejection =
+            if let Ok(Response::Rejected { reason, .. }) = outcome { Some(*reason) } else { None };
+        let is_busy = rejection == Some(RejectionReason::Busy);
         let mut problem = match outcome {
             Ok(response) => ServerProblem::of(response),
             // The request was too large, or there were too many requests.
-            Err(CallError::Refused(_)) => return,
+            Err(CallError::Rejected(_)) => return,
             Err(_) => Some(ServerProblem::Down(source.last_error())),
         };
         if let Some(current) = self.current_if(source) {
@@ -579,9 +580,9 @@ impl RouterState {
             current.responded_at = Some(now);
             current.busy_since = if is_busy && is_read { current.busy_since.or(Some(now)) } else { None };
             if current.busy_since.is_some_and(|since| now >= since + STALL_TIMEOUT) {
-                problem = Some(ServerProblem::Refused("it is busy"));
+                problem = Some(ServerProblem::Rejected("it is busy"));
             }
-            if problem.is_some() || refusal == Some(RefusalReason::TransferringLeadership) {
+            if problem.is_some() || rejection == Some(RejectionReason::TransferringLeadership) {
                 self.probe_after = Some(PROBE_SOON);
             }
             if problem.is_some() {
@@ -642,13 +643,13 @@ fn reason_to_skip(outcome: &RpcResult) -> Option<CallError> {
     match outcome {
         Err(error @ (CallError::Unreachable(_) | CallError::OtherCluster { .. })) => Some(error.clone()),
         Ok(
-            Response::Refused { reason: RefusalReason::Stopped, .. }
+            Response::Rejected { reason: RejectionReason::Stopped, .. }
             | Response::NoReplica
             | Response::NoMember
             | Response::NoGroup,
         ) => Some(CallError::unreachable()),
-        &Ok(Response::Refused { reason: reason @ RefusalReason::StateMachineFailed { .. }, .. }) => {
-            Some(CallError::refused(reason))
+        &Ok(Response::Rejected { reason: reason @ RejectionReason::StateMachineFailed { .. }, .. }) => {
+            Some(CallError::rejected(reason))
         }
         _ => None,
     }
@@ -668,7 +669,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_as_busy_does_not_show_that_a_server_works_again() {
+    fn a_rejection_as_busy_does_not_show_that_a_server_works_again() {
         let pool =
             ConnectionPool::new(TcpOptions::default(), Weak::new(), ClusterPin::of_server(None), Vec::new);
         let server = pool.to("a:7000");
@@ -677,8 +678,8 @@ mod tests {
             state.record(&server, &Ok(response), true, Duration::ZERO);
             state.errors.order_of(&server.address) > 0
         };
-        assert!(is_avoided_after(Response::refused(RefusalReason::ReadTimeout)));
-        assert!(is_avoided_after(Response::refused(RefusalReason::Busy)));
+        assert!(is_avoided_after(Response::rejected(RejectionReason::ReadTimeout)));
+        assert!(is_avoided_after(Response::rejected(RejectionReason::Busy)));
         assert!(!is_avoided_after(Response::Read { results: Vec::new(), index: 1 }));
     }
 }

@@ -23,7 +23,7 @@ use crate::{
         sync::Mutex,
         thread,
     },
-    node::{Consistency, RefusalReason},
+    node::{Consistency, RejectionReason},
     protocol::{self, BATCH_MAX, GroupRequest, PONG_INTERVAL, Replies, Request, Response, STALL_TIMEOUT},
     task::{block_on, wake_after},
     tcp::internals::{
@@ -140,7 +140,7 @@ impl Outgoing {
     }
 
     /// Tells the caller that the request was not sent.
-    pub(super) fn refuse(self, error: CallError) {
+    pub(super) fn reject(self, error: CallError) {
         (self.caller.on_response)(Err(error));
     }
 }
@@ -171,19 +171,19 @@ impl Stream {
         let size = outgoing.frame.len() - frame::HEADER_LENGTH;
         let max = self.max_request_bytes;
         if size > max {
-            return outgoing.refuse(CallError::refused(RefusalReason::TooLarge { size, max }));
+            return outgoing.reject(CallError::rejected(RejectionReason::TooLarge { size, max }));
         }
         if outgoing.generation.is_some_and(|generation| generation != self.generation) {
             // The caller tries again with a request for the restored cluster.
-            return outgoing.refuse(CallError::refused(RefusalReason::NoLeader));
+            return outgoing.reject(CallError::rejected(RejectionReason::NoLeader));
         }
         let mut requests = self.requests.lock();
         let is_full = requests.unsent.len() >= QUEUED_MAX
             && requests.responded_at.is_some_and(|at| at.elapsed() >= STALL_TIMEOUT);
         if requests.is_over || is_full {
             drop(requests);
-            return outgoing.refuse(if is_full {
-                CallError::refused(RefusalReason::Busy)
+            return outgoing.reject(if is_full {
+                CallError::rejected(RejectionReason::Busy)
             } else {
                 CallError::unreachable()
             });
@@ -316,7 +316,7 @@ impl Stream {
             (caller.on_response)(Err(CallError::UNANSWERED));
         }
         for outgoing in unsent {
-            outgoing.refuse(CallError::unreachable());
+            outgoing.reject(CallError::unreachable());
         }
     }
 

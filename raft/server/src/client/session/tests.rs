@@ -14,7 +14,7 @@ use crate::{
     task::block_on,
 };
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What happens to a request between client and cluster.
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -61,16 +61,16 @@ type Held = (OnReplies, Result<Replies, CallError>);
 impl Remote {
     fn outcome(&self, commands: &[SessionCommand]) -> Result<Replies, CallError> {
         if commands.iter().any(|command| command.payload().is_some_and(|payload| payload == "large")) {
-            return Err(refused(RefusalReason::TooLarge { size: 2, max: 1 }));
+            return Err(rejected(RejectionReason::TooLarge { size: 2, max: 1 }));
         }
         let mut replica = self.replica.lock();
         let event = self.events.lock().pop_front().unwrap_or(Event::Delivered);
         match (event, &commands[0]) {
             (Event::Unreachable, _) => return Err(CallError::unreachable()),
             (Event::OtherCluster, _) => return Err(other_cluster(false)),
-            (Event::NoLeader, _) => return Err(refused(RefusalReason::NoLeader)),
-            (Event::VersionPending, _) => return Err(refused(RefusalReason::VersionPending)),
-            (Event::Stopped, _) => return Err(refused(RefusalReason::Stopped)),
+            (Event::NoLeader, _) => return Err(rejected(RejectionReason::NoLeader)),
+            (Event::VersionPending, _) => return Err(rejected(RejectionReason::VersionPending)),
+            (Event::Stopped, _) => return Err(rejected(RejectionReason::Stopped)),
             (Event::RequestLost, _) => return Err(CallError::UNANSWERED),
             (Event::SessionEnded, SessionCommand::Apply { session, .. }) => {
                 assert_eq!(replica.apply(&SessionCommand::Close(*session)), SessionResponse::Closed);
@@ -123,7 +123,7 @@ impl Route for Remote {
     }
 
     fn is_retryable(&self, error: &CallError) -> bool {
-        *error != other_cluster(false) && error.refusal_reason().is_none_or(RefusalReason::is_retryable)
+        *error != other_cluster(false) && error.rejection_reason().is_none_or(RejectionReason::is_retryable)
     }
 }
 
@@ -134,7 +134,7 @@ fn session(remote: &Arc<Remote>, window: u64) -> Session {
 
 /// Keeps the timer from ending the pause of the queue.
 fn pause_for_long(session: &Session) {
-    session.queue.update(|state| state.pause.end = Some(Instant::now() + 10 * PATIENCE));
+    session.queue.update(|state| state.pause.end = Some(Instant::now() + 10 * TIMEOUT));
 }
 
 /// Returns a session that is open, because it has sent one command.
@@ -153,21 +153,21 @@ fn count(result: Result<Reply, CallError>) -> Result<u64, CallError> {
 }
 
 fn call(session: &Session, command: &str) -> Result<u64, CallError> {
-    count(session.call(command.into()).wait(PATIENCE))
+    count(session.call(command.into()).wait(TIMEOUT))
 }
 
 fn wait_until(what: &str, condition: impl Fn() -> bool) {
     let begin = Instant::now();
     while !condition() {
-        assert!(begin.elapsed() < PATIENCE, "{what}");
+        assert!(begin.elapsed() < TIMEOUT, "{what}");
         thread::sleep(Duration::from_millis(1));
     }
 }
 
 const UNDECIDED: CallError = CallError::Unknown(UnknownReason::Undecided);
 
-fn refused(reason: RefusalReason) -> CallError {
-    Refusal { reason, leader: None }.into()
+fn rejected(reason: RejectionReason) -> CallError {
+    Rejection { reason, leader: None }.into()
 }
 
 const fn other_cluster(was_sent: bool) -> CallError {
@@ -180,7 +180,7 @@ fn live_through(events: &[Event], is_task: bool) {
     remote.events.lock().extend(events);
     let session = session(&remote, 1_024);
     let mut one = session.call("one".into());
-    let end = if is_task { block_on(poll_fn(|context| one.poll(context))) } else { one.wait(PATIENCE) };
+    let end = if is_task { block_on(poll_fn(|context| one.poll(context))) } else { one.wait(TIMEOUT) };
 
     let times = remote.replica.lock().times("one");
     match end {
@@ -190,7 +190,7 @@ fn live_through(events: &[Event], is_task: bool) {
                 events.iter().position(|event| matches!(event, Event::RequestLost | Event::AnswerLost));
             let ended = events.iter().rposition(|event| *event == Event::SessionEnded);
             assert!(lost.is_some() && lost < ended && times <= 1, "{error}: {events:?}");
-            assert_eq!([error, one.wait(PATIENCE).unwrap_err()], [UNDECIDED; 2], "{events:?}");
+            assert_eq!([error, one.wait(TIMEOUT).unwrap_err()], [UNDECIDED; 2], "{events:?}");
             assert_eq!(remote.replica.lock().times("one"), times, "{events:?}");
         }
     }
@@ -244,7 +244,7 @@ fn commands_that_wait_for_a_session_try_again_when_none_could_be_opened() {
     let mut calls = ["one", "two", "three"].map(|command| session.call(command.into()));
     assert_eq!(remote.release(), 1);
     remote.stop_holding();
-    assert_eq!(calls.each_mut().map(|call| count(call.wait(PATIENCE))), [Ok(1), Ok(2), Ok(3)]);
+    assert_eq!(calls.each_mut().map(|call| count(call.wait(TIMEOUT))), [Ok(1), Ok(2), Ok(3)]);
 }
 
 #[test]
@@ -260,13 +260,13 @@ fn a_few_commands_are_sent_at_once_and_many_in_batches_in_their_order() {
 }
 
 #[test]
-fn a_refusal_of_one_command_does_not_end_the_others_in_its_batch() {
+fn a_rejection_of_one_command_does_not_end_the_others_in_its_batch() {
     let remote = Arc::new(Remote::default());
     remote.hold();
     let session = session(&remote, 1_024);
     let mut calls = ["one", "large", "two"].map(|command| session.call(command.into()));
     remote.stop_holding();
-    let too_large = refused(RefusalReason::TooLarge { size: 2, max: 1 });
+    let too_large = rejected(RejectionReason::TooLarge { size: 2, max: 1 });
     assert_eq!(calls.each_mut().map(|call| count(call.wait(Duration::ZERO))), [Ok(1), Err(too_large), Ok(2)]);
 }
 
@@ -307,7 +307,7 @@ fn a_command_that_nobody_waits_for_holds_up_no_later_one() {
         (&[RequestLost], &[Ok(())]),
         (&[AnswerLost], &[Ok(()), Err(CallError::AlreadyReturned)]),
         (&[AnswerLost, SessionEnded], &[Err(UNDECIDED)]),
-        (&[Stopped], &[Err(refused(RefusalReason::Stopped)), Ok(())]),
+        (&[Stopped], &[Err(rejected(RejectionReason::Stopped)), Ok(())]),
         (&[AnswerLost, Stopped], &[Err(UNDECIDED), Err(UNDECIDED)]),
     ];
     for (events, results) in cases {
@@ -317,7 +317,7 @@ fn a_command_that_nobody_waits_for_holds_up_no_later_one() {
         wait_until("the command is sent again", || remote.events.lock().is_empty());
         (0..5).for_each(|_| assert!(call(&session, "later").is_ok(), "{events:?}"));
         for result in results {
-            assert_eq!(kept.wait(PATIENCE).map(drop), *result, "{events:?}");
+            assert_eq!(kept.wait(TIMEOUT).map(drop), *result, "{events:?}");
         }
         assert_eq!(remote.replica.lock().times("kept"), 1, "{events:?}");
     }
@@ -328,7 +328,7 @@ fn waiting_again_on_an_undecided_command_returns_its_original_reply() {
     let (remote, session) = open(2);
     remote.events.lock().extend([Event::AnswerLost, Event::Stopped]);
     let mut kept = session.call("kept".into());
-    assert_eq!([(); 2].map(|()| count(kept.wait(PATIENCE))), [Err(UNDECIDED), Ok(2)]);
+    assert_eq!([(); 2].map(|()| count(kept.wait(TIMEOUT))), [Err(UNDECIDED), Ok(2)]);
     assert_eq!(remote.replica.lock().times("kept"), 1);
 }
 
@@ -344,7 +344,7 @@ fn timeout_reports_no_effect_only_if_the_command_will_not_be_resent() {
         assert!(errors.take(100).any(|found| found == error), "{event:?}");
         assert_eq!(session.queue.update(|state| state.session.slots.is_empty()), event == Event::Unreachable);
         remote.events.lock().clear();
-        assert_eq!(count(kept.wait(PATIENCE)), Ok(2));
+        assert_eq!(count(kept.wait(TIMEOUT)), Ok(2));
     }
 }
 
@@ -370,7 +370,7 @@ fn a_session_is_closed_when_it_is_dropped_and_its_commands_have_ended() {
     assert_eq!(remote.replica.lock().table.usage().sessions, 1);
     remote.stop_holding();
     assert_eq!(remote.replica.lock().table.usage().sessions, 0);
-    assert_eq!(calls.each_mut().map(|call| count(call.wait(PATIENCE))), [Ok(2), Ok(3), Ok(4)]);
+    assert_eq!(calls.each_mut().map(|call| count(call.wait(TIMEOUT))), [Ok(2), Ok(3), Ok(4)]);
 }
 
 #[test]
@@ -385,7 +385,7 @@ fn sessions_opened_at_the_same_index_of_different_logs_are_distinct() {
 }
 
 #[test]
-fn refused_command_leaves_the_window_and_takes_effect_once() {
+fn rejected_command_leaves_the_window_and_takes_effect_once() {
     let cases: [(&[Event], _); 3] = [
         (&[Event::VersionPending], Ok(7)),
         (&[Event::Unreachable], Ok(7)),
@@ -404,8 +404,8 @@ fn refused_command_leaves_the_window_and_takes_effect_once() {
             call(&session, "later").unwrap();
         }
         end_pause();
-        assert_eq!(count(kept.wait(PATIENCE)), result);
-        assert!(kept.wait(PATIENCE).is_err());
+        assert_eq!(count(kept.wait(TIMEOUT)), result);
+        assert!(kept.wait(TIMEOUT).is_err());
         assert_eq!(remote.replica.lock().times("kept"), 1, "{events:?}");
     }
 }

@@ -98,7 +98,7 @@ pub(super) enum Blocker {
     #[error("{0} does not answer, or does not run the group")]
     NotRunning(ServerId),
     #[error("its state has failed, so {0} may not get a copy of it")]
-    StateFailed(ServerId),
+    StateMachineFailed(ServerId),
     #[error(transparent)]
     Version(#[from] UnsupportedVersion),
     #[error(transparent)]
@@ -246,7 +246,7 @@ impl<'a> MembershipTask<'a> {
         let lacking = desired
             .wanted()
             .filter(|node| observed.running.contains(node) && !membership.voters.contains(*node));
-        problems.extend(lacking.map(|node| Blocker::StateFailed(ServerId::of(node))));
+        problems.extend(lacking.map(|node| Blocker::StateMachineFailed(ServerId::of(node))));
         match desired.without_waiting(membership, &observed).next_step(membership, &observed) {
             step @ Step::Change { .. } => (step, problems),
             Step::Wait | Step::Blocked | Step::Done => (Step::Blocked, problems),

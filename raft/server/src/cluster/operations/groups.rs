@@ -11,13 +11,13 @@ use super::{
     preflight::check_healthy,
 };
 use crate::{
-    admin::{AdminError, BlockedOn, GroupStatus, RefusalCause, Unhealthy, VoterHealth, refused},
+    admin::{AdminError, BlockedOn, GroupStatus, RejectionCause, Unhealthy, VoterHealth, rejected},
     cluster::{OPERATION_TIMEOUT, RESPONSE_TIMEOUT, membership::desired_members, upgrade::check_version},
     consensus::{NodeId, TransferError},
     group::GroupId,
     metadata::{GroupChange, GroupReply, Member, MetadataCommand, ServerId},
-    node::{Outcome, RefusalReason},
-    protocol::{PeerRequest, Rejection, Response},
+    node::{Outcome, RejectionReason},
+    protocol::{ErrorResponse, PeerRequest, Response},
     task::block_on,
 };
 
@@ -28,8 +28,8 @@ impl Operations {
     /// Removes a group and its state.
     pub(super) fn remove_group(&self, group: GroupId) -> Result<(), AdminError> {
         if !group.is_named() {
-            return refused(
-                RefusalCause::NotPossible,
+            return rejected(
+                RejectionCause::NotPossible,
                 "the main group cannot be removed: to end the cluster, stop its servers",
             );
         }
@@ -49,21 +49,22 @@ impl Operations {
         blocked_on: &BlockedOn,
     ) -> Result<(), AdminError> {
         if !group.is_named() {
-            return refused(
-                RefusalCause::NotPossible,
+            return rejected(
+                RejectionCause::NotPossible,
                 "the main group has a replica on every server: replace the server instead",
             );
         }
         let placement = || self.metadata.snapshot().groups.group(group).cloned();
         let members = placement().map(|placement| placement.members).unwrap_or_default();
         block_on(check_version(&self.peers, group, &members, new))
-            .or_else(|error| refused(RefusalCause::NotPossible, error.to_string()))?;
+            .or_else(|error| rejected(RejectionCause::NotPossible, error.to_string()))?;
         self.metadata.commit_one(MetadataCommand::Groups(GroupChange::Replace { group, old, new }))?;
         self.wait_for(blocked_on, || match placement() {
             Some(placement) if placement.has_voter_on(new) => Ok(move_blocker(&placement)),
-            Some(_) => {
-                refused(RefusalCause::Conflict, "another operation has moved the replica elsewhere meanwhile")
-            }
+            Some(_) => rejected(
+                RejectionCause::Conflict,
+                "another operation has moved the replica elsewhere meanwhile",
+            ),
             None => self.metadata.check_reply(GroupReply::NoGroup).map(|()| None),
         })
     }
@@ -131,8 +132,8 @@ impl Operations {
             };
             match response.ok()? {
                 Response::Done => return Some(Ok(())),
-                Response::Failed(reason) => return Some(refused(RefusalCause::NotPossible, reason)),
-                Response::Refused { redirect: leader, .. } => redirect = leader,
+                Response::Failed(reason) => return Some(rejected(RejectionCause::NotPossible, reason)),
+                Response::Rejected { redirect: leader, .. } => redirect = leader,
                 _ => {}
             }
             None
@@ -142,8 +143,8 @@ impl Operations {
     /// Returns the replica that the group has on this server, or is about to get there.
     fn desired_replica(&self, group: GroupId, server: ServerId) -> Result<NodeId, AdminError> {
         if self.metadata.snapshot().members.learners().any(|learner| learner == server) {
-            return refused(
-                RefusalCause::NotPossible,
+            return rejected(
+                RejectionCause::NotPossible,
                 format!("{server} is a read replica, which cannot lead: promote it first"),
             );
         }
@@ -156,18 +157,18 @@ impl Operations {
     }
 
     /// Has the replica on this server transfer its leadership to `to`.
-    pub(crate) async fn transfer_from(&self, group: GroupId, to: NodeId) -> Result<(), Rejection> {
+    pub(crate) async fn transfer_from(&self, group: GroupId, to: NodeId) -> Result<(), ErrorResponse> {
         let replica = self.replicas.get(group).ok_or_else(|| self.metadata.no_replica(group))?;
-        let is_leader = RefusalReason::Transfer(TransferError::AlreadyLeader);
+        let is_leader = RejectionReason::Transfer(TransferError::AlreadyLeader);
         let leader = match replica.node.transfer_leader(to).await {
-            Outcome::Refused(refusal) if refusal.reason != is_leader => refusal.leader,
-            Outcome::Applied(()) | Outcome::Refused(_) => return Ok(()),
+            Outcome::Rejected(rejection) if rejection.reason != is_leader => rejection.leader,
+            Outcome::Applied(()) | Outcome::Rejected(_) => return Ok(()),
             Outcome::Unknown(_) => None,
         };
         // The caller tries again, whatever the reason is. For example, the metadata list a replica before it
         // is a voter.
         let redirect = leader.and_then(|leader| self.metadata.address_of(ServerId::of(leader)));
-        Err(Rejection::Refused { reason: RefusalReason::RefusedByLeader, redirect })
+        Err(ErrorResponse::Rejected { reason: RejectionReason::RejectedByLeader, redirect })
     }
 
     /// Transfers leadership until all healthy servers lead about the same number of named groups.
@@ -182,8 +183,8 @@ impl Operations {
         let transfer = |(group, server): &(GroupId, ServerId)| self.transfer_leader(*group, *server);
         match balance(&groups).into_iter().filter(|step| transfer(step).is_err()).count() {
             0 => Ok(()),
-            failed => refused(
-                RefusalCause::Unhealthy,
+            failed => rejected(
+                RejectionCause::Unhealthy,
                 format!(
                     "the leadership of {failed} groups could not be transferred: check that all servers are running, then try again"
                 ),

@@ -17,12 +17,12 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use super::{MetadataStore, OPERATION_TIMEOUT, Peers, Rebuilder, Skipper};
 use crate::{
-    admin::{AdminError, BlockedOn, Operation, RefusalCause, refused, spawn_operation},
+    admin::{AdminError, BlockedOn, Operation, RejectionCause, rejected, spawn_operation},
     env::{Instant, sync::Mutex},
     health::Conditions,
     metadata::Placement,
-    node::RefusalReason,
-    protocol::{AdminCommand, Rejection},
+    node::RejectionReason,
+    protocol::{AdminCommand, ErrorResponse},
     replica::Replicas,
 };
 
@@ -69,7 +69,7 @@ impl Operations {
     /// An operation may take minutes, and its caller's connection may be lost meanwhile. So the server
     /// responds at once. If it fails, the caller sends the request to another one, which begins the operation
     /// again.
-    pub(crate) fn follow(self: &Arc<Self>, id: u64, command: AdminCommand) -> Result<(), Rejection> {
+    pub(crate) fn follow(self: &Arc<Self>, id: u64, command: AdminCommand) -> Result<(), ErrorResponse> {
         let availability = self.metadata.require_leader();
         let mut operations = self.begun.lock();
         let mut in_progress = 0;
@@ -81,7 +81,7 @@ impl Operations {
         if !operations.contains_key(&id) {
             availability?;
             if in_progress >= IN_PROGRESS_MAX {
-                return Err(RefusalReason::Busy.into());
+                return Err(RejectionReason::Busy.into());
             }
         }
         let this = Arc::clone(self);
@@ -91,13 +91,15 @@ impl Operations {
         *asked = Instant::now();
         match operation.wait(Duration::ZERO) {
             Ok(()) => Ok(()),
-            Err(AdminError::Refused { cause, message }) => Err(Rejection::OperationRefused(cause, message)),
+            Err(AdminError::Rejected { cause, message }) => {
+                Err(ErrorResponse::OperationRejected(cause, message))
+            }
             // On a server that has stopped, it ends in a moment. It has succeeded if it was the removal of
             // this server.
-            Err(AdminError::InProgress(text)) if availability != Err(RefusalReason::NoLeader) => {
-                Err(Rejection::InProgress(text))
+            Err(AdminError::InProgress(text)) if availability != Err(RejectionReason::NoLeader) => {
+                Err(ErrorResponse::InProgress(text))
             }
-            Err(_) => Err(availability.err().map_or(Rejection::Unknown, Into::into)),
+            Err(_) => Err(availability.err().map_or(ErrorResponse::Unknown, Into::into)),
         }
     }
 
@@ -134,8 +136,8 @@ impl Operations {
             end => Some(end.map(drop)),
         };
         match self.metadata.retry(OPERATION_TIMEOUT, attempt) {
-            Err(AdminError::Aborted) if self.replicas.stop_reason().is_none() => refused(
-                RefusalCause::TooSlow,
+            Err(AdminError::Aborted) if self.replicas.stop_reason().is_none() => rejected(
+                RejectionCause::TooSlow,
                 format!("the operation takes too long, but the cluster continues it: {}", blocked_on.get()),
             ),
             end => end,

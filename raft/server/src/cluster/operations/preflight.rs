@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::Operations;
 use crate::{
-    admin::{AdminError, BlockedOn, RefusalCause, Unhealthy, VoterHealth},
+    admin::{AdminError, BlockedOn, RejectionCause, Unhealthy, VoterHealth},
     cluster::PROBE_TIMEOUT,
     group::{MAIN_NAME, METADATA_NAME, describe_group},
     metadata::{ClusterMetadata, MetadataCommand, ServerId},
@@ -16,7 +16,7 @@ fn check_failed(consequence: &str, server: ServerId, problem: Unhealthy<'_>) -> 
     let remedy = if problem == Unhealthy::NoAnswer { "start" } else { "repair" };
     let reason = format!("{consequence}: first {remedy} {server}, or remove it. {server} {problem}");
     if problem.is_fault() {
-        AdminError::Refused { cause: RefusalCause::Unhealthy, message: reason }
+        AdminError::Rejected { cause: RejectionCause::Unhealthy, message: reason }
     } else {
         AdminError::InProgress(reason)
     }

@@ -7,7 +7,7 @@ use super::{
     preflight::{check_healthy, check_removal, check_replacement},
 };
 use crate::{
-    admin::{AdminError, BlockedOn, RefusalCause, Unhealthy, VoterHealth, refused},
+    admin::{AdminError, BlockedOn, RejectionCause, Unhealthy, VoterHealth, rejected},
     cluster::{OPERATION_TIMEOUT, membership::CatchUp},
     group::{MAIN_NAME, METADATA_NAME},
     health::Kind,
@@ -33,8 +33,8 @@ impl Operations {
         self.wait_for(blocked_on, || {
             let ClusterMetadata { members, groups, .. } = &*self.metadata.snapshot();
             if members.get(server).is_none_or(|member| member.state == MemberState::Leaving) {
-                return refused(
-                    RefusalCause::Conflict,
+                return rejected(
+                    RejectionCause::Conflict,
                     format!("{server} had joined, but another operation has removed it meanwhile"),
                 );
             }
@@ -51,8 +51,8 @@ impl Operations {
         blocked_on: &BlockedOn,
     ) -> Result<(), AdminError> {
         if old == new {
-            return refused(
-                RefusalCause::NotPossible,
+            return rejected(
+                RejectionCause::NotPossible,
                 format!("{old} cannot replace itself: let another server join, and name that one"),
             );
         }
@@ -82,16 +82,16 @@ impl Operations {
         let decommission = |voters, down| MemberChange::Decommission { node, voters, down };
         match self.remove_voter(node, decommission, blocked_on)? {
             MetadataReply::Members(MemberReply::LastVoter) => {
-                return refused(
-                    RefusalCause::NotPossible,
+                return rejected(
+                    RejectionCause::NotPossible,
                     format!(
                         "{node} is the last member of its cluster that votes: to end the cluster, stop it"
                     ),
                 );
             }
             MetadataReply::Members(MemberReply::NotListed) => {
-                return refused(
-                    RefusalCause::UnknownServer,
+                return rejected(
+                    RejectionCause::UnknownServer,
                     format!("{node} does not belong to the cluster"),
                 );
             }
@@ -168,7 +168,7 @@ impl Operations {
         }
         self.wait_for(blocked_on, || match self.member(node)? {
             member if member.is_learner => {
-                refused(RefusalCause::Conflict, format!("another operation has demoted {node} meanwhile"))
+                rejected(RejectionCause::Conflict, format!("another operation has demoted {node} meanwhile"))
             }
             member if member.is_voter() => Ok(None),
             _ => Ok(Some(self.describe_join(node))),
@@ -181,16 +181,16 @@ impl Operations {
         let generation = self.wait_for_join(node, blocked_on)?.generation;
         let demote = |voters, down| MemberChange::Demote { node, generation, voters, down };
         if self.remove_voter(node, demote, blocked_on)? == MetadataReply::Members(MemberReply::LastVoter) {
-            return refused(
-                RefusalCause::NotPossible,
+            return rejected(
+                RejectionCause::NotPossible,
                 format!("{node} is the last voter of its cluster: promote or add another server first"),
             );
         }
         self.wait_for(blocked_on, || {
             let member = self.member(node)?;
             if !member.is_learner {
-                return refused(
-                    RefusalCause::Conflict,
+                return rejected(
+                    RejectionCause::Conflict,
                     format!("another operation has promoted {node} meanwhile"),
                 );
             }
@@ -220,8 +220,8 @@ impl Operations {
         let member = member.filter(|member| member.state != MemberState::Leaving);
         member.map_or_else(
             || {
-                refused(
-                    RefusalCause::UnknownServer,
+                rejected(
+                    RejectionCause::UnknownServer,
                     format!("{node} was removed from the cluster, or is being removed"),
                 )
             },

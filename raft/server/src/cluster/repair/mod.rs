@@ -52,7 +52,7 @@ pub(crate) struct Repairs {
     /// The addresses that the program has given.
     seeds: Vec<String>,
     /// The groups that are damaged, and since when.
-    damaged: BTreeMap<GroupId, Instant>,
+    corrupt: BTreeMap<GroupId, Instant>,
     /// The groups whose nodes were asked for a snapshot.
     snapshotting: BTreeSet<GroupId>,
     next_round: Instant,
@@ -74,7 +74,7 @@ impl Repairs {
             conditions: conditions.clone(),
             repairer,
             seeds,
-            damaged: BTreeMap::new(),
+            corrupt: BTreeMap::new(),
             snapshotting: BTreeSet::new(),
             next_round: Instant::now(),
         }
@@ -93,16 +93,16 @@ impl Repairs {
     /// once.
     fn run(&mut self, log: &DiskLog) -> bool {
         // A log that has failed says so itself.
-        let Ok(mut groups) = log.damaged_groups() else { return false };
+        let Ok(mut groups) = log.corrupt_groups() else { return false };
         let now = Instant::now();
-        if groups.iter().all(|group| self.damaged.contains_key(group)) && now < self.next_round {
+        if groups.iter().all(|group| self.corrupt.contains_key(group)) && now < self.next_round {
             return false;
         }
         for group in &groups {
-            self.damaged.entry(*group).or_insert(now);
+            self.corrupt.entry(*group).or_insert(now);
         }
         // This includes the groups that are no longer damaged, because a snapshot has replaced their entries.
-        groups = self.damaged.keys().copied().collect();
+        groups = self.corrupt.keys().copied().collect();
         let mut waiting = Vec::new();
         let mut is_underway = false;
         for groups in groups.chunks(GROUPS_PER_ROUND) {
@@ -125,7 +125,7 @@ impl Repairs {
     }
 
     fn finish(&mut self, group: GroupId) {
-        self.damaged.remove(&group);
+        self.corrupt.remove(&group);
         if self.snapshotting.remove(&group) {
             self.repairer.metrics.snapshots_repaired.inc_by(1);
             self.repairer.record(group, "a new snapshot has replaced them");
@@ -162,7 +162,7 @@ impl Repairs {
         let blocks_commit = replica.leads() && index > status.hard_state.commit;
         if index > status.last_index {
             self.propose_noop(&replica);
-        } else if blocks_commit && self.damaged[&group].elapsed() >= STUCK_TIMEOUT {
+        } else if blocks_commit && self.corrupt[&group].elapsed() >= STUCK_TIMEOUT {
             self.stop_for_repair(&replica, index);
         }
         format!(
@@ -197,7 +197,7 @@ impl Repairs {
     }
 
     fn report(&self, waiting: &[(GroupId, String)]) {
-        self.repairer.metrics.damaged_groups.store(self.damaged.len() as u64, Ordering::Relaxed);
+        self.repairer.metrics.corrupt_groups.store(self.corrupt.len() as u64, Ordering::Relaxed);
         let message = waiting.split_first().map(|((group, reason), others)| {
             let more = if others.is_empty() {
                 String::new()
@@ -209,6 +209,6 @@ impl Repairs {
                 self.metadata.describe(*group)
             )
         });
-        self.conditions.set(Kind::DataDamaged, message);
+        self.conditions.set(Kind::DataCorrupt, message);
     }
 }

@@ -17,7 +17,7 @@ use slog::info;
 
 use super::state_copy;
 use crate::{
-    admin::{AdminError, BlockedOn, RefusalCause, refused, rpc},
+    admin::{AdminError, BlockedOn, RejectionCause, rejected, rpc},
     cluster::{MetadataStore, OPERATION_TIMEOUT, PROBE_TIMEOUT, Peers, RESPONSE_TIMEOUT, Verifier, retry},
     consensus::LogIndex,
     env::Instant,
@@ -42,7 +42,7 @@ pub(super) enum RebuildError {
     #[error("{0} gives no copy, because it does not answer, or does not run the group")]
     NotRunning(ServerId),
     #[error("{0} gives no copy, because its state has failed: choose a server whose state is right")]
-    StateFailed(ServerId),
+    StateMachineFailed(ServerId),
     #[error("the group would have no majority meanwhile: start its other servers first")]
     NoMajority,
     #[error("the group has no leader, or this replica does not apply its log")]
@@ -56,14 +56,16 @@ pub(super) enum RebuildError {
 }
 
 impl RebuildError {
-    const fn cause(&self) -> RefusalCause {
+    const fn cause(&self) -> RejectionCause {
         match self {
             Self::NotRunning(_)
             | Self::NoMajority
             | Self::Behind
             | Self::CannotStepDown
-            | Self::SourceBehind(_) => RefusalCause::Unhealthy,
-            Self::NoReplica(_) | Self::StateFailed(_) | Self::NoSnapshot => RefusalCause::NotPossible,
+            | Self::SourceBehind(_) => RejectionCause::Unhealthy,
+            Self::NoReplica(_) | Self::StateMachineFailed(_) | Self::NoSnapshot => {
+                RejectionCause::NotPossible
+            }
         }
     }
 }
@@ -104,8 +106,8 @@ impl Rebuilder {
         blocked_on: &BlockedOn,
     ) -> Result<(), AdminError> {
         if server == from {
-            return refused(
-                RefusalCause::NotPossible,
+            return rejected(
+                RejectionCause::NotPossible,
                 format!("{server} cannot be rebuilt from itself: choose a server whose state is right"),
             );
         }
@@ -117,7 +119,7 @@ impl Rebuilder {
         self.metadata.retry(OPERATION_TIMEOUT, |_| {
             match block_on(self.peers.send(server, request.clone(), PROBE_TIMEOUT)) {
                 Ok(Response::Done) => return Some(Ok(())),
-                Ok(Response::OperationRefused(cause, message)) => return Some(refused(cause, message)),
+                Ok(Response::OperationRejected(cause, message)) => return Some(rejected(cause, message)),
                 Ok(Response::Unknown) => return Some(Err(AdminError::Aborted)),
                 Ok(Response::InProgress(text)) => {
                     blocked_on.set(text);
@@ -126,8 +128,8 @@ impl Rebuilder {
                 _ => {}
             }
             (answered.elapsed() >= RESPONSE_TIMEOUT).then(|| {
-                refused(
-                    RefusalCause::Unhealthy,
+                rejected(
+                    RejectionCause::Unhealthy,
                     format!("{server} does not answer, or knows no leader: start it, then try again"),
                 )
             })
@@ -143,14 +145,14 @@ impl Rebuilder {
     ) -> Result<(), AdminError> {
         let server = self.metadata.server;
         let what = self.metadata.describe(group);
-        let refusal = |cause, reason: &str| {
+        let rejection = |cause, reason: &str| {
             let message = format!("the replica of {what} on {server} was not rebuilt: {reason}");
-            AdminError::Refused { cause, message }
+            AdminError::Rejected { cause, message }
         };
-        let failed = |reason: &str| refusal(RefusalCause::NotPossible, reason);
+        let failed = |reason: &str| rejection(RejectionCause::NotPossible, reason);
         let replica = if group == GroupId::METADATA { None } else { self.replicas.running(group) };
         let replica = replica.ok_or_else(|| failed("it does not run there"))?;
-        self.prepare(&replica, from).map_err(|error| refusal(error.cause(), &error.to_string()))?;
+        self.prepare(&replica, from).map_err(|error| rejection(error.cause(), &error.to_string()))?;
         blocked_on.set(format!("{server} receives the state of {from}"));
         let not_running = || failed("it does not run there, or does not start again: see the log");
         let suspended = self.replicas.suspend(group).ok_or_else(not_running)?;
@@ -175,7 +177,7 @@ impl Rebuilder {
             block_on(self.peers.call_all(membership.members().map(ServerId::of), request, PROBE_TIMEOUT));
         let status = running.get(&from).ok_or(RebuildError::NotRunning(from))?;
         if status.failure.is_some() {
-            return Err(RebuildError::StateFailed(from));
+            return Err(RebuildError::StateMachineFailed(from));
         }
         let is_running = |node| node != replica.id() && running.contains_key(&ServerId::of(node));
         if membership.voters.is_quorum(is_running) {

@@ -14,7 +14,7 @@ use crate::{
     consensus::{LogIndex, Snapshot, Storage as _, StorageError, wire},
     group::GroupId,
     log::{DiskLog, internals::LogRepair as _},
-    node::{Consistency, Export, Outcome, RefusalReason, internals::checkpoint_index},
+    node::{Consistency, Export, Outcome, RejectionReason, internals::checkpoint_index},
     protocol::{LogSummaries, ReplicaSummary},
     replica::{Replica, Replicas},
     task::{block_on, timeout},
@@ -109,7 +109,7 @@ impl RepairSource {
 fn copy_state(replica: &Replica) -> io::Result<Export> {
     let outcome = retry(replica, COPY_TIMEOUT, |rest| {
         let outcome = block_on(timeout(rest, replica.node.export_at(Consistency::Local)))?;
-        let is_slow = matches!(&outcome, Outcome::Refused(it) if it.reason == RefusalReason::ReadTimeout);
+        let is_slow = matches!(&outcome, Outcome::Rejected(it) if it.reason == RejectionReason::ReadTimeout);
         if is_slow { None } else { Some(Ok(outcome)) }
     });
     let outcome = outcome.map_err(|_| io::Error::other("its state machine hangs or is slow: try again"))?;

@@ -233,7 +233,7 @@ impl Join<'_> {
         let request = rpc::Join(self.own.clone());
         match self.call(address, &request.into())? {
             Some(Response::Failed(reason)) => {
-                Err(JoinError::Refused { address: address.to_owned(), reason }.into())
+                Err(JoinError::Rejected { address: address.to_owned(), reason }.into())
             }
             Some(Response::AddressTaken(by)) => Err(JoinError::AddressTaken { by: by.node_id() }.into()),
             Some(Response::Removed) => Err(ServerError::Removed),

@@ -50,12 +50,12 @@ const KINDS: &[Kind] = &[
     Kind::DiskFailed,
     Kind::DiskSlow,
     Kind::Stopped,
-    Kind::StateFailed,
+    Kind::StateMachineFailed,
     Kind::ReplicaStalled,
     Kind::ReadStalled,
     Kind::LeaderUnreachable,
     Kind::CatchingUp,
-    Kind::ReplicasDiffer,
+    Kind::ReplicasDiverged,
     Kind::GroupNotStarted,
     Kind::FollowerBehind,
     Kind::RemovalDelayed,
@@ -307,7 +307,7 @@ impl Check<'_> {
     fn groups(&mut self) {
         for difference in self.watchdog.verifier.differences() {
             let message = format!("a comparison has found that {difference}: {ADVICE}");
-            self.add(&difference.group, Kind::ReplicasDiffer, message);
+            self.add(&difference.group, Kind::ReplicasDiverged, message);
         }
         let leads = self.watchdog.metadata.leads();
         let metadata = self.watchdog.metadata.snapshot();
@@ -423,7 +423,9 @@ impl Check<'_> {
                     "this replica has not run for {lasted:.0?}: check whether the disk hangs or the machine is overloaded"
                 ),
             ),
-            (None, None, Some(failure)) => (Kind::StateFailed, format!("cannot apply the log: {failure}")),
+            (None, None, Some(failure)) => {
+                (Kind::StateMachineFailed, format!("cannot apply the log: {failure}"))
+            }
             (None, None, None) => return true,
         };
         self.add(name, kind, message);

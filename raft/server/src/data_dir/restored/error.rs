@@ -49,7 +49,7 @@ pub enum RecoveryError {
     BackupIncomplete(PathBuf, String),
     /// The file is not a complete backup, for the reason in the text.
     #[error("{} cannot be restored: {}. Use another backup", .0.display(), .1)]
-    BackupDamaged(PathBuf, String),
+    BackupCorrupt(PathBuf, String),
     /// The directory does not contain the data of a member of a cluster.
     #[error(
         "{} is not the directory of a member of a cluster: use the directories that were given to \
@@ -111,7 +111,7 @@ pub enum RecoveryError {
 }
 
 quorate_consensus::debug_with_message! {
-    RecoveryError: Io, NotEmpty, LossNotAccepted, BackupInUse, BackupFailed, BackupIncomplete, BackupDamaged,
+    RecoveryError: Io, NotEmpty, LossNotAccepted, BackupInUse, BackupFailed, BackupIncomplete, BackupCorrupt,
     NoMember, Server, OtherCluster, SameServer, Diverged, MetadataLost, InUse, Changed, Log, Storage
 }
 

@@ -109,7 +109,7 @@ fn a_server_that_leaves_is_removed_from_the_membership_before_it_is_forgotten() 
 }
 
 #[test]
-fn a_removal_is_refused_if_the_voters_have_changed_since_it_was_checked() {
+fn a_removal_is_rejected_if_the_voters_have_changed_since_it_was_checked() {
     let mut table = table();
     let late =
         MemberChange::Decommission { node: ServerId(2), voters: table.voters(), down: BTreeSet::new() };

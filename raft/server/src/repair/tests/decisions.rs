@@ -9,9 +9,10 @@ fn try_combinations(step: usize) -> usize {
     let images = [1, 2, 3].map(|node| {
         // The first server knows of all commits. The last one was killed, so its last write is unconfirmed.
         let intact = Image::with_terms(node, node < 3, &[1, 1, 2, 2], 5 - node);
-        let damage = |image: Image, index: u64| image.damaged(&format!("{index}@{}", index.div_ceil(2)));
-        let with =
-            |bits: usize| (1..=4).filter(|index| bits >> (index - 1) & 1 == 1).fold(intact.clone(), damage);
+        let corruption = |image: Image, index: u64| image.corrupt(&format!("{index}@{}", index.div_ceil(2)));
+        let with = |bits: usize| {
+            (1..=4).filter(|index| bits >> (index - 1) & 1 == 1).fold(intact.clone(), corruption)
+        };
         (0..16).map(with).collect::<Vec<_>>()
     });
     let heals = |combination: &usize| {
@@ -45,16 +46,16 @@ fn entries_with_an_intact_copy_heal_and_the_others_stay_as_they_are() {
 
 #[test]
 #[ignore = "takes twenty times as long as the sample above"]
-fn all_4096_combinations_of_damage_to_four_entries_on_three_servers() {
+fn all_4096_combinations_of_corruption_to_four_entries_on_three_servers() {
     assert_eq!(try_combinations(1), 2401);
 }
 
 #[test]
-fn only_the_damaged_entries_are_fetched_and_the_repair_is_durable() {
+fn only_the_corrupt_entries_are_fetched_and_the_repair_is_durable() {
     let image = |node| {
         Image::written(node, true, |_, storage| append(storage, (1..=100).map(|index| (index, 1)), 100))
     };
-    let (mut own, other) = (Server::open(&image(1).damaged("30@1").damaged("60@1")), Server::open(&image(2)));
+    let (mut own, other) = (Server::open(&image(1).corrupt("30@1").corrupt("60@1")), Server::open(&image(2)));
     let peers = others([&other]);
     assert_eq!((own.repair(&peers), peers.1.get()), (None, 2));
     assert_eq!(Server::open(&own.image()).held(), other.held());
@@ -62,7 +63,7 @@ fn only_the_damaged_entries_are_fetched_and_the_repair_is_durable() {
 
 #[test]
 fn an_entry_with_another_term_is_no_copy() {
-    let mut own = Server::open(&Image::with_terms(1, true, &[1, 3], 1).damaged("2@3"));
+    let mut own = Server::open(&Image::with_terms(1, true, &[1, 3], 1).corrupt("2@3"));
     let other = Server::open(&Image::with_terms(2, true, &[1, 2], 1));
     assert!(own.repair(&others([&other])).unwrap().contains("Start n3"));
     assert_eq!(own.held(), "1@1 !2@3");
@@ -73,7 +74,7 @@ fn an_entry_with_another_term_is_no_copy() {
 /// n1 and n2 may have acknowledged entry 2.
 #[test]
 fn an_unconfirmed_write_waits_for_the_voter_that_may_have_it() {
-    let mut own = Server::open(&Image::with_terms(2, false, &[1, 1], 1).damaged("2@1"));
+    let mut own = Server::open(&Image::with_terms(2, false, &[1, 1], 1).corrupt("2@1"));
     let third = Server::open(&Image::with_terms(3, true, &[1], 1));
     assert!(own.repair(&others([&third])).unwrap().contains("Start n1, which may have it"));
     let first = Server::open(&Image::with_terms(1, false, &[1, 1], 1));
@@ -85,16 +86,16 @@ fn an_unconfirmed_write_waits_for_the_voter_that_may_have_it() {
 fn a_torn_write_does_not_wait_for_a_voter_whose_data_are_lost() {
     let third = Server::open(&Image::with_terms(3, true, &[1], 1));
     let peers = Others(vec![&third], Cell::new(0), Some(NodeId(1)));
-    let damaged = |is_closed| Server::open(&Image::with_terms(2, is_closed, &[1, 1], 1).damaged("2@1"));
-    assert!(damaged(true).repair(&peers).unwrap().contains("It may be committed"));
-    let mut torn = damaged(false);
+    let corrupt = |is_closed| Server::open(&Image::with_terms(2, is_closed, &[1, 1], 1).corrupt("2@1"));
+    assert!(corrupt(true).repair(&peers).unwrap().contains("It may be committed"));
+    let mut torn = corrupt(false);
     assert_eq!((torn.repair(&peers), torn.held()), (None, "1@1".to_owned()));
 }
 
 #[test]
 fn a_power_cut_on_all_servers_needs_no_operator_even_if_another_one_follows() {
     let torn = |node| {
-        let server = Server::open(&Image::with_terms(node, false, &[1, 1], 1).damaged("2@1"));
+        let server = Server::open(&Image::with_terms(node, false, &[1, 1], 1).corrupt("2@1"));
         // This write confirms everything before it.
         append(&mut server.log.group(GroupId(1), NodeId(node), members()).unwrap(), [(1, 7)], 0);
         Server::open(&server.image())
@@ -113,10 +114,10 @@ fn a_power_cut_on_all_servers_needs_no_operator_even_if_another_one_follows() {
 
 #[test]
 fn a_confirmed_entry_is_discarded_only_if_a_majority_lacks_it() {
-    let damaged = |node| Server::open(&Image::with_terms(node, true, &[1, 1, 1], 1).damaged("2@1"));
+    let corrupt = |node| Server::open(&Image::with_terms(node, true, &[1, 1, 1], 1).corrupt("2@1"));
     let short = |node| Server::open(&Image::with_terms(node, true, &[1], 1));
-    let mut own = damaged(1);
-    assert!(own.repair(&others([&damaged(2), &short(3)])).unwrap().contains("It may be committed"));
+    let mut own = corrupt(1);
+    assert!(own.repair(&others([&corrupt(2), &short(3)])).unwrap().contains("It may be committed"));
     let restored = Server::open(&Image::written(2, true, |_, storage| {
         append(storage, [(1, 1)], 1);
         let hard_state = Some(HardState { has_lost_entries: true, ..storage.reader().hard_state() });
@@ -136,8 +137,8 @@ fn a_confirmed_entry_is_discarded_only_if_a_majority_lacks_it() {
 
 #[test]
 fn an_unconfirmed_entry_stays_if_any_server_knows_that_it_is_committed() {
-    let mut own = Server::open(&Image::with_terms(1, false, &[1, 1], 1).damaged("2@1"));
-    let knows = Server::open(&Image::with_terms(2, true, &[1, 1], 2).damaged("2@1"));
+    let mut own = Server::open(&Image::with_terms(1, false, &[1, 1], 1).corrupt("2@1"));
+    let knows = Server::open(&Image::with_terms(2, true, &[1, 1], 2).corrupt("2@1"));
     let short = Server::open(&Image::with_terms(3, true, &[1], 1));
     assert!(own.repair(&others([&knows, &short])).unwrap().contains("It is committed"));
 }
@@ -146,10 +147,10 @@ fn an_unconfirmed_entry_stays_if_any_server_knows_that_it_is_committed() {
 /// finished.
 #[test]
 fn an_unconfirmed_entry_stays_if_another_holder_has_confirmed_it() {
-    let damaged =
-        |node, is_closed| Server::open(&Image::with_terms(node, is_closed, &[1, 1], 1).damaged("2@1"));
-    for third in [Server::open(&Image::with_terms(3, true, &[1], 1)), damaged(3, false)] {
-        let (mut first, mut second) = (damaged(1, true), damaged(2, false));
+    let corrupt =
+        |node, is_closed| Server::open(&Image::with_terms(node, is_closed, &[1, 1], 1).corrupt("2@1"));
+    for third in [Server::open(&Image::with_terms(3, true, &[1], 1)), corrupt(3, false)] {
+        let (mut first, mut second) = (corrupt(1, true), corrupt(2, false));
         assert!(second.repair(&others([&first, &third])).unwrap().contains("It may be committed"));
         assert!(first.repair(&others([&second, &third])).unwrap().contains("It may be committed"));
         assert_eq!([first.held(), second.held()], ["1@1 !2@1"; 2]);
@@ -158,16 +159,16 @@ fn an_unconfirmed_entry_stays_if_another_holder_has_confirmed_it() {
 
 #[test]
 fn only_the_confirmation_of_the_same_entry_keeps_an_unconfirmed_one() {
-    let torn = |node| Image::with_terms(node, false, &[1, 1, 2], 1).damaged("3@2");
-    let earlier_entry = Server::open(&torn(2).damaged("2@1"));
-    let other_term = Server::open(&Image::with_terms(3, true, &[1, 1, 1], 1).damaged("3@1"));
+    let torn = |node| Image::with_terms(node, false, &[1, 1, 2], 1).corrupt("3@2");
+    let earlier_entry = Server::open(&torn(2).corrupt("2@1"));
+    let other_term = Server::open(&Image::with_terms(3, true, &[1, 1, 1], 1).corrupt("3@1"));
     let mut own = Server::open(&torn(1));
     assert_eq!((own.repair(&others([&earlier_entry, &other_term])), &*own.held()), (None, "1@1 2@1"));
 }
 
 #[test]
 fn the_log_of_a_later_leader_proves_that_an_entry_is_not_committed() {
-    let mut own = Server::open(&Image::with_terms(1, true, &[1, 1, 3], 1).damaged("2@1"));
+    let mut own = Server::open(&Image::with_terms(1, true, &[1, 1, 3], 1).corrupt("2@1"));
     // The leader of term 3 may have committed entry 2 after all, as in figure 8.
     let earlier = Server::open(&Image::with_terms(2, true, &[1, 2], 1));
     assert!(own.repair(&others([&earlier])).is_some());
@@ -190,7 +191,7 @@ fn state(server: &Server) -> String {
 #[test]
 fn a_snapshot_replaces_entries_that_the_others_have_compacted() {
     for (last, held) in [(5, "5@1"), (3, "")] {
-        let mut own = Server::open(&Image::with_terms(1, true, &vec![1; last], 1).damaged("2@1"));
+        let mut own = Server::open(&Image::with_terms(1, true, &vec![1; last], 1).corrupt("2@1"));
         assert_eq!(own.repair(&others([&Server::open(&compacted(2, 6, 4, 0))])), None);
         let again = Server::open(&own.image());
         assert_eq!((&*again.held(), &*state(&again), again.summary().commit), (held, "<state 4>", 4));
@@ -198,8 +199,8 @@ fn a_snapshot_replaces_entries_that_the_others_have_compacted() {
 }
 
 #[test]
-fn a_damaged_snapshot_is_fetched_if_the_copy_reaches_the_log() {
-    let mut own = Server::open(&compacted(1, 6, 5, 2).damaged("state 5").damaged("3@1"));
+fn a_corrupt_snapshot_is_fetched_if_the_copy_reaches_the_log() {
+    let mut own = Server::open(&compacted(1, 6, 5, 2).corrupt("state 5").corrupt("3@1"));
     assert!(
         own.repair(&others([&Server::open(&compacted(2, 2, 2, 0))]))
             .unwrap()
@@ -215,7 +216,7 @@ fn a_damaged_snapshot_is_fetched_if_the_copy_reaches_the_log() {
 /// The other server does not know that the entries after its snapshot are committed.
 #[test]
 fn an_older_snapshot_is_fetched_together_with_the_entries_up_to_the_log() {
-    let mut own = Server::open(&compacted(1, 6, 5, 0).damaged("state 5"));
+    let mut own = Server::open(&compacted(1, 6, 5, 0).corrupt("state 5"));
     assert_eq!(own.repair(&others([&Server::open(&compacted(2, 5, 2, 0))])), None);
     let again = Server::open(&own.image());
     assert_eq!(
@@ -231,11 +232,11 @@ fn with_two_snapshots(node: u64, keep: u64) -> Image {
         compact(storage, 2, 0);
         compact(storage, 5, keep);
     });
-    image.damaged("state 5")
+    image.corrupt("state 5")
 }
 
 #[test]
-fn the_previous_snapshot_replaces_a_damaged_one_unless_it_is_damaged_too() {
+fn the_previous_snapshot_replaces_a_corrupt_one_unless_it_is_corrupt_too() {
     // The entries are still in their segment, even if they were compacted.
     for keep in [3, 0] {
         let mut own = Server::open(&with_two_snapshots(1, keep));
@@ -246,7 +247,7 @@ fn the_previous_snapshot_replaces_a_damaged_one_unless_it_is_damaged_too() {
             ("3@1 4@1 5@1 6@1", "<state 2>", 5)
         );
     }
-    let mut both = Server::open(&with_two_snapshots(1, 3).damaged("state 2").damaged("1@1"));
+    let mut both = Server::open(&with_two_snapshots(1, 3).corrupt("state 2").corrupt("1@1"));
     assert!(both.repair(&others([])).unwrap().contains("its snapshot is damaged"));
 }
 
@@ -256,15 +257,15 @@ fn a_power_failure_while_the_previous_snapshot_is_restored_loses_nothing() {
     let mut own = Server::open_in(&files, &with_two_snapshots(1, 0));
     files.fail_once("sync segment", io::ErrorKind::Other);
     own.repairer.round(&own.log, &[MAIN], &others([]));
-    let mut again = Server::open(&own.image().damaged("4@1"));
+    let mut again = Server::open(&own.image().corrupt("4@1"));
     assert_eq!((again.repair(&others([])), &*again.held()), (None, "3@1 4@1 5@1 6@1"));
 }
 
 #[test]
 fn the_entries_after_the_previous_snapshot_may_come_from_another_server() {
-    let mut own = Server::open(&with_two_snapshots(1, 0).damaged("4@1"));
+    let mut own = Server::open(&with_two_snapshots(1, 0).corrupt("4@1"));
     assert!(own.repair(&others([])).unwrap().contains("its snapshot is damaged"));
-    let other = Server::open(&with_two_snapshots(2, 3).damaged("state 2"));
+    let other = Server::open(&with_two_snapshots(2, 3).corrupt("state 2"));
     assert_eq!(own.repair(&others([&other])), None);
     let again = Server::open(&own.image());
     assert_eq!((&*again.held(), &*state(&again)), ("3@1 4@1 5@1 6@1", "<state 2>"));
@@ -272,7 +273,7 @@ fn the_entries_after_the_previous_snapshot_may_come_from_another_server() {
 
 #[test]
 fn entries_that_the_own_snapshot_contains_need_no_other_server() {
-    let mut own = Server::open(&compacted(1, 6, 5, 4).damaged("3@1"));
+    let mut own = Server::open(&compacted(1, 6, 5, 4).corrupt("3@1"));
     assert_eq!(own.repair(&others([])), None);
     assert_eq!(Server::open(&own.image()).held(), "4@1 5@1 6@1");
 }
@@ -280,9 +281,9 @@ fn entries_that_the_own_snapshot_contains_need_no_other_server() {
 /// The other server has no snapshot, and cannot make one if its state has failed.
 #[test]
 fn a_compacted_log_without_an_intact_snapshot_is_applied_from_the_beginning() {
-    let image = || compacted(1, 4, 3, 0).damaged("state 3");
+    let image = || compacted(1, 4, 3, 0).corrupt("state 3");
     let other = Server::open(&Image::with_terms(2, true, &[1; 3], 1));
-    for (image, others) in [(image(), others([])), (image().damaged("2@1"), others([&other]))] {
+    for (image, others) in [(image(), others([])), (image().corrupt("2@1"), others([&other]))] {
         let mut own = Server::open(&image);
         assert_eq!(own.repair(&others), None);
         let again = Server::open(&own.image());
@@ -295,7 +296,7 @@ fn a_compacted_log_without_an_intact_snapshot_is_applied_from_the_beginning() {
 
 #[test]
 fn a_log_with_all_entries_needs_no_copy_of_its_snapshot() {
-    let mut own = Server::open(&compacted(1, 3, 2, 2).damaged("state 2"));
+    let mut own = Server::open(&compacted(1, 3, 2, 2).corrupt("state 2"));
     assert_eq!(own.repair(&others([])), None);
     let again = Server::open(&own.image());
     assert_eq!((&*again.held(), again.summary().snapshot), ("1@1 2@1 3@1", 0));

@@ -24,7 +24,7 @@ use crate::{
         internals::Overrides,
         internals::ReaderRepair as _,
         internals::open_log,
-        internals::{LogSummary, OnDamage},
+        internals::{LogSummary, OnCorruption},
     },
     logging,
     node::Export,
@@ -94,7 +94,7 @@ impl Image {
     }
 
     /// Flips a bit in the last occurrence of `<text>`.
-    fn damaged(mut self, text: &str) -> Self {
+    fn corrupt(mut self, text: &str) -> Self {
         let text = format!("<{text}>");
         let found = self.0.values_mut().rev().find_map(|bytes| Some((last_position(bytes, &text)?, bytes)));
         let (at, bytes) = found.unwrap_or_else(|| panic!("{text} is in no file"));
@@ -127,7 +127,7 @@ impl Server {
     fn try_open(options: DiskOptions, image: &Image) -> Result<Self, OpenError> {
         let (directory, conditions) = (tempfile::tempdir().unwrap(), Conditions::new(logging::discard()));
         image.0.iter().for_each(|(name, bytes)| fs::write(directory.path().join(name), bytes).unwrap());
-        let log = open_log(directory.path(), options, OnDamage::Repair, conditions.clone())?;
+        let log = open_log(directory.path(), options, OnCorruption::Repair, conditions.clone())?;
         Ok(Self {
             log,
             repairer: Repairer::new(conditions, Box::new(|group| group.to_string())),
@@ -201,7 +201,7 @@ impl Peers for Others<'_> {
     fn summaries(&self, groups: &[GroupId]) -> BTreeMap<GroupId, Summaries> {
         let summary = |group, server: &Server| {
             let log = server.log.summary(group).unwrap().unwrap();
-            let state = if log.is_snapshot_damaged { 0 } else { log.snapshot };
+            let state = if log.is_snapshot_corrupt { 0 } else { log.snapshot };
             (
                 NodeId(server.summary().replica.unwrap()),
                 ReplicaSummary { log, state, leads_in: server.leads_in },

@@ -41,7 +41,7 @@ pub(super) fn structure(server: &Server) -> [(HardState, LogSummary); 2] {
         let reader = server.log.reader(group).unwrap().unwrap();
         (
             reader.hard_state(),
-            LogSummary { damaged: Vec::new(), is_snapshot_damaged: false, ..reader.summary() },
+            LogSummary { corrupt: Vec::new(), is_snapshot_corrupt: false, ..reader.summary() },
         )
     })
 }
@@ -53,9 +53,9 @@ pub(super) fn check_heals(mut own: Server, intact: &Server, peer: &Server, place
     assert_eq!(progress, [(MAIN, RepairState::Repaired), (OTHER, RepairState::Repaired)], "{place}");
     append(&mut own.log.group(MAIN, NodeId(1), members()).unwrap(), [(136, 9)], 130);
     let report = crate::log::inspect(own.directory.path()).unwrap();
-    assert!(!report.is_damaged(), "{place}: {:?}", report.damage);
+    assert!(!report.is_corrupt(), "{place}: {:?}", report.corruption);
     let again = Server::open(&own.image());
-    assert_eq!(again.log.damaged_groups().unwrap(), [], "{place}");
+    assert_eq!(again.log.corrupt_groups().unwrap(), [], "{place}");
     assert!(again.held().ends_with("135@3 136@9"), "{place}");
 }
 
@@ -96,7 +96,7 @@ fn an_idle_log_confirms_its_last_write() {
     let server = Server::try_open(with_thread, &Image::with_terms(1, true, &[1], 1)).unwrap();
     append(&mut server.log.group(MAIN, NodeId(1), members()).unwrap(), [(2, 1)], 1);
     let deadline = Instant::now() + Duration::from_secs(60);
-    while Server::open(&server.image().damaged("2@1")).summary().damaged[0].is_unconfirmed {
+    while Server::open(&server.image().corrupt("2@1")).summary().corrupt[0].is_unconfirmed {
         assert!(Instant::now() < deadline, "it is never confirmed");
         std::thread::sleep(Duration::from_millis(100));
     }
@@ -131,9 +131,9 @@ fn a_crash_while_changing_segments_and_a_bad_page_lose_nothing() {
         {
             let flip = |bytes: &mut [u8]| bytes[22] ^= 1;
             let make_stale = |bytes: &mut [u8]| bytes.copy_from_slice(&other[page..][..PAGE]);
-            for damage in [&flip as &dyn Fn(&mut [u8]), &make_stale, &|bytes| bytes.fill(0)] {
+            for corruption in [&flip as &dyn Fn(&mut [u8]), &make_stale, &|bytes| bytes.fill(0)] {
                 let mut image = image.clone();
-                damage(&mut image.0.get_mut(name).unwrap()[page..][..PAGE]);
+                corruption(&mut image.0.get_mut(name).unwrap()[page..][..PAGE]);
                 let mut own = Server::open(&image);
                 assert_eq!(
                     (own.repair(&others([&peer])), own.held()),
@@ -177,14 +177,14 @@ fn a_check_while_all_reads_fail_destroys_nothing() {
 }
 
 #[test]
-fn lack_of_memory_is_not_taken_for_damage() {
+fn lack_of_memory_is_not_taken_for_corruption() {
     let files = Observed::default();
     let own = Server::open_in(&files, &Image::with_terms(1, true, &[1, 1], 2));
     // After the first error, the log reads the entries one by one.
     for errors in [&[io::ErrorKind::OutOfMemory][..], &[io::ErrorKind::Other, io::ErrorKind::OutOfMemory]] {
         files.fail_reads(errors);
         assert!(!own.reader().entries(LogIndex(1), LogIndex(2), usize::MAX).unwrap_err().is_fatal());
-        assert_eq!(own.summary().damaged, []);
+        assert_eq!(own.summary().corrupt, []);
     }
 }
 
@@ -193,7 +193,7 @@ fn lack_of_memory_is_not_taken_for_the_loss_of_the_second_header() {
     let files = Observed::default();
     files.fail_reads(&[io::ErrorKind::Other, io::ErrorKind::OutOfMemory]);
     let error = Server::try_open(options(&files), &Image::with_terms(1, true, &[1, 1], 2)).err().unwrap();
-    assert!(!error.is_damage(), "{error}");
+    assert!(!error.is_corruption(), "{error}");
 }
 
 #[test]
@@ -220,7 +220,7 @@ fn with_torn_copy(log: &DiskLog) -> Image {
         append(&mut busy, (index..index + 60).map(|index| (index, 5)), index);
         let image = Image::of(log.end().unwrap().0.parent().unwrap());
         if newest_copy(&image) != before {
-            return image.damaged("2@1");
+            return image.corrupt("2@1");
         }
         let last = EntryId::new(5, index);
         busy.compact(Snapshot { last, membership: members(), data: Vec::new().into() }, 0).unwrap();
@@ -239,21 +239,21 @@ fn a_torn_copy_of_a_group_loses_none_of_its_entries() {
 }
 
 #[test]
-fn a_group_with_damaged_entries_is_copied_with_them() {
-    let own = Server::open(&Image::with_terms(1, true, &[1, 1, 1], 3).damaged("1@1"));
+fn a_group_with_corrupt_entries_is_copied_with_them() {
+    let own = Server::open(&Image::with_terms(1, true, &[1, 1, 1], 3).corrupt("1@1"));
     with_torn_copy(&own.log);
     let mut busy = own.log.group(OTHER, NodeId(1), members()).unwrap();
     let next = busy.reader().summary().last + 1;
     append(&mut busy, [(next, 5)], 0);
     let mut own = Server::open(&own.image());
     assert!(!own.image().0.contains_key(OsStr::new("segment-0000000000000001")));
-    assert_eq!((own.held().as_str(), own.summary().damaged[0].is_unconfirmed), ("!1@1 2@1 3@1", false));
+    assert_eq!((own.held().as_str(), own.summary().corrupt[0].is_unconfirmed), ("!1@1 2@1 3@1", false));
     assert_eq!(own.repair(&others([&Server::open(&Image::with_terms(2, true, &[1], 1))])), None);
     assert_eq!(Server::open(&own.image()).held(), "1@1 2@1 3@1");
 }
 
 #[test]
-fn a_damaged_copy_of_a_group_keeps_the_segments_that_a_crash_has_left() {
+fn a_corrupt_copy_of_a_group_keeps_the_segments_that_a_crash_has_left() {
     let mut before = None;
     let mut image = Image::written(1, false, |log, storage| {
         append(storage, [(1, 1), (2, 1)], 2);
@@ -268,13 +268,13 @@ fn a_damaged_copy_of_a_group_keeps_the_segments_that_a_crash_has_left() {
     for (name, bytes) in segments(&before.unwrap()) {
         image.0.entry(name.clone()).or_insert_with(|| bytes.clone());
     }
-    let own = Server::open(&image.damaged("2@1"));
+    let own = Server::open(&image.corrupt("2@1"));
     assert_eq!(own.held(), "1@1 2@1");
     assert_eq!(Server::open(&own.image()).held(), "1@1 2@1");
 }
 
 #[test]
-fn the_scrubber_finds_damage_in_a_log_that_is_in_use() {
+fn the_scrubber_finds_corruption_in_a_log_that_is_in_use() {
     let image = |node| {
         Image::written(node, true, |_, storage| {
             append(storage, (1..=6).map(|index| (index, 1)), 6);
@@ -283,21 +283,21 @@ fn the_scrubber_finds_damage_in_a_log_that_is_in_use() {
     };
     let (mut own, peer) = (Server::open(&image(1)), Server::open(&image(2)));
     let _running = own.log.group(MAIN, NodeId(1), members()).unwrap();
-    for (name, bytes) in image(1).damaged("4@1").damaged("6@1").damaged("state 2").0 {
+    for (name, bytes) in image(1).corrupt("4@1").corrupt("6@1").corrupt("state 2").0 {
         fs::OpenOptions::new()
             .write(true)
             .open(own.directory.path().join(name))
             .and_then(|mut file| io::Write::write_all(&mut file, &bytes))
             .unwrap();
     }
-    assert_eq!(own.log.damaged_groups().unwrap(), []);
+    assert_eq!(own.log.corrupt_groups().unwrap(), []);
     let mut scrubber = Scrubber::new(Some(Duration::ZERO), u64::MAX);
     let deadline = Instant::now() + Duration::from_secs(60);
-    while own.summary().damaged.len() < 2 {
+    while own.summary().corrupt.len() < 2 {
         assert!(Instant::now() < deadline, "{:?}", own.summary());
         scrubber.step(&own.log);
     }
-    assert_eq!(own.log.damaged_groups().unwrap(), [MAIN]);
+    assert_eq!(own.log.corrupt_groups().unwrap(), [MAIN]);
     assert_eq!(own.repair(&others([&peer])).unwrap(), "a snapshot with 3");
     assert_eq!(own.held(), "3@1 4@1 5@1 6@1", "entries do not wait for the snapshot");
 }

@@ -87,9 +87,9 @@ fn a_lost_range_heals_if_it_is_in_one_zone_and_is_noticed_otherwise() {
     for ((name, range), (kind, fault)) in
         ranges(&image).iter().flat_map(|range| FAULTS.map(|fault| (range, fault)))
     {
-        let (mut damaged, place) = (image.clone(), format!("{range:?} of {name:?} is {kind}"));
-        fault(damaged.0.get_mut(name).unwrap(), range.clone());
-        match try_open(&damaged) {
+        let (mut corrupt, place) = (image.clone(), format!("{range:?} of {name:?} is {kind}"));
+        fault(corrupt.0.get_mut(name).unwrap(), range.clone());
+        match try_open(&corrupt) {
             Some(own) => check_heals(own, &intact, &peer, &place),
             None => assert!(spans_zones(range), "{place}"),
         }
@@ -127,9 +127,9 @@ fn a_running_log_heals_any_lost_range_and_would_then_start_again() {
         bytes[range].fill(0);
         fs::write(own.directory.path().join(name), bytes).unwrap();
         for reader in [MAIN, OTHER].map(|group| own.log.reader(group).unwrap().unwrap()) {
-            let _damaged = reader.entries(reader.first_index().unwrap(), LogIndex(u64::MAX), usize::MAX);
+            let _corrupt = reader.entries(reader.first_index().unwrap(), LogIndex(u64::MAX), usize::MAX);
         }
-        let groups = own.log.damaged_groups().unwrap();
+        let groups = own.log.corrupt_groups().unwrap();
         own.repairer.round(&own.log, &groups, &others([&peer]));
         // A range without entries is not noticed before the next start.
         check_heals(if groups.is_empty() { Server::open(&own.image()) } else { own }, &intact, &peer, &place);
@@ -148,9 +148,9 @@ fn a_lost_range_and_a_torn_write_lose_nothing_silently() {
             for ((name, range), (kind, fault)) in
                 ranges(image).iter().flat_map(|range| FAULTS.map(|fault| (range, fault)))
             {
-                let mut damaged = image.clone();
-                fault(damaged.0.get_mut(name).unwrap(), range.clone());
-                let found = try_open(&damaged).map(|own| structure(&own));
+                let mut corrupt = image.clone();
+                fault(corrupt.0.get_mut(name).unwrap(), range.clone());
+                let found = try_open(&corrupt).map(|own| structure(&own));
                 assert!(
                     found.is_none_or(|found| allowed.contains(&found)),
                     "{range:?} is {kind} in state {number}"
@@ -199,16 +199,16 @@ fn the_loss_of_all_recent_writes_is_noticed() {
     let (intact, limits) = (structure(&Server::open(image)), [16 << 10, 128 << 10]);
     for (old, starts) in &history {
         let lose = |is_lost: &dyn Fn(usize, usize) -> bool| {
-            let mut damaged = image.clone();
+            let mut corrupt = image.clone();
             for (start, limit) in
                 starts.iter().zip(limits).map(|(start, limit)| (usize::try_from(*start).unwrap(), limit))
             {
-                let bytes = &mut damaged.0.get_mut(&name).unwrap()[..limit];
+                let bytes = &mut corrupt.0.get_mut(&name).unwrap()[..limit];
                 (start / PAGE * PAGE..limit.min(start + (64 << 10)))
                     .filter(|at| is_lost(*at, start))
                     .for_each(|at| bytes[at] = 0);
             }
-            try_open(&damaged).is_none_or(|own| structure(&own) == intact)
+            try_open(&corrupt).is_none_or(|own| structure(&own) == intact)
         };
         let (old, new) = (&old.0[&name], &image.0[&name]);
         assert!(lose(&|_, _| true), "the pages from {starts:?} on");

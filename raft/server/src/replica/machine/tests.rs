@@ -90,11 +90,11 @@ impl ReplicaMachine {
 }
 
 #[test]
-fn damaged_commands_are_answered_so_and_given_to_nobody() {
+fn corrupt_commands_are_answered_so_and_given_to_nobody() {
     let mut machine = Host::new().start(1, ()).0;
-    for damaged in ["", "\x31", "\x32\x01"] {
-        let response = machine.apply_next(damaged).unwrap();
-        assert_eq!(response, Some(SessionResponse::Refused(SessionRefusal::NotUnderstood)), "{damaged:?}");
+    for corrupt in ["", "\x31", "\x32\x01"] {
+        let response = machine.apply_next(corrupt).unwrap();
+        assert_eq!(response, Some(SessionResponse::Rejected(SessionRejection::NotUnderstood)), "{corrupt:?}");
     }
     assert!(!machine.state.is_changed);
 }
@@ -102,7 +102,7 @@ fn damaged_commands_are_answered_so_and_given_to_nobody() {
 /// A newer version may know the command. If this node ignored it and continued, its state would differ from
 /// the state of the others.
 #[test]
-fn unknown_command_kind_is_refused_and_stops_the_node_if_committed() {
+fn unknown_command_kind_is_rejected_and_stops_the_node_if_committed() {
     let mut machine = Host::new().start(1, ()).0;
     for newer in ["\x2f", "\x35", "hello"] {
         assert!((machine.state.state_type.check)(&newer.into()).is_err(), "{newer:?}");

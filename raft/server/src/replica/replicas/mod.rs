@@ -298,7 +298,7 @@ impl Replicas {
         if is_new && slot.is_empty() {
             self.slots.write().remove(&group);
         }
-        if let ServerError::ProgramTooOld { group, .. } = &mut error {
+        if let ServerError::ApplicationTooOld { group, .. } = &mut error {
             *group = Some(name.clone());
         }
         Err(error)

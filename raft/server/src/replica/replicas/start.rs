@@ -29,7 +29,7 @@ impl Replicas {
     ) -> Result<Option<RunningReplica>, ServerError> {
         let group = slot.group;
         let Some(runtime) = self.runtime.read().clone() else { return Ok(None) };
-        if runtime.log.is_damaged(group) {
+        if runtime.log.is_corrupt(group) {
             return Ok(None);
         }
         self.versions.register(group, slot.state_type.version);
@@ -44,7 +44,7 @@ impl Replicas {
                 return Ok(None);
             }
             // The start has found new damage.
-            Err(_) if runtime.log.is_damaged(group) => return Ok(None),
+            Err(_) if runtime.log.is_corrupt(group) => return Ok(None),
             Err(error) => {
                 // If the stored state has a later version, the start has failed only because of that.
                 self.versions.check(group)?;

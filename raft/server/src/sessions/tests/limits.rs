@@ -6,7 +6,7 @@ use rand_pcg::Pcg64;
 
 use super::{
     super::{
-        Reply, SessionCommand, SessionId, SessionOptions, SessionRefusal, SessionResponse, table::Limits,
+        Reply, SessionCommand, SessionId, SessionOptions, SessionRejection, SessionResponse, table::Limits,
     },
     EXPIRED,
 };
@@ -14,7 +14,7 @@ use crate::consensus::LogIndex;
 
 /// This has room for the records of 512 commands.
 const LIMITS: Limits = Limits { sessions: 64, response_bytes: 128 << 10 };
-const DISCARDED: SessionResponse = SessionResponse::Refused(SessionRefusal::ResponseDiscarded);
+const DISCARDED: SessionResponse = SessionResponse::Rejected(SessionRejection::ResponseDiscarded);
 
 /// Each entry advances its time by a millisecond.
 struct Replica(super::Replica);

@@ -10,7 +10,7 @@ use std::{convert::Infallible, time::Duration};
 use bytes::Bytes;
 
 use super::{
-    Reply, SessionCommand, SessionId, SessionOptions, SessionRefusal, SessionResponse, SessionTable,
+    Reply, SessionCommand, SessionId, SessionOptions, SessionRejection, SessionResponse, SessionTable,
     SnapshotHeader, StoredSessions, SystemState,
 };
 use crate::{
@@ -98,7 +98,7 @@ fn apply(session: SessionId, sequence: u64, first_outstanding: u64, command: &'s
     SessionCommand::Apply { session, sequence, first_outstanding, command: command.into() }
 }
 
-const EXPIRED: SessionResponse = SessionResponse::Refused(SessionRefusal::Expired);
+const EXPIRED: SessionResponse = SessionResponse::Rejected(SessionRejection::Expired);
 
 #[test]
 fn a_command_that_comes_again_gets_the_first_response_and_changes_nothing() {
@@ -123,17 +123,17 @@ fn commands_under_way_together_may_come_in_any_order() {
 }
 
 #[test]
-fn a_late_copy_of_an_acknowledged_command_is_refused_and_not_applied_again() {
+fn a_late_copy_of_an_acknowledged_command_is_rejected_and_not_applied_again() {
     let mut replica = Replica::default();
     let session = replica.open(options());
     let one = apply(session, 1, 1, "one");
     assert_eq!(replica.apply(&one), applied(1));
     assert_eq!(replica.apply(&apply(session, 2, 2, "two")), applied(2));
     replica.restart();
-    assert_eq!(replica.apply(&one), SessionResponse::Refused(SessionRefusal::Acknowledged));
+    assert_eq!(replica.apply(&one), SessionResponse::Rejected(SessionRejection::Acknowledged));
     // This also holds for a command that the client had given up before it arrived for the first time.
     let never = apply(session, 0, 0, "never");
-    assert_eq!(replica.apply(&never), SessionResponse::Refused(SessionRefusal::Acknowledged));
+    assert_eq!(replica.apply(&never), SessionResponse::Rejected(SessionRejection::Acknowledged));
     assert_eq!((replica.times("one"), replica.times("never")), (1, 0));
 }
 
@@ -172,13 +172,13 @@ fn the_times_of_successive_leaders_add_up() {
 }
 
 #[test]
-fn commands_beyond_the_window_are_refused_until_acknowledgement() {
+fn commands_beyond_the_window_are_rejected_until_acknowledgement() {
     let mut replica = Replica::default();
     let session = replica.open(options());
     for sequence in 1..=4 {
         assert_eq!(replica.apply(&apply(session, sequence, 1, "x")), applied(sequence));
     }
-    let full = SessionResponse::Refused(SessionRefusal::WindowFull);
+    let full = SessionResponse::Rejected(SessionRejection::WindowFull);
     assert_eq!(replica.apply(&apply(session, 5, 1, "x")), full);
     assert_eq!(replica.apply(&apply(session, 4, 1, "x")), applied(4), "it was there before");
     assert_eq!(replica.apply(&apply(session, 5, 2, "x")), applied(5));

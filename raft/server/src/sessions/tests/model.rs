@@ -3,7 +3,7 @@
 use std::{cmp::Reverse, collections::BTreeMap};
 
 use super::super::{
-    Reply, SessionCommand, SessionId, SessionRefusal, SessionResponse,
+    Reply, SessionCommand, SessionId, SessionRejection, SessionResponse,
     command::milliseconds,
     table::{Limits, RECORD_BYTES, SMALL_RESPONSE_BYTES},
 };
@@ -71,7 +71,7 @@ impl Model {
             }
             SessionCommand::Apply { session, sequence, first_outstanding, .. } => self
                 .apply(*session, *sequence, *first_outstanding)
-                .map_or_else(SessionResponse::Refused, SessionResponse::Applied),
+                .map_or_else(SessionResponse::Rejected, SessionResponse::Applied),
             SessionCommand::Close(session) => {
                 self.open.remove(session);
                 SessionResponse::Closed
@@ -122,22 +122,22 @@ impl Model {
         session: SessionId,
         sequence: u64,
         first_outstanding: u64,
-    ) -> Result<Reply, SessionRefusal> {
+    ) -> Result<Reply, SessionRejection> {
         if self.first.contains_key(&(session, sequence)) {
             self.tested.extend(self.evicted.get(&session));
         }
-        let open = self.hear_of(session).ok_or(SessionRefusal::Expired)?;
+        let open = self.hear_of(session).ok_or(SessionRejection::Expired)?;
         open.acknowledged = open.acknowledged.max(first_outstanding);
         let (acknowledged, window) = (open.acknowledged, open.window);
         if sequence < acknowledged {
-            return Err(SessionRefusal::Acknowledged);
+            return Err(SessionRejection::Acknowledged);
         }
         if let Some(response) = self.first.get(&(session, sequence)) {
             self.tested.extend(response.is_none().then_some(Eviction::LargeResponse));
-            return response.clone().ok_or(SessionRefusal::ResponseDiscarded);
+            return response.clone().ok_or(SessionRejection::ResponseDiscarded);
         }
         if sequence >= acknowledged + window {
-            return Err(SessionRefusal::WindowFull);
+            return Err(SessionRejection::WindowFull);
         }
         let response = self.count();
         self.first.insert((session, sequence), Some(response.clone()));

@@ -142,8 +142,8 @@ impl Store<'_> {
             return writeln!(out, "\n{case}: {violation}\n  once more: {}", case.replay());
         }
         let finding = Finding::explain(self.simulate, case, violation);
-        let folder = self.path.join(case.seed.to_string());
-        finding.store(&folder)?;
-        writeln!(out, "\n{}", finding.words(&folder))
+        let directory = self.path.join(case.seed.to_string());
+        finding.store(&directory)?;
+        writeln!(out, "\n{}", finding.words(&directory))
     }
 }

@@ -50,20 +50,20 @@ impl Finding {
     ///
     /// # Errors
     /// Fails if the directory cannot be written.
-    pub(crate) fn store(&self, folder: &Path) -> io::Result<()> {
-        if folder.exists() {
-            fs::remove_dir_all(folder)?;
+    pub(crate) fn store(&self, directory: &Path) -> io::Result<()> {
+        if directory.exists() {
+            fs::remove_dir_all(directory)?;
         }
-        self.failure.store(folder)?;
+        self.failure.store(directory)?;
         let Violation { guarantee, .. } = &self.failure.violation;
         let known = Known { guarantee: (*guarantee).to_owned(), message: self.failure.violation.to_string() };
-        fs::write(folder.join(VIOLATION), serde_json::to_vec_pretty(&known)?)?;
-        fs::write(folder.join(REPLAY), self.words(folder) + "\n")
+        fs::write(directory.join(VIOLATION), serde_json::to_vec_pretty(&known)?)?;
+        fs::write(directory.join(REPLAY), self.words(directory) + "\n")
     }
 
     /// Describes the violation. `folder` is the directory where it is stored.
     #[must_use]
-    pub(crate) fn words(&self, folder: &Path) -> String {
+    pub(crate) fn words(&self, directory: &Path) -> String {
         let Failure { violation, original, plan, runs, .. } = &self.failure;
         let (case, sizes) = (&self.case, sizes(original, plan));
         format!(
@@ -72,8 +72,8 @@ impl Finding {
              look at it: {}\n  \
              run it again: cargo simulate --plan {}\n  \
              run the original: {}",
-            folder.join(PAGE).display(),
-            folder.join(PLAN).display(),
+            directory.join(PAGE).display(),
+            directory.join(PLAN).display(),
             case.replay()
         )
     }
@@ -81,8 +81,8 @@ impl Finding {
 
 /// Returns the violation that the plan in this directory caused when it was stored, if this is known.
 #[must_use]
-pub(crate) fn known(folder: &Path) -> Option<Known> {
-    serde_json::from_str(&fs::read_to_string(folder.join(VIOLATION)).ok()?).ok()
+pub(crate) fn known(directory: &Path) -> Option<Known> {
+    serde_json::from_str(&fs::read_to_string(directory.join(VIOLATION)).ok()?).ok()
 }
 
 fn sizes(original: &Plan, plan: &Plan) -> String {

@@ -62,16 +62,16 @@ pub(crate) fn replay(
     out: &mut dyn Write,
 ) -> Result<bool, ReplayError> {
     let plan = read(path)?;
-    let folder = path.parent().unwrap_or(Path::new(""));
-    let known = finding::known(folder);
+    let directory = path.parent().unwrap_or(Path::new(""));
+    let known = finding::known(directory);
     let times = known.as_ref().map_or(Times::Once, |known| Times::to_see(&known.guarantee));
     let report = attempt(simulate, &plan, times, true);
-    store_traces(&report, &plan, folder)?;
+    store_traces(&report, &plan, directory)?;
     if is_traced {
         write!(out, "{}", report.trace)?;
     }
     writeln!(out, "{}", report.counts)?;
-    writeln!(out, "look at it: {}", folder.join(finding::PAGE).display())?;
+    writeln!(out, "look at it: {}", directory.join(finding::PAGE).display())?;
     writeln!(out, "{}", verdict(report.violation.as_ref(), known))?;
     Ok(report.violation.is_none())
 }
@@ -91,9 +91,9 @@ fn verdict(violation: Option<&Violation>, known: Option<Known>) -> String {
     }
 }
 
-fn store_traces(report: &Report, plan: &Plan, folder: &Path) -> io::Result<()> {
-    fs::write(folder.join(finding::PAGE), trace::html(plan, report))?;
-    let mut file = BufWriter::new(fs::File::create(folder.join("trace.txt"))?);
+fn store_traces(report: &Report, plan: &Plan, directory: &Path) -> io::Result<()> {
+    fs::write(directory.join(finding::PAGE), trace::html(plan, report))?;
+    let mut file = BufWriter::new(fs::File::create(directory.join("trace.txt"))?);
     write!(file, "{}", report.trace)?;
     file.flush()
 }

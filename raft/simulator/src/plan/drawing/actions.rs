@@ -19,7 +19,7 @@ pub(super) enum Kind {
     RestartAll,
     Network,
     Empty,
-    Damage,
+    CorruptDirectory,
     Corrupt,
     RestoreDirectory,
     OmitInitialMember,
@@ -76,7 +76,7 @@ impl Drawing<'_> {
             Kind::Transfer => self.admin(at, AdminOp::Transfer(target)),
             Kind::Endure => self.endure(target),
             Kind::CatchUp => self.add(at, Action::CatchUp),
-            Kind::Damage => self.damage(at, target),
+            Kind::CorruptDirectory => self.corrupt_directory(at, target),
             Kind::Corrupt => self.corrupt(target),
             Kind::RestoreDirectory => self.restore_directory(),
             Kind::OmitInitialMember => {
@@ -416,9 +416,9 @@ impl Drawing<'_> {
         }
     }
 
-    fn damage(&mut self, at: Duration, target: Target) {
+    fn corrupt_directory(&mut self, at: Duration, target: Target) {
         let choice = self.random.number();
-        self.fault(at, target, Fault::DamageDirectory { choice });
+        self.fault(at, target, Fault::CorruptDirectory { choice });
         if self.random.per_mille(500) {
             // The power fails again while the server starts with the damaged files.
             let operation = 1 + self.random.below(200);
@@ -432,7 +432,7 @@ impl Drawing<'_> {
         if self.random.per_mille(400) {
             // The server is replaced meanwhile, so the copy belongs to a member that was removed.
             let between = self.random.duration(copied, self.at);
-            self.damage(between, target);
+            self.corruption(between, target);
         }
         self.fault(self.at, target, Fault::RestoreDirectory);
     }
@@ -496,8 +496,8 @@ impl Drawing<'_> {
                 self.add(self.at.saturating_sub(before), ISOLATE.on(Target::Machine(machine), 2 * before));
             }
         }
-        let damage = self.random.per_mille(300).then(|| self.random.number());
+        let corruption = self.random.per_mille(300).then(|| self.random.number());
         let after_election = self.random.per_mille(300);
-        self.add(self.at, Action::Disaster { target, lost, damage, after_election });
+        self.add(self.at, Action::Disaster { target, lost, corruption, after_election });
     }
 }

@@ -38,7 +38,7 @@ const LIVENESS_PHASE: Duration = Duration::from_secs(120);
 #[rustfmt::skip]
 const fn mix(profile: Profile) -> &'static [(Kind, usize)] {
     use Kind::{
-        CancelReplace, Clients, Damage, Disaster, Diverge, Empty, FailJoin, GroupOp, Health, Install, Join, LargeCommand, Migrate, Move, MoveReplicas,
+        CancelReplace, Clients, CorruptDirectory, Disaster, Diverge, Empty, FailJoin, GroupOp, Health, Install, Join, LargeCommand, Migrate, Move, MoveReplicas,
         Network, OmitInitialMember, Outage, Overload, Panic, Process, Quiet, Rebuild, Renumber, RestartAll, RestoreBackup, RestoreDirectory,
         Roles, ServerOp, SlowQuery, Transfer,
     };
@@ -47,7 +47,7 @@ const fn mix(profile: Profile) -> &'static [(Kind, usize)] {
             &[(Process, 7), (Network, 2), (Empty, 3), (OmitInitialMember, 2), (RestoreDirectory, 1), (Join, 1)]
         }
         Profile::Clients => &[
-            (Process, 5), (Network, 5), (Damage, 1), (Install, 2), (Move, 1), (ServerOp, 3), (GroupOp, 1),
+            (Process, 5), (Network, 5), (CorruptDirectory, 1), (Install, 2), (Move, 1), (ServerOp, 3), (GroupOp, 1),
             (Outage, 2), (Clients, 2), (RestartAll, 2), (SlowQuery, 2), (LargeCommand, 1), (Quiet, 1), (Migrate, 1),
             (Overload, 2),
             (Renumber, 2), (Roles, 2),
@@ -58,7 +58,7 @@ const fn mix(profile: Profile) -> &'static [(Kind, usize)] {
             (GroupOp, 1), (Move, 1), (Renumber, 1), (Roles, 3),
         ],
         Profile::Sharded => &[
-            (Process, 5), (Network, 3), (Empty, 1), (Damage, 1), (Install, 1), (ServerOp, 5), (GroupOp, 7),
+            (Process, 5), (Network, 3), (Empty, 1), (CorruptDirectory, 1), (Install, 1), (ServerOp, 5), (GroupOp, 7),
             (MoveReplicas, 4), (Outage, 3), (FailJoin, 2), (SlowQuery, 1), (Quiet, 1), (Renumber, 2), (Roles, 4),
             (CancelReplace, 2), (Overload, 1), (Health, 3), (Kind::Pipeline, 1), (Kind::LoseJoiner, 2),
         ],
@@ -68,13 +68,13 @@ const fn mix(profile: Profile) -> &'static [(Kind, usize)] {
         ],
         Profile::Damage => &[
             (Kind::Corrupt, 18), (Process, 6), (Network, 4), (RestartAll, 1), (ServerOp, 5), (GroupOp, 2), (Roles, 2), (Outage, 1),
-            (Damage, 1), (Move, 1),
+            (CorruptDirectory, 1), (Move, 1),
         ],
         Profile::Mixed => &[(Transfer, 6), (Process, 4), (Kind::Endure, 3), (Kind::CatchUp, 1)],
         Profile::Heavy => &[],
         Profile::Nodes => &[(Transfer, 3), (Roles, 2), (Kind::CrashLoop, 1)],
         Profile::Membership => &[
-            (Process, 4), (Network, 2), (Empty, 2), (Damage, 3), (RestoreDirectory, 2), (Install, 4), (Move, 2),
+            (Process, 4), (Network, 2), (Empty, 2), (CorruptDirectory, 3), (RestoreDirectory, 2), (Install, 4), (Move, 2),
             (ServerOp, 8), (Outage, 2), (FailJoin, 1), (LargeCommand, 1), (Quiet, 1), (Migrate, 1), (Renumber, 4), (Roles, 4),
             (Health, 4), (Kind::LoseJoiner, 3),
         ],
@@ -113,8 +113,8 @@ pub(super) fn expected(profile: Profile) -> Vec<Count> {
             Count::BitsFlipped,
             Count::PagesZeroed,
             Count::PagesUnreadable,
-            Count::EntriesDamaged,
-            Count::SnapshotsDamaged,
+            Count::EntriesCorrupt,
+            Count::SnapshotsCorrupt,
             Count::AllCopiesReplaced,
             Count::WaitsForCopy,
         ],
@@ -216,7 +216,7 @@ fn draw_actions(profile: Profile, plan: &Plan, random: &mut Random) -> Vec<Plann
         };
         Drawing { plan, random, actions: &mut actions, at, group }.draw(kind);
     }
-    // Damage meets the actions of every profile.
+    // CorruptDirectory meets the actions of every profile.
     if random.per_mille(300) && !plan.bare_nodes {
         let at = random.duration(Duration::ZERO, plan.fault_phase);
         Drawing { plan, random, actions: &mut actions, at, group: 0 }.draw(Kind::Corrupt);
@@ -232,7 +232,9 @@ fn draw_actions(profile: Profile, plan: &Plan, random: &mut Random) -> Vec<Plann
 fn is_likely_possible(kind: Kind, plan: &Plan) -> bool {
     let smallest = plan.groups.iter().map(|group| group.voters.len() as u64).filter(|size| *size > 0);
     match kind {
-        Kind::Empty | Kind::Damage | Kind::RestoreDirectory => smallest.fold(plan.voters, u64::min) >= 3,
+        Kind::Empty | Kind::CorruptDirectory | Kind::RestoreDirectory => {
+            smallest.fold(plan.voters, u64::min) >= 3
+        }
         Kind::OmitInitialMember => plan.voters >= 3,
         Kind::Rebuild | Kind::Diverge | Kind::LoseJoiner => plan.voters >= 2,
         Kind::Migrate => plan.voters <= plan.spares,

@@ -59,23 +59,23 @@ pub(in crate::servers) struct Copies {
 
 impl Copies {
     /// Returns everything that is damaged, with its host.
-    pub(in crate::servers) fn damaged(&self) -> BTreeSet<(usize, Item)> {
-        let mut damaged = BTreeSet::new();
+    pub(in crate::servers) fn corrupt(&self) -> BTreeSet<(usize, Item)> {
+        let mut corrupt = BTreeSet::new();
         for (at, log) in &self.logs {
-            damaged.extend(log.has_lost_copies.then_some((*at, Item::Copy)));
+            corrupt.extend(log.has_lost_copies.then_some((*at, Item::Copy)));
             for (id, group) in &log.groups {
                 let entries = group.entries.iter().filter(|entry| entry.place.is_none());
-                damaged.extend(entries.map(|entry| (*at, Item::Entry(*id, entry.id))));
-                let snapshot = group.report.snapshot.filter(|_| group.report.is_snapshot_damaged);
-                damaged.extend(snapshot.map(|last| (*at, Item::Snapshot(*id, last))));
+                corrupt.extend(entries.map(|entry| (*at, Item::Entry(*id, entry.id))));
+                let snapshot = group.report.snapshot.filter(|_| group.report.is_snapshot_corrupt);
+                corrupt.extend(snapshot.map(|last| (*at, Item::Snapshot(*id, last))));
             }
         }
-        damaged
+        corrupt
     }
 
     /// Returns what is damaged, may be committed, and is intact on no server.
     pub(in crate::servers) fn lost(&self) -> BTreeSet<(usize, Item)> {
-        self.damaged().into_iter().filter(|(at, item)| !self.can_repair(*at, *item)).collect()
+        self.corrupt().into_iter().filter(|(at, item)| !self.can_repair(*at, *item)).collect()
     }
 
     /// Returns the replicas of a group, with their hosts.
@@ -90,7 +90,7 @@ impl Copies {
     pub(in crate::servers) fn is_unconfirmed(&self, owner: usize, item: Item) -> bool {
         let (Item::Entry(group, id) | Item::Snapshot(group, id)) = item else { return false };
         let own = self.logs.get(&owner).and_then(|log| log.groups.get(&group));
-        let mut runs = own.into_iter().flat_map(|own| &own.report.damaged);
+        let mut runs = own.into_iter().flat_map(|own| &own.report.corrupt);
         runs.any(|run| run.is_unconfirmed && (run.first..=run.last).contains(&id.index.0))
     }
 
@@ -102,7 +102,7 @@ impl Copies {
         let is_asked =
             |at: &usize| !self.removed.contains(at) && (!is_last_write || self.voters.contains(at));
         let sources = || self.replicas(group).filter(|(at, _)| *at == owner || is_asked(at));
-        let intact = sources().filter(|(_, replica)| !replica.report.is_snapshot_damaged);
+        let intact = sources().filter(|(_, replica)| !replica.report.is_snapshot_corrupt);
         let snapshot =
             intact.filter_map(|(_, replica)| Some(replica.report.snapshot?.index)).max().unwrap_or_default();
         let mut copies = sources().filter_map(|(_, replica)| Some((replica, find(replica, id)?)));

@@ -17,7 +17,7 @@ use crate::{
         operators::Operators,
         program::{Exit, Status},
         require,
-        scenarios::damage::places::{Defect, Kind, is_small_file},
+        scenarios::corruption::places::{Defect, Kind, is_small_file},
         shared::Context,
     },
 };
@@ -37,7 +37,7 @@ pub(in crate::servers) struct Repairs {
     /// When the disks are read next. `None` if no damage was found last time.
     check_at: Option<Duration>,
     /// What was damaged at that time.
-    damaged: BTreeSet<(usize, Item)>,
+    corrupt: BTreeSet<(usize, Item)>,
     /// The last time at which a server was down, or may have been unable to reach another one or to give it a
     /// copy.
     incomplete_at: Duration,
@@ -54,12 +54,12 @@ pub(in crate::servers) struct Repairs {
 
 impl Repairs {
     pub(in crate::servers) fn new(context: &Context) -> Self {
-        let (check_at, damaged, removed, hit, is_loss_intended) = Default::default();
+        let (check_at, corrupt, removed, hit, is_loss_intended) = Default::default();
         let (context, [incomplete_at, copies_incomplete_at]) = (context.clone(), [Duration::ZERO; 2]);
         Self {
             context,
             check_at,
-            damaged,
+            corrupt,
             incomplete_at,
             copies_incomplete_at,
             removed,
@@ -75,7 +75,7 @@ impl Repairs {
             self.context.note(format!("{}: {defect:?}", names::server(at)));
             self.context.count(count);
             self.hit.insert(at);
-            self.context.lock().checker.on_disk_damaged(at);
+            self.context.lock().checker.on_disk_corrupt(at);
         }
     }
 
@@ -122,28 +122,28 @@ impl Repairs {
     /// Finds out what is damaged now. If the damage has taken the last copy of something, takes it back.
     pub(in crate::servers) fn check_copies(&mut self, hosts: &mut Hosts) {
         let copies = self.copies(hosts);
-        let (damaged, lost) = (copies.damaged(), copies.lost());
-        for (at, item) in self.damaged.difference(&damaged) {
+        let (corrupt, lost) = (copies.corrupt(), copies.lost());
+        for (at, item) in self.corrupt.difference(&corrupt) {
             self.context.note(format!("{} no longer has damage in {item:?}", names::server(*at)));
         }
-        for (at, item) in damaged.difference(&self.damaged) {
+        for (at, item) in corrupt.difference(&self.corrupt) {
             self.context.note(format!("{} has damage in {item:?}", names::server(*at)));
             match item {
-                Item::Entry(..) => self.context.count(Count::EntriesDamaged),
-                Item::Snapshot(..) => self.context.count(Count::SnapshotsDamaged),
+                Item::Entry(..) => self.context.count(Count::EntriesCorrupt),
+                Item::Snapshot(..) => self.context.count(Count::SnapshotsCorrupt),
                 Item::Copy => {}
             }
         }
-        self.check_at = (!damaged.is_empty()).then(|| self.context.now() + CHECK_INTERVAL);
-        self.damaged = damaged;
+        self.check_at = (!corrupt.is_empty()).then(|| self.context.now() + CHECK_INTERVAL);
+        self.corrupt = corrupt;
         // The entries of a torn write are lost without any damage, and the servers must cope with that. They
         // cannot if the damage has destroyed the placeholder which says that the write was torn.
         if !lost.is_empty() {
-            let intact = self.copies_on(hosts, undamaged);
+            let intact = self.copies_on(hosts, uncorrupted);
             let mut torn = intact.lost();
             torn.retain(|(at, item)| copies.is_unconfirmed(*at, *item) || !intact.is_unconfirmed(*at, *item));
             for (at, item) in lost.difference(&torn) {
-                undo_damage(hosts, *at, &format!("no server has {item:?} intact"));
+                undo_corruption(hosts, *at, &format!("no server has {item:?} intact"));
             }
         }
     }
@@ -181,61 +181,61 @@ impl Repairs {
 /// places held.
 pub(in crate::servers) fn check_log_before_start(hosts: &mut Hosts, at: usize) {
     let (host, disk) = (&hosts[at], hosts[at].machine.disk());
-    if !matches!(host.directory, Directory::Damaged(_))
-        && !disk.damaged_files().is_empty()
-        && let Ok(intact) = read_log(&undamaged(&disk))
+    if !matches!(host.directory, Directory::Corrupt(_))
+        && !disk.corrupt_files().is_empty()
+        && let Ok(intact) = read_log(&uncorrupted(&disk))
         && !read_log(&disk).is_ok_and(|log| promises(&log) == promises(&intact))
     {
-        undo_damage(hosts, at, "both copies of a record are lost");
+        undo_corruption(hosts, at, "both copies of a record are lost");
     }
 }
 
-fn undo_damage(hosts: &mut Hosts, at: usize, reason: &str) {
+fn undo_corruption(hosts: &mut Hosts, at: usize, reason: &str) {
     let disk = hosts[at].machine.disk();
-    if disk.damaged_files().is_empty() {
+    if disk.corrupt_files().is_empty() {
         return;
     }
     hosts.context.note(format!("the damage on {} is taken back, because {reason}", names::server(at)));
-    hosts.context.count(Count::DamageUndone);
+    hosts.context.count(Count::CorruptionUndone);
     if hosts[at].running.is_some() {
         hosts.crash(at, PowerLoss::None, RESTART_AFTER);
         hosts.disturb();
     }
-    disk.undo_damage();
+    disk.undo_corruption();
 }
 
 /// Waits until no entry or snapshot is damaged. All servers must be running, without faults.
 pub(in crate::servers) fn await_repairs(cluster: &mut ServerCluster) -> Step {
     // A server may have been killed between rewriting a record and syncing it. Its next run finds no damage,
     // and the kernel writes the page.
-    for (at, _) in cluster.repairs.damaged.iter().filter(|(_, item)| *item == Item::Copy) {
+    for (at, _) in cluster.repairs.corrupt.iter().filter(|(_, item)| *item == Item::Copy) {
         let disk = cluster.hosts[*at].machine.disk();
-        disk.damaged_files().iter().for_each(|path| _ = disk.write_back(path));
+        disk.corrupt_files().iter().for_each(|path| _ = disk.write_back(path));
     }
     cluster.repairs.check_copies(&mut cluster.hosts);
     cluster.expect(|cluster| {
-        let damaged = cluster.repairs.damaged.first();
-        let damaged = damaged.map(|(at, item)| format!("{} has not repaired {item:?}", names::server(*at)));
-        damaged.or_else(|| cluster.why_unsettled())
+        let corrupt = cluster.repairs.corrupt.first();
+        let corrupt = corrupt.map(|(at, item)| format!("{} has not repaired {item:?}", names::server(*at)));
+        corrupt.or_else(|| cluster.why_unsettled())
     })
 }
 
 /// Skips an action that takes a server's data away, unless all other copies are intact.
-pub(in crate::servers) fn require_no_damage(cluster: &mut ServerCluster) -> Step {
+pub(in crate::servers) fn require_no_corruption(cluster: &mut ServerCluster) -> Step {
     cluster.repairs.check_copies(&mut cluster.hosts);
-    let is_repaired = cluster.run_until(5 * CHECK_INTERVAL, |cluster| cluster.repairs.damaged.is_empty())?;
+    let is_repaired = cluster.run_until(5 * CHECK_INTERVAL, |cluster| cluster.repairs.corrupt.is_empty())?;
     require(is_repaired, "other servers may need its data for their repairs")
 }
 
 /// Starts all servers again that had damage. They must find their repairs, and must restore their small
 /// files.
 pub(super) fn check_repairs_last(cluster: &mut ServerCluster) -> Step {
-    let damaged = |host: &Host| {
+    let corrupt = |host: &Host| {
         let is_member = host.is_wanted && matches!(host.directory, Directory::Of(_));
-        if is_member { host.machine.disk().damaged_files() } else { Vec::new() }
+        if is_member { host.machine.disk().corrupt_files() } else { Vec::new() }
     };
     let mut hosts = cluster.hosts.wanted();
-    hosts.retain(|at| cluster.repairs.hit.contains(at) || !damaged(&cluster.hosts[*at]).is_empty());
+    hosts.retain(|at| cluster.repairs.hit.contains(at) || !corrupt(&cluster.hosts[*at]).is_empty());
     if hosts.is_empty() {
         return Ok(());
     }
@@ -256,7 +256,7 @@ pub(super) fn check_repairs_last(cluster: &mut ServerCluster) -> Step {
     // A damaged record in `applying` is ignored.
     let is_left = |path: &PathBuf| is_small_file(path) && !path.ends_with("applying");
     let left =
-        hosts.iter().find_map(|at| Some((at, damaged(&cluster.hosts[*at]).into_iter().find(is_left)?)));
+        hosts.iter().find_map(|at| Some((at, corrupt(&cluster.hosts[*at]).into_iter().find(is_left)?)));
     left.map_or(Ok(()), |(at, path)| {
         Err(cluster.context.violate(
             0,
@@ -267,8 +267,8 @@ pub(super) fn check_repairs_last(cluster: &mut ServerCluster) -> Step {
 }
 
 /// Returns a copy of a disk without its damage.
-fn undamaged(disk: &SimulatedFileSystem) -> SimulatedFileSystem {
+fn uncorrupted(disk: &SimulatedFileSystem) -> SimulatedFileSystem {
     let copy = disk.fork(0);
-    copy.undo_damage();
+    copy.undo_corruption();
     copy
 }

@@ -274,14 +274,14 @@ impl Caller {
                 shared.counts.count(Count::CommandsUnknown);
             }
             Request::Call(command) => {
-                shared.counts.count(Count::CommandsRefused);
+                shared.counts.count(Count::CommandsRejected);
                 let state = &mut shared.groups[self.group];
                 state
                     .history
-                    .refused
+                    .rejected
                     .extend(command.number().filter(|_| state.incarnation == self.incarnation));
             }
-            _ => shared.counts.count(Count::ReadsRefused),
+            _ => shared.counts.count(Count::ReadsRejected),
         }
     }
 

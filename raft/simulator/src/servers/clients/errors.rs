@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate::{client::CallError, node::RefusalReason};
+use quorate::{client::CallError, node::RejectionReason};
 
 use super::caller::{Before, Caller};
 use crate::{
@@ -31,8 +31,9 @@ impl Caller {
             CallError::TimedOut | CallError::ReadTimedOut(_) | CallError::WaitTimedOut => true,
             CallError::Unreachable(_) => is_read,
             CallError::OtherCluster { .. } => self.has_own_server(before),
-            CallError::Refused(refusal) => {
-                is_read && matches!(refusal.reason, RefusalReason::NoLeader | RefusalReason::ReadTimeout)
+            CallError::Rejected(rejection) => {
+                is_read
+                    && matches!(rejection.reason, RejectionReason::NoLeader | RejectionReason::ReadTimeout)
             }
             _ => false,
         };

@@ -6,7 +6,7 @@
 
 use std::{cell::Cell, time::Duration};
 
-use quorate::{CallError, Consistency, node::RefusalReason};
+use quorate::{CallError, Consistency, node::RejectionReason};
 
 use super::{Caller, Client, POLL, waiting::wait_while};
 use crate::{
@@ -82,8 +82,8 @@ fn check_watch(client: &mut Client, caller: &Caller) {
 fn reports_unavailability(error: &CallError) -> bool {
     match error {
         CallError::Unreachable(_) | CallError::ReadTimedOut(_) => true,
-        CallError::Refused(refusal) => {
-            matches!(refusal.reason, RefusalReason::NoLeader | RefusalReason::ReadTimeout)
+        CallError::Rejected(rejection) => {
+            matches!(rejection.reason, RejectionReason::NoLeader | RejectionReason::ReadTimeout)
         }
         _ => false,
     }

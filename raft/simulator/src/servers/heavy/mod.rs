@@ -89,7 +89,7 @@ impl Cluster {
                 context.os.set_link(ip(0, number), ip(0, other), link);
             }
             let machine = context.os.add_machine(&format!("m{number}"), ip(0, number));
-            machine.set_processors(plan.processors);
+            machine.set_cpus(plan.processors);
             machine.set_sync_time(plan.disks.sync_min, plan.disks.sync_max);
             hosts.push(Host {
                 machine,

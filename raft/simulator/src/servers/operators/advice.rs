@@ -80,8 +80,8 @@ impl Exit {
 }
 
 /// Returns whether the error says that files of the directory are damaged or missing.
-const fn reports_damage(error: &ServerError) -> bool {
-    matches!(error, ServerError::Damaged { .. } | ServerError::Log(OpenError::Damaged(_)))
+const fn reports_corruption(error: &ServerError) -> bool {
+    matches!(error, ServerError::Corrupt { .. } | ServerError::Log(OpenError::Corrupt(_)))
 }
 
 impl Operators {
@@ -122,8 +122,8 @@ impl Operators {
             Exit::NotStarted(ServerError::Removed) | Exit::Stopped(StopReason::Removed) => {
                 self.on_removed(hosts, at)
             }
-            Exit::NotStarted(ServerError::ProgramTooOld { .. })
-            | Exit::GroupNotStarted(ServerError::ProgramTooOld { .. })
+            Exit::NotStarted(ServerError::ApplicationTooOld { .. })
+            | Exit::GroupNotStarted(ServerError::ApplicationTooOld { .. })
             | Exit::Stopped(StopReason::UnknownCommand { .. } | StopReason::Restore(_))
                 if text.contains("supports it only up to version") =>
             {
@@ -131,7 +131,7 @@ impl Operators {
                 host.options.is_latest = true;
                 self.context.lock().earlier_programs.contains(&host.machine.host())
             }
-            Exit::NotStarted(ServerError::Join(error)) => self.on_refusal(hosts, at, error),
+            Exit::NotStarted(ServerError::Join(error)) => self.on_rejection(hosts, at, error),
             Exit::NotStarted(error)
                 if matches!(error, ServerError::TimedOut { .. })
                     || text.contains("servers does not contain") =>
@@ -140,7 +140,7 @@ impl Operators {
                 true
             }
             Exit::NotStarted(ServerError::NotRepaired { .. }) => {
-                self.context.lock().damage_warnings.insert(host.machine.host());
+                self.context.lock().corruption_warnings.insert(host.machine.host());
                 // The error says which servers must be started, or could not be reached.
                 correct_addresses(hosts, at);
                 repairs.may_wait()
@@ -148,8 +148,8 @@ impl Operators {
             _ if exit.is_explained_by_disk(&text, host, self.context.is_on_disk()) => true,
             // If no part of a small file can be read, the server cannot tell a bad page from a disk that
             // fails for a while.
-            Exit::NotStarted(ServerError::Directory { .. }) => self.on_damaged(hosts, at),
-            Exit::NotStarted(error) if reports_damage(error) => self.on_damaged(hosts, at),
+            Exit::NotStarted(ServerError::Directory { .. }) => self.on_corrupt(hosts, at),
+            Exit::NotStarted(error) if reports_corruption(error) => self.on_corrupt(hosts, at),
             _ => false,
         };
         if !is_explained {
@@ -179,17 +179,17 @@ impl Operators {
 
     /// Does what the error says: "If every group has a leader without this server, move its directory aside,
     /// and start it with `join` and `take_over`." Returns whether the directory was damaged.
-    fn on_damaged(&mut self, hosts: &mut Hosts, at: usize) -> bool {
-        let is_damaged = matches!(hosts[at].directory, Directory::Damaged(_));
-        if is_damaged && hosts.leader_of(0).is_some() {
+    fn on_corrupt(&mut self, hosts: &mut Hosts, at: usize) -> bool {
+        let is_corrupt = matches!(hosts[at].directory, Directory::Corrupt(_));
+        if is_corrupt && hosts.leader_of(0).is_some() {
             self.start_as_new_member(hosts, at);
             hosts.on_data_lost(at);
         }
-        is_damaged
+        is_corrupt
     }
 
     /// Handles a server that cannot create or join its cluster. Returns whether that can have a reason.
-    fn on_refusal(&mut self, hosts: &mut Hosts, at: usize, error: &JoinError) -> bool {
+    fn on_rejection(&mut self, hosts: &mut Hosts, at: usize, error: &JoinError) -> bool {
         let (members, was_settled, host) = (hosts.members_except(at), hosts.was_settled, &mut hosts[at]);
         if let JoinError::ListChanged { earlier } = error {
             if earlier.contains(&host.options.address) {
@@ -209,7 +209,7 @@ impl Operators {
             self.bootstrap_again(hosts);
         } else if let JoinError::AddressTaken { .. } = error {
             host.options.takes_over = true;
-        } else if let JoinError::Refused { reason, .. } = error {
+        } else if let JoinError::Rejected { reason, .. } = error {
             // The program is too old, or the address belongs to the server that was here before.
             *(if reason.contains("version") {
                 &mut host.options.is_latest

@@ -115,8 +115,8 @@ impl Operators {
         }
         let text = result.as_ref().map_or_else(ToString::to_string, |_| "done".to_owned());
         self.context.note(format!("{:?}: {text}", job.goal));
-        let is_refused = matches!(result, Err(AdminError::Refused { .. }));
-        self.refusals += u64::from(is_refused);
+        let is_rejected = matches!(result, Err(AdminError::Rejected { .. }));
+        self.rejections += u64::from(is_rejected);
         let is_undisturbed = job.undisturbed_since.is_some_and(|since| since >= hosts.last_action);
         let must_be_settled = matches!(job.goal, Goal::Add(_) | Goal::MoveReplica { .. });
         if result == Ok(true) && is_undisturbed && must_be_settled {
@@ -126,7 +126,7 @@ impl Operators {
                 format!("{:?} is reported as done while replicas are moving", job.goal),
             );
         }
-        if result.is_ok() || (is_refused && was_done_before(hosts, &job)) {
+        if result.is_ok() || (is_rejected && was_done_before(hosts, &job)) {
             if let Some((path, histories)) = backup {
                 self.keep_backup(&process.machine(), &path, began, histories);
             }
@@ -150,7 +150,7 @@ impl Operators {
                 );
             }
             Goal::Backup if job.attempts < ATTEMPTS_MAX => {}
-            _ if is_refused || job.attempts == ATTEMPTS_MAX => return None,
+            _ if is_rejected || job.attempts == ATTEMPTS_MAX => return None,
             _ => {}
         }
         Some(job)
@@ -181,7 +181,7 @@ fn was_done_before(hosts: &Hosts, job: &Job) -> bool {
     let statuses: Vec<_> = hosts.statuses().collect();
     match job.goal {
         Goal::Remove(old) | Goal::Replace { old, .. } => {
-            let (Directory::Of(node) | Directory::Damaged(node)) = hosts[old].directory else {
+            let (Directory::Of(node) | Directory::Corrupt(node)) = hosts[old].directory else {
                 return false;
             };
             let mut others =

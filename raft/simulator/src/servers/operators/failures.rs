@@ -288,10 +288,10 @@ impl FailureOperator {
 
     fn on_operation_ended(&mut self, hosts: &mut Hosts, number: Option<u64>, end: &Result<(), AdminError>) {
         self.context.note(format!("the handling of a failure has ended: {end:?}"));
-        let refusal =
-            if let Err(AdminError::Refused { message: text, .. }) = end { text.as_str() } else { "" };
-        if refusal.contains("only commands can be skipped")
-            || (number.is_none() && refusal.contains("has applied"))
+        let rejection =
+            if let Err(AdminError::Rejected { message: text, .. }) = end { text.as_str() } else { "" };
+        if rejection.contains("only commands can be skipped")
+            || (number.is_none() && rejection.contains("has applied"))
         {
             let machines = || hosts.iter().map(|host| host.machine.host());
             PLANTED.with_borrow_mut(|planted| {
@@ -300,7 +300,9 @@ impl FailureOperator {
             self.context.count(Count::TimersCorrected);
             return restart_failed(hosts, |failure| failure.command.is_none());
         }
-        let Some(number) = number.filter(|_| end.is_ok() || refusal.contains("has applied")) else { return };
+        let Some(number) = number.filter(|_| end.is_ok() || rejection.contains("has applied")) else {
+            return;
+        };
         // The bug is fixed in any case. After a skip, that must make no difference to any server that starts
         // later.
         with(number, |planted| {
@@ -311,7 +313,7 @@ impl FailureOperator {
             self.context.count(Count::Skips);
             return;
         }
-        self.context.count(Count::SkipsRefused);
+        self.context.count(Count::SkipsRejected);
         restart_failed(hosts, |failure| number_in(failure) == Some(number));
     }
 }

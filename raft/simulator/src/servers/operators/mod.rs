@@ -48,7 +48,7 @@ pub(super) struct Operators {
     pub(super) expectation: Option<(Goal, usize, Duration, Duration)>,
     pub(super) backups: Vec<Backup>,
     /// How many attempts the library has refused.
-    pub(super) refusals: u64,
+    pub(super) rejections: u64,
     /// The hosts whose servers were promoted or demoted.
     changed_roles: BTreeSet<usize>,
     /// The rebuilds that run beside the other actions.
@@ -116,7 +116,7 @@ impl Operators {
             jobs: Vec::new(),
             expectation: None,
             backups: Vec::new(),
-            refusals: 0,
+            rejections: 0,
             changed_roles: BTreeSet::new(),
         }
     }

@@ -84,7 +84,7 @@ fn check_can_move(cluster: &mut ServerCluster) -> Step {
 /// damaged directory may have to take over, which is only possible at its old address.
 fn movable(hosts: &Hosts) -> Vec<usize> {
     let mut wanted = hosts.wanted();
-    wanted.retain(|at| !matches!(hosts[*at].directory, Directory::New | Directory::Damaged(_)));
+    wanted.retain(|at| !matches!(hosts[*at].directory, Directory::New | Directory::Corrupt(_)));
     wanted
 }
 

@@ -11,7 +11,7 @@ use quorate::{
     log::{FileSystem as _, OpenMode},
 };
 
-use super::damage::places::Defect;
+use super::corruption::places::Defect;
 use crate::{
     disk::SimulatedFileSystem,
     random::Random,
@@ -20,7 +20,7 @@ use crate::{
         api::{Bootstrap, DIRECTORY},
         checks::{
             copies::{promises, read_log},
-            repairs::require_no_damage,
+            repairs::require_no_corruption,
         },
         cluster::ServerCluster,
         hosts::{Directory, Hosts},
@@ -29,15 +29,15 @@ use crate::{
     },
 };
 
-/// Damage to one file.
+/// FileCorruption to one file.
 #[derive(Debug)]
-pub(super) enum Damage {
+pub(super) enum FileCorruption {
     Defect(Defect),
     Truncate { path: PathBuf, size: u64 },
     Delete { path: PathBuf },
 }
 
-impl Damage {
+impl FileCorruption {
     /// Chooses any damage to any file of a server's directory, except for the user's own files in `states`.
     fn choose(disk: &SimulatedFileSystem, log: &LogContents, random: &mut Random) -> Option<Self> {
         let defect = if random.per_mille(300) {
@@ -73,16 +73,19 @@ impl Damage {
 }
 
 /// Returns a copy of a disk that nobody uses, with damage in one or two places of the server's directory.
-pub(super) fn damaged(disk: &SimulatedFileSystem, choice: u64) -> Step<(SimulatedFileSystem, Vec<Damage>)> {
+pub(super) fn corrupt(
+    disk: &SimulatedFileSystem,
+    choice: u64,
+) -> Step<(SimulatedFileSystem, Vec<FileCorruption>)> {
     let (copy, mut random) = (disk.fork(choice), Random::new(choice, "defects"));
     let log = read_log(disk).map_err(|_| Abort::Skipped("its log is damaged already"))?;
-    let damage: Vec<_> =
-        (0..=random.below(2)).filter_map(|_| Damage::choose(disk, &log, &mut random)).collect();
+    let corruption: Vec<_> =
+        (0..=random.below(2)).filter_map(|_| FileCorruption::choose(disk, &log, &mut random)).collect();
     require(
-        !damage.is_empty() && damage.iter().all(|it| it.apply(&copy).is_ok()),
+        !corruption.is_empty() && corruption.iter().all(|it| it.apply(&copy).is_ok()),
         "the file cannot be damaged",
     )?;
-    Ok((copy, damage))
+    Ok((copy, corruption))
 }
 
 /// Returns a copy of a disk as a power failure would leave it.
@@ -121,7 +124,7 @@ pub(super) fn delete_directory(cluster: &mut ServerCluster, at: usize, downtime:
     Ok(())
 }
 
-pub(super) fn damage_directory(
+pub(super) fn corrupt_directory(
     cluster: &mut ServerCluster,
     at: usize,
     choice: u64,
@@ -134,21 +137,21 @@ pub(super) fn damage_directory(
     let (durable, promised) =
         (cluster.hosts[at].machine.disk(), |disk| read_log(disk).map(|log| promises(&log)));
     let torn = after_power_failure(&durable, choice);
-    let (disk, damage) = damaged(&torn, choice)?;
-    cluster.context.note(format!("{}: {damage:?}", names::server(at)));
+    let (disk, corruption) = corrupt(&torn, choice)?;
+    cluster.context.note(format!("{}: {corruption:?}", names::server(at)));
     let (found, allowed) = (promised(&disk), [&durable, &torn].map(promised));
     if found.is_ok() && !allowed.contains(&found) {
         let message = format!(
-            "{damage:?} silently changes the log of {} from {allowed:?} to {found:?}",
+            "{corruption:?} silently changes the log of {} from {allowed:?} to {found:?}",
             names::server(at)
         );
         return Err(cluster.context.violate(0, "durability", message));
     }
-    if found.is_ok() && damage.iter().all(Damage::is_in_log) {
+    if found.is_ok() && corruption.iter().all(FileCorruption::is_in_log) {
         // The server can repair this, so it must start, and keep its node id.
         cluster.hosts.replace_disk(at, disk, Directory::Of(node), downtime);
     } else {
-        cluster.hosts.replace_disk(at, disk, Directory::Damaged(node), downtime);
+        cluster.hosts.replace_disk(at, disk, Directory::Corrupt(node), downtime);
         cluster.hosts.on_data_lost(at);
     }
     Ok(())
@@ -164,7 +167,7 @@ pub(super) fn copy_directory(cluster: &mut ServerCluster, at: usize) -> Step {
         // Such a copy would elect itself, and nothing can prevent that.
         require(replicas_min(&cluster.hosts, at) > 1, "the server is a majority by itself")?;
     }
-    require(!matches!(cluster.hosts[at].directory, Directory::Damaged(_)), "its directory is damaged")?;
+    require(!matches!(cluster.hosts[at].directory, Directory::Corrupt(_)), "its directory is damaged")?;
     cluster.hosts[at].copy =
         Some(after_power_failure(&cluster.hosts[at].machine.disk(), cluster.random.number()));
     Ok(())
@@ -202,12 +205,12 @@ fn replicas_min(hosts: &Hosts, at: usize) -> usize {
 fn check_can_lose_data(cluster: &mut ServerCluster, at: usize) -> Step {
     let is_placed = cluster.context.plan.groups.iter().any(|group| !group.voters.is_empty());
     if cluster.hosts.was_settled || is_placed || !cluster.context.lock().predecessors.is_empty() {
-        require_no_damage(cluster)?;
+        require_no_corruption(cluster)?;
         cluster.await_settled()?;
-        let is_damaged =
-            |other: usize| other != at && matches!(cluster.hosts[other].directory, Directory::Damaged(_));
+        let is_corrupt =
+            |other: usize| other != at && matches!(cluster.hosts[other].directory, Directory::Corrupt(_));
         require(
-            !cluster.hosts.wanted().into_iter().any(is_damaged),
+            !cluster.hosts.wanted().into_iter().any(is_corrupt),
             "another server may have damage that it has not noticed",
         )?;
         return require(

@@ -15,7 +15,7 @@ use quorate::{
 };
 
 use super::{
-    directories::{after_power_failure, damaged},
+    directories::{after_power_failure, corrupt},
     outage::complete_operations,
 };
 use crate::{
@@ -82,7 +82,7 @@ pub(super) fn lose_disks(
     cluster: &mut ServerCluster,
     target: Target,
     lost: &[u64],
-    damage: Option<u64>,
+    corruption: Option<u64>,
 ) -> Step {
     if !cluster.hosts.was_settled {
         cluster.await_settled()?;
@@ -94,7 +94,7 @@ pub(super) fn lose_disks(
         cluster.hosts[*at].is_established && matches!(cluster.hosts[*at].directory, Directory::Of(_))
     };
     let mut intact: Vec<_> = survivors.iter().copied().filter(is_intact).collect();
-    let hit = damage
+    let hit = corruption
         .filter(|_| intact.len() > 1)
         .map(|choice| (intact.remove(cluster.random.index(intact.len())), choice));
     // A voter that was removed a moment ago, or has not written anything yet, may not be enough.
@@ -110,9 +110,9 @@ pub(super) fn lose_disks(
     let old = disks.iter().filter(|(at, _)| intact.contains(at)).cloned().collect();
     if let Some((at, choice)) = hit
         && let Some((_, disk)) = disks.iter_mut().find(|(other, _)| *other == at)
-        && let Ok((copy, damage)) = damaged(disk, choice)
+        && let Ok((copy, corruption)) = corrupt(disk, choice)
     {
-        cluster.context.note(format!("{}: {damage:?}", names::server(at)));
+        cluster.context.note(format!("{}: {corruption:?}", names::server(at)));
         *disk = copy;
     }
     let promise = recover(cluster, first, &disks, &intact)
@@ -407,8 +407,8 @@ fn run_recovery(context: &Context, places: &[(PathBuf, bool)]) -> Result<Promise
         if !matches!(plan.execute(DIRECTORY, |_, _| ()), Err(RecoveryError::LossNotAccepted(_))) {
             return Err("a loss has not needed the operator's consent".to_owned());
         }
-        let has_damage = groups_in(&intact).any(|log| !log.damaged.is_empty() || log.is_snapshot_damaged);
-        promise = if has_damage { Promise::Nothing } else { Promise::IntactSurvivors };
+        let has_corruption = groups_in(&intact).any(|log| !log.corrupt.is_empty() || log.is_snapshot_corrupt);
+        promise = if has_corruption { Promise::Nothing } else { Promise::IntactSurvivors };
         // Damage may hide the proof that the last entries of an intact log belong to the most recent one.
         // Operators who see that the intact directories have more use only these.
         let is_kept = |other: &GroupPlan| {
@@ -441,7 +441,7 @@ fn run_old_program(context: &Context, at: usize, options: &api::ServerOptions) {
     loop {
         for (group, handle) in &handles {
             let number = context.next_number();
-            context.lock().groups[*group].history.refused.insert(number);
+            context.lock().groups[*group].history.rejected.insert(number);
             let _any = handle.send(api::Request::Call(Command::Append(number)), Duration::from_secs(1));
         }
         os::sleep(Duration::from_millis(500));

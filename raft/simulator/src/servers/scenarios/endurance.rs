@@ -10,7 +10,7 @@ use std::{
 
 use quorate::{
     client::CallError,
-    node::{RefusalReason, UnknownReason},
+    node::{RejectionReason, UnknownReason},
 };
 
 use super::slowness::store;
@@ -176,7 +176,7 @@ pub(super) fn congest(cluster: &mut ServerCluster, congestion: Congestion) -> St
 fn until_accepted<T>(caller: &Caller, send: impl Fn() -> Result<T, CallError>) -> Result<T, CallError> {
     loop {
         match send() {
-            Err(CallError::Refused(refusal)) if refusal.reason == RefusalReason::StorageFull => {
+            Err(CallError::Rejected(rejection)) if rejection.reason == RejectionReason::StorageFull => {
                 os::sleep(PAUSE);
             }
             // While the command waited, the burst of another client may have evicted its session.

@@ -18,7 +18,7 @@
 //! | `disaster` | a new cluster continues with the remaining disks, or with a backup |
 
 mod addresses;
-pub(super) mod damage;
+pub(super) mod corruption;
 pub(super) mod directories;
 pub(super) mod disaster;
 pub(super) mod divergence;
@@ -36,8 +36,8 @@ use std::time::Duration;
 
 use self::{
     addresses::{move_server, renumber},
-    damage::corrupt,
-    directories::{copy_directory, damage_directory, delete_directory, empty_directory, restore_directory},
+    corruption::corrupt,
+    directories::{copy_directory, corrupt_directory, delete_directory, empty_directory, restore_directory},
     disaster::{depose_leader, lose_disks, restore_backup, restore_fresh_backup},
     divergence::{diverge, rebuild_meanwhile},
     endurance::{catch_up, congest, endure, fail_over_on_slow_disks},
@@ -52,7 +52,7 @@ use self::{
 use super::{
     Step,
     api::Bootstrap,
-    checks::repairs::require_no_damage,
+    checks::repairs::require_no_corruption,
     clients::{Caller, OneShot},
     cluster::ServerCluster,
     hosts::{Host, Hosts},
@@ -105,11 +105,11 @@ pub(super) fn execute(cluster: &mut ServerCluster, group: usize, action: &Action
         Action::GreedyClient => cluster.while_idle(greedy_client),
         Action::Quiet { lasts, then } => cluster.while_idle(|cluster| quiet(cluster, group, *lasts, *then)),
         Action::Corrupt(corruption) => corrupt(cluster, group, corruption),
-        Action::Disaster { target, lost, damage, after_election } => {
-            require_no_damage(cluster)?;
+        Action::Disaster { target, lost, corruption, after_election } => {
+            require_no_corruption(cluster)?;
             let leader = if *after_election { depose_leader(cluster)? } else { None };
             let lost: Vec<_> = lost.iter().copied().filter(|machine| Some(*machine) != leader).collect();
-            lose_disks(cluster, *target, &lost, *damage)
+            lose_disks(cluster, *target, &lost, *corruption)
         }
         Action::RestoreBackup { target, is_fresh: true } => restore_fresh_backup(cluster, *target),
         Action::RestoreBackup { target, is_fresh: false } => restore_backup(cluster, *target),
@@ -173,7 +173,7 @@ fn inject_at(cluster: &mut ServerCluster, at: usize, fault: Fault, lasts: Durati
             cluster.context.count(Count::ForeignServers);
         }
         Fault::EmptyDirectory => empty_directory(cluster, at, lasts)?,
-        Fault::DamageDirectory { choice } => damage_directory(cluster, at, choice, lasts)?,
+        Fault::CorruptDirectory { choice } => corrupt_directory(cluster, at, choice, lasts)?,
         Fault::DeleteDirectory => delete_directory(cluster, at, lasts)?,
         Fault::CopyDirectory => return copy_directory(cluster, at),
         Fault::RestoreDirectory => restore_directory(cluster, at, lasts)?,

@@ -116,7 +116,7 @@ fn operate_during_outage(
     via: Via,
     running: &[usize],
 ) -> Step {
-    let (servers, refusals) = (cluster.hosts.voters().len(), cluster.operators.refusals);
+    let (servers, rejections) = (cluster.hosts.voters().len(), cluster.operators.rejections);
     for op in ops {
         match begin_operation(cluster, group, *op, via, Duration::ZERO) {
             Err(Abort::Skipped(reason)) => cluster.context.note(format!("{op} is skipped: {reason}")),
@@ -129,7 +129,9 @@ fn operate_during_outage(
     let takes_majority = ops.iter().all(|op| matches!(op, AdminOp::Remove(_)))
         && running_after < running.len()
         && 2 * running_after <= staying;
-    if takes_majority && !cluster.run_until(REFUSAL_MAX, |cluster| cluster.operators.refusals > refusals)? {
+    if takes_majority
+        && !cluster.run_until(REFUSAL_MAX, |cluster| cluster.operators.rejections > rejections)?
+    {
         let message =
             format!("none of {ops:?} is refused, although only {} of {servers} servers run", running.len());
         return Err(cluster.context.violate(0, "refusal of an unsafe removal", message));

@@ -38,7 +38,7 @@ const WINDOW: u32 = 128;
 const REPLY_BYTES: usize = 24_000;
 
 /// How long a hostile client waits for a response.
-const PATIENCE: Duration = Duration::from_secs(12);
+const TIMEOUT: Duration = Duration::from_secs(12);
 
 /// The requests of the modest client, including the one that opens its session.
 const MODEST_REQUESTS: u32 = 7;
@@ -145,7 +145,7 @@ impl HostileClient {
     }
 
     fn use_connection(&self) -> io::Result<()> {
-        let mut connection = RawClient::connect(&self.address, &self.options, PATIENCE)?;
+        let mut connection = RawClient::connect(&self.address, &self.options, TIMEOUT)?;
         connection.send_load(self.group, self.load, &self.command, BURST)?;
         loop {
             let more = match self.behavior {

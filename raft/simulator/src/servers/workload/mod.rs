@@ -94,7 +94,7 @@ pub(super) fn adapt(plan: &mut Plan, workloads: &[Rc<dyn AnyTypedWorkload>]) {
         keeps_commands(&mut planned.action) || is_restore && plan.clients.expect_restores
     });
     if workloads.iter().any(|workload| workload.earlier().is_some()) {
-        programs::plan_rolling_update(plan);
+        programs::plan_rolling_upgrade(plan);
     }
 }
 

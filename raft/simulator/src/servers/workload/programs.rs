@@ -119,7 +119,7 @@ fn has_upgrades(plan: &Plan) -> bool {
 }
 
 /// Lets the plan update one server after another during its fault phase, unless it has updates of its own.
-pub(super) fn plan_rolling_update(plan: &mut Plan) {
+pub(super) fn plan_rolling_upgrade(plan: &mut Plan) {
     let servers = u32::try_from(plan.voters).unwrap_or(0);
     for number in (1..=servers).filter(|_| !has_upgrades(plan)).collect::<Vec<_>>() {
         let (at, target) = (plan.fault_phase * number / (servers + 2), Target::Machine(number.into()));

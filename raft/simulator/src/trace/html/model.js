@@ -23,7 +23,7 @@ const TOPICS = {
   VerifyMatch: "append", EntriesLost: "append",
   Heartbeat: "heartbeat", HeartbeatResponse: "heartbeat",
   SnapshotRequest: "snapshot",
-  Propose: "forward", ProposeRefused: "forward", ReadIndex: "forward", ReadIndexResponse: "forward",
+  Propose: "forward", ProposeRejected: "forward", ReadIndex: "forward", ReadIndexResponse: "forward",
 };
 
 /** The kinds of the records that are no messages. */

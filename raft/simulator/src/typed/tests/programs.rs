@@ -114,7 +114,7 @@ impl<const BUG: u8> TypedWorkload for Updating<BUG> {
 
 fn update<const BUG: u8>() -> Report {
     let plan = short(Simulation::new(1).nodes(3).faults(Faults::none()), 2).to_plan();
-    run(plan, typed(Updating::<BUG>).updated_from(Old::default()), false)
+    run(plan, typed(Updating::<BUG>).upgraded_from(Old::default()), false)
 }
 
 fn broken(report: Report) -> Option<&'static str> {

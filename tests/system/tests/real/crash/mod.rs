@@ -1,6 +1,6 @@
 //! Runs short crash tests, and some with faulty servers, which the test must find.
 
-mod damage;
+mod corruption;
 
 use std::{
     fs::{self, File},

@@ -105,7 +105,7 @@ fn a_server_without_a_leader_is_live_but_not_ready() {
 }
 
 #[test]
-fn dns_rebinding_is_refused() {
+fn dns_rebinding_is_rejected() {
     let (_data, _server, page) = server_with_page("127.0.0.1:0");
     let status = |host: &str| {
         let answer = say(page, &format!("GET /status.json HTTP/1.1\r\nHost: {host}\r\n\r\n"));

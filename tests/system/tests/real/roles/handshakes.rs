@@ -161,8 +161,8 @@ fn secrets_are_derived_as_documented_and_only_downwards() {
         }
     }
     let renamed = lines[0].replace("client", "admin");
-    for damaged in [&lines[2][..60], &lines[0].replacen('0', "1", 1), &renamed, &lines.concat()] {
-        assert!(matches!(Secret::from_bytes(damaged), Err(SecretError::Damaged { .. })), "{damaged}");
+    for corrupt in [&lines[2][..60], &lines[0].replacen('0', "1", 1), &renamed, &lines.concat()] {
+        assert!(matches!(Secret::from_bytes(corrupt), Err(SecretError::Corrupt { .. })), "{corrupt}");
     }
     assert_ne!(Secret::generate().unwrap().expose(), Secret::generate().unwrap().expose());
 }

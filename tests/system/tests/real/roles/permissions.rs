@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate::{
-    admin::{Admin, AdminError, RefusalCause},
+    admin::{Admin, AdminError, RejectionCause},
     client::CallError,
     consensus::LogIndex,
     internals::sessions::{SessionCommand, SessionId},
@@ -262,7 +262,10 @@ fn a_client_is_told_at_once_which_credential_it_needs() {
         assert_eq!(
             errors[..],
             vec![
-                Some(AdminError::Refused { cause: RefusalCause::Forbidden, message: forbidden.to_string() });
+                Some(AdminError::Rejected {
+                    cause: RejectionCause::Forbidden,
+                    message: forbidden.to_string()
+                });
                 7
             ]
         );

@@ -2,7 +2,7 @@
 
 use quorate::{
     Consistency,
-    admin::{AdminError, RefusalCause},
+    admin::{AdminError, RejectionCause},
 };
 
 use super::*;
@@ -40,7 +40,7 @@ fn run_suite(choose: impl Fn(&[[LocalGroup<Words>; 2]; 4], &Client<Words>) -> Gr
         wait_until("the last server leads", || core().leader == Some(core().id));
         assert!(matches!(
             admin.transfer("nobody:1").wait(TIMEOUT),
-            Err(AdminError::Refused { cause: RefusalCause::UnknownServer, .. })
+            Err(AdminError::Rejected { cause: RejectionCause::UnknownServer, .. })
         ));
         servers[3].stop().unwrap();
         every_method_outlives_a_server(group);
@@ -103,7 +103,7 @@ fn a_wait_ends_when_the_state_changes(group: &Group<Words>) {
 
 fn errors_say_that_nothing_happened(group: &Group<Words>) {
     let error = group.call(add(&"x".repeat(ENTRY_BYTES))).unwrap_err();
-    assert!(matches!(refusal_reason(&error), Some(RefusalReason::TooLarge { .. })), "{error}");
+    assert!(matches!(rejection_reason(&error), Some(RejectionReason::TooLarge { .. })), "{error}");
     assert!(!error.may_have_taken_effect());
     assert_eq!(group.query(count("error")), Ok(0));
 }

@@ -82,14 +82,17 @@ fn a_client_with_another_secret_or_none_is_told_to_set_it() {
 }
 
 #[test]
-fn a_command_that_is_too_large_is_refused_at_once() {
+fn a_command_that_is_too_large_is_rejected_at_once() {
     simulate(|| {
         let (server, client) = (single_server(), client::<Words>(&[ADDRESS]));
         // The first is too large for an entry of the log, and the second also for a message.
         for word in [9, 17].map(|mebibytes| add(&"x".repeat(mebibytes * MIB))) {
             for error in takes_ms(0..50, || [client.call(&word), server.call(&word)].map(Result::unwrap_err))
             {
-                assert!(matches!(refusal_reason(&error), Some(RefusalReason::TooLarge { .. })), "{error}");
+                assert!(
+                    matches!(rejection_reason(&error), Some(RejectionReason::TooLarge { .. })),
+                    "{error}"
+                );
             }
         }
         assert_eq!(client.call(add("a")), Ok(1));
@@ -168,6 +171,6 @@ fn full_disk_fails_a_call_only_if_no_server_has_space() {
             fill_disk(server);
         }
         let error = (0..1_000).find_map(|_| block_on(client.call_async(&large)).err()).unwrap();
-        assert_eq!(refusal_reason(&error), Some(RefusalReason::StorageFull), "{error}");
+        assert_eq!(rejection_reason(&error), Some(RejectionReason::StorageFull), "{error}");
     });
 }

@@ -55,7 +55,7 @@ fn an_idle_client_learns_of_servers_that_were_added_after_its_last_call() {
 
 /// The leader stops, or only transfers its leadership, at different points of a command.
 #[test]
-fn a_refused_command_is_sent_again_when_the_next_leader_is_elected() {
+fn a_rejected_command_is_sent_again_when_the_next_leader_is_elected() {
     const ROUND_TRIP: Duration = Duration::from_micros(200);
     for (step, sync_ms) in (0..8).flat_map(|step| [1, 4, 15].map(|sync_ms| (step, sync_ms))) {
         // The seed decides whether the first follower that the client tries is the successor.
@@ -98,7 +98,7 @@ fn a_refused_command_is_sent_again_when_the_next_leader_is_elected() {
 
 /// The disks of the followers delay a transfer, so that the client's pauses grow far beyond a round trip.
 #[test]
-fn a_command_that_is_refused_during_a_slow_transfer_is_sent_again_at_its_end() {
+fn a_command_that_is_rejected_during_a_slow_transfer_is_sent_again_at_its_end() {
     for stall_ms in (150..300).step_by(30) {
         simulate(|| {
             let (servers, client) = cluster_at::<Words>(MILLISECOND);

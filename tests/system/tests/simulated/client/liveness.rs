@@ -169,7 +169,7 @@ fn reads_that_are_awaited_in_turn_leave_a_blocked_server_without_pauses() {
 
 /// The query that hangs keeps its room in the window, so that a full batch of its connection never gets its turn.
 #[test]
-fn a_state_that_has_hung_for_long_refuses_reads_before_they_wait_for_the_window() {
+fn a_state_that_has_hung_for_long_rejects_reads_before_they_wait_for_the_window() {
     simulate(|| {
         let _server = Costly::default().serve(|_| {});
         let mut connection = burst(quorate::internals::Load::Query, Cost::Millis(8_000), 1);
@@ -300,7 +300,7 @@ fn large_requests_replies_and_backups_pass_a_slow_link() {
 
 /// Its clients still reach it, and get its pongs. So only this refusal makes their reads follow the next leader.
 #[test]
-fn a_leader_without_a_quorum_refuses_reads_when_it_has_stepped_down() {
+fn a_leader_without_a_quorum_rejects_reads_when_it_has_stepped_down() {
     simulate(|| {
         let addresses = addresses::<2>();
         let [one, two] = cluster(&addresses);

@@ -19,7 +19,7 @@ mod waiting;
 
 use std::{ops::Range, time::Duration};
 
-use quorate::{Client, Group, LocalGroup, Server, ServerBuilder, client::CallError, node::RefusalReason};
+use quorate::{Client, Group, LocalGroup, Server, ServerBuilder, client::CallError, node::RejectionReason};
 
 use crate::support::*;
 
@@ -47,6 +47,6 @@ fn takes_ms<T>(millis: Range<u128>, action: impl FnOnce() -> T) -> T {
     result
 }
 
-fn refusal_reason(error: &CallError) -> Option<RefusalReason> {
-    if let CallError::Refused(refusal) = error { Some(refusal.reason) } else { None }
+fn rejection_reason(error: &CallError) -> Option<RejectionReason> {
+    if let CallError::Rejected(rejection) = error { Some(rejection.reason) } else { None }
 }

@@ -62,7 +62,7 @@ fn h12_a_server_that_forwards_requests_keeps_its_own_budget() {
             (connect(&addresses[0]), quorate::state::encode(&Cost::ReplyBytes(MIB / 64)));
         greedy.send_load(groups[0].group_id().unwrap(), Load::Query, &cost.unwrap(), 256).unwrap();
         sleep(SECOND / 2);
-        assert!(metric(&servers[0], "refused") > 0 && metric(&servers[0], "disconnected") == 0);
+        assert!(metric(&servers[0], "rejected") > 0 && metric(&servers[0], "disconnected") == 0);
         assert!((MIB / 2..MIB + MIB / 8).contains(&held(&servers[0])));
         assert!(greedy.receive_load().unwrap());
     });

@@ -118,12 +118,12 @@ fn commands_keep_their_order_and_responses_have_their_requests_ids() {
         // A command has to be written to the disk. The server knows at once that it does not understand the other request.
         let pairs = (1..=120).flat_map(|id| [request_to_add(), request(id, b"?")].concat());
         connection.write_all(&pairs.collect::<Vec<_>>()).unwrap();
-        let (added, refused): (Vec<_>, Vec<_>) =
+        let (added, rejected): (Vec<_>, Vec<_>) =
             (0..240).map(|_| response(&mut connection).unwrap()).partition(|(id, _)| *id == 0);
         let added = added.iter().map(|(_, added)| (added[1], added[added.len() - 1]));
         assert!(added.eq((1..=120).map(|count| (APPLIED, count))));
-        let refused = refused.iter().map(|(id, refused)| (*id, refused[1]));
-        assert!(refused.eq((1..=120).map(|id| (id, NOT_UNDERSTOOD))));
+        let rejected = rejected.iter().map(|(id, rejected)| (*id, rejected[1]));
+        assert!(rejected.eq((1..=120).map(|id| (id, NOT_UNDERSTOOD))));
     });
 }
 
@@ -262,7 +262,7 @@ fn arbitrary_bytes_harm_nobody() {
 
 /// A caller without the secret gets no information.
 #[test]
-fn a_caller_without_the_secret_is_refused() {
+fn a_caller_without_the_secret_is_rejected() {
     simulate(|| {
         let server = single_server();
         for said in [&b"GET / HTTP/1.1\r\n\r\n"[..], &[0; 64], b"quorate\n", &hello(4)] {
@@ -274,7 +274,7 @@ fn a_caller_without_the_secret_is_refused() {
 }
 
 #[test]
-fn local_reads_leave_a_server_that_refuses_all_of_them_as_busy() {
+fn local_reads_leave_a_server_that_rejects_all_of_them_as_busy() {
     const BUSY_ADDRESS: &str = "127.0.0.1:7999";
     const BUSY: [u8; 4] = [1, 3, 4, 0];
     simulate(|| {

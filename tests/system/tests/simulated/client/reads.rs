@@ -113,7 +113,7 @@ fn a_query_that_is_too_large_names_the_setting() {
 }
 
 #[test]
-fn a_server_whose_state_has_hung_for_long_refuses_reads_at_once() {
+fn a_server_whose_state_has_hung_for_long_rejects_reads_at_once() {
     simulate(|| {
         let (servers, _) = cluster_at::<Words>(MILLISECOND);
         let follower = format!("{}:7000", servers[1].process.machine().host());

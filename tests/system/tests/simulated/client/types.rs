@@ -7,7 +7,7 @@ use quorate::{GroupId, Replicated, internals::Load, recovery::Backup};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::{RefusalReason::UnknownCommand, *};
+use super::{RejectionReason::UnknownCommand, *};
 use crate::support::repeated::Repeated;
 
 #[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize)]
@@ -141,7 +141,7 @@ fn send_again(order: &Repeated) {
 /// Sends commands until two more snapshots were made or have failed. So one of them has begun after this call.
 fn wait_for_snapshots(server: &Server<Bank>) {
     let count =
-        || server.status().map(|it| it.counters.snapshots_made + it.counters.snapshots_failed).unwrap();
+        || server.status().map(|it| it.counters.snapshots_created + it.counters.snapshots_failed).unwrap();
     let before = count();
     wait_until("snapshots are taken", || {
         server.call(Order::Deposit { account: 1, cents: 1 }).unwrap();
@@ -193,7 +193,7 @@ fn a_state_that_no_longer_decodes_keeps_its_log_and_gets_no_backup() {
 }
 
 #[test]
-fn a_command_that_is_nested_too_deeply_is_refused() {
+fn a_command_that_is_nested_too_deeply_is_rejected() {
     simulate(|| {
         let (server, client) = (start_bank("/data"), client::<Bank>(&[ADDRESS]));
         let deposit = || Order::Deposit { account: 7, cents: 1 };
@@ -216,15 +216,16 @@ fn a_command_that_is_nested_too_deeply_is_refused() {
 }
 
 #[test]
-fn fields_are_matched_by_name_and_an_unknown_one_is_refused() {
+fn fields_are_matched_by_name_and_an_unknown_one_is_rejected() {
     simulate(|| {
         let (server, client) = (start_bank("/data"), client::<NewBank>(&[ADDRESS]));
         let deposit = |currency| NewOrder::Deposit { cents: 500, account: 7, currency };
         assert_eq!(client.call(deposit(None)), Ok(Reply::Done));
         // A client waits for an update of the server until its timeout.
-        let refused =
-            |it| refusal_reason(&takes_ms(1_000..1_001, || client.call_async(it).wait(SECOND).unwrap_err()));
-        assert_eq!(refused(deposit(Some("yen".into()))), Some(UnknownCommand));
+        let rejected = |it| {
+            rejection_reason(&takes_ms(1_000..1_001, || client.call_async(it).wait(SECOND).unwrap_err()))
+        };
+        assert_eq!(rejected(deposit(Some("yen".into()))), Some(UnknownCommand));
         assert_eq!(accounts(&server), [(7, 500)]);
         assert_eq!(client.read(|bank| (bank.interest, bank.accounts[&7])), Ok((0, 500)));
 
@@ -232,12 +233,12 @@ fn fields_are_matched_by_name_and_an_unknown_one_is_refused() {
         let mut login = json!({ "Event": { "type": "Login", "from": "::1", "data": 1 } });
         assert!(client.call(NewOrder::Echo(login.clone())).is_ok());
         login["Event"]["device"] = json!("phone");
-        assert_eq!(refused(NewOrder::Echo(login)), Some(UnknownCommand));
+        assert_eq!(rejected(NewOrder::Echo(login)), Some(UnknownCommand));
     });
 }
 
 #[test]
-fn commands_and_stored_replies_are_preserved_or_refused() {
+fn commands_and_stored_replies_are_preserved_or_rejected() {
     simulate(|| {
         let (server, client) = (start_bank("/data"), client::<Bank>(&[ADDRESS]));
         let login = |data| Reply::Event(Event::Login { from: [10; 4].into(), details: Details { data } });
@@ -248,8 +249,8 @@ fn commands_and_stored_replies_are_preserved_or_refused() {
             send(&Order::Echo(reply.clone()))
         };
         let stored: Vec<_> = nested.iter().chain(&events).map(echo).collect();
-        let refused = client.call(Order::Echo(Reply::Ambiguous(Number::Long(1))));
-        assert!(matches!(refused, Err(CallError::Encoding(_))), "{refused:?}");
+        let rejected = client.call(Order::Echo(Reply::Ambiguous(Number::Long(1))));
+        assert!(matches!(rejected, Err(CallError::Encoding(_))), "{rejected:?}");
 
         wait_for_snapshots(&server);
         server.stop().unwrap();

@@ -64,7 +64,7 @@ fn a_watch_misses_no_change_while_leaders_change_and_servers_stop() {
                 sleep(100 * MILLISECOND);
                 servers[at].stop().unwrap();
                 let error = takes_ms(0..1, || reader.join().unwrap().unwrap_err());
-                assert_eq!(refusal_reason(&error), Some(RefusalReason::Stopped), "{error}");
+                assert_eq!(rejection_reason(&error), Some(RejectionReason::Stopped), "{error}");
                 servers[at] = server(&addresses[at]).start(Words::default()).unwrap();
             }
         }
@@ -89,7 +89,7 @@ fn a_read_is_repeated_until_the_server_hears_a_leader() {
 
         let read = || first.read_async(|words| words.counts["a"]);
         let error = takes_ms(1_500..1_501, || read().wait(1_500 * MILLISECOND).unwrap_err());
-        assert_eq!(refusal_reason(&error), Some(RefusalReason::ReadTimeout), "{error}");
+        assert_eq!(rejection_reason(&error), Some(RejectionReason::ReadTimeout), "{error}");
         let reader = wait_in_thread(read());
         sleep(1_500 * MILLISECOND);
         assert!(!reader.is_finished(), "the read was given up");

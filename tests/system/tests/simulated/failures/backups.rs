@@ -7,11 +7,11 @@ use super::*;
 /// Takes a backup, which must be incomplete, and restores it. Returns the names of the missing groups, and the new server.
 fn back_up_and_restore(site: &Site, server: &Server<List>) -> (Vec<String>, Server<List>) {
     let file = Path::new("/data/backup");
-    assert_refused(server.admin().backup(file), "is incomplete");
-    assert_refused(admin(&site.0[..3]).backup(file), "backup.incomplete is incomplete");
+    assert_rejected(server.admin().backup(file), "is incomplete");
+    assert_rejected(admin(&site.0[..3]).backup(file), "backup.incomplete is incomplete");
     let restore = |backup: Backup| backup.restore(directory(&site.0[3]), |_| {});
-    let refused = restore(Backup::open(file).unwrap()).unwrap_err().to_string();
-    assert!(refused.contains("lacks groups") && refused.contains("has failed"), "{refused}");
+    let rejected = restore(Backup::open(file).unwrap()).unwrap_err().to_string();
+    assert!(rejected.contains("lacks groups") && rejected.contains("has failed"), "{rejected}");
     let manifest = restore(Backup::open(file).unwrap().accept_loss()).unwrap();
     (manifest.missing().map(|group| group.name.clone()).collect(), site.start(3, BUGGY))
 }

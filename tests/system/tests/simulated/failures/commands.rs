@@ -24,10 +24,10 @@ fn skip_holds_for_a_fixed_program_and_a_new_server() {
             let is_one = |line: &str| line.starts_with("quorate_groups_failed") && line.ends_with(" 1");
             assert!(server.metrics().render().lines().any(is_one));
             let local = server.with_consistency(Consistency::Local);
-            assert!(is_refused_as_failed(&local.read(|list| list.numbers.clone()).unwrap_err()));
+            assert!(is_rejected_as_failed(&local.read(|list| list.numbers.clone()).unwrap_err()));
         }
         let client = client::<List>(&site.0[..3]);
-        assert!(is_refused_as_failed(&client.call(Push(9)).unwrap_err()));
+        assert!(is_rejected_as_failed(&client.call(Push(9)).unwrap_err()));
 
         site.skip("main", index).wait(TIMEOUT).unwrap();
         assert_eq!([&first, &second, &third].map(|server| numbers(server)), [[1, 2]; 3].map(Vec::from));
@@ -48,8 +48,8 @@ fn only_the_failed_index_can_be_skipped_and_later_commands_survive() {
         let calls = [POISON, 2, POISON, 3].map(|number| server.call_async(Push(number)));
         let are_logged = calls.map(|mut call| call.wait(TIMEOUT).unwrap_err().may_have_taken_effect());
         let index = failure_of(&server).index;
-        assert_refused(skip(&server, index.previous()), "has applied index");
-        assert_refused(skip(&server, LogIndex(index.0 + 1_000)), "no replica has failed at");
+        assert_rejected(skip(&server, index.previous()), "has applied index");
+        assert_rejected(skip(&server, LogIndex(index.0 + 1_000)), "no replica has failed at");
         skip(&server, index).wait(TIMEOUT).unwrap();
         if are_logged[2] {
             let next =
@@ -61,8 +61,8 @@ fn only_the_failed_index_can_be_skipped_and_later_commands_survive() {
 
         let mut poisoned = server.call_async(Push(POISON));
         poisoned.wait(TIMEOUT).unwrap_err();
-        let Err(CallError::Refused(refusal)) = server.call(Push(4)) else { panic!("it was not refused") };
-        let RefusalReason::StateMachineFailed { index } = refusal.reason else { panic!("{refusal}") };
+        let Err(CallError::Rejected(rejection)) = server.call(Push(4)) else { panic!("it was not refused") };
+        let RejectionReason::StateMachineFailed { index } = rejection.reason else { panic!("{rejection}") };
         skip(&server, index).wait(TIMEOUT).unwrap();
         assert_eq!(poisoned.wait(TIMEOUT), Err(CallError::Skipped));
     });
@@ -103,7 +103,7 @@ fn fixed_server_becomes_leader_and_prevents_a_skip() {
         first.admin().group("main").transfer("n1").wait(TIMEOUT).unwrap();
         let index = poison(&first);
         wait_until("the corrected server leads", || third.server_status().main.role == ReplicaRole::Leader);
-        assert_refused(site.skip("main", index), "n3 has applied index");
+        assert_rejected(site.skip("main", index), "n3 has applied index");
         assert_eq!(client::<List>(&site.0[..3]).call(Push(3)), Ok(4));
         drop(second);
         assert_eq!(numbers(&site.start(1, FIXED)), [1, 2, POISON, 3]);
@@ -116,7 +116,7 @@ fn a_server_that_is_down_must_be_removed_before_a_skip() {
         let (site, [first, second, third]) = Site::new([BUGGY; 3]);
         let index = poison(&first);
         drop(third);
-        assert_refused(site.skip("main", index), "remove it first");
+        assert_rejected(site.skip("main", index), "remove it first");
         first.admin().remove("n3").wait(TIMEOUT).unwrap();
         site.skip("main", index).wait(TIMEOUT).unwrap();
         assert_eq!([&first, &second].map(|server| numbers(server)), [[1, 2]; 2].map(Vec::from));
@@ -132,7 +132,7 @@ fn an_interrupted_skip_does_not_hold_back_a_corrected_program() {
         // The other two servers promise, and this one cannot store its promise.
         let file = |at: usize| directory(&site.0[at]).join("skips");
         file_system().create_directories(&file(2)).unwrap();
-        assert_refused(site.skip("main", index), "n3 cannot write to its directory");
+        assert_rejected(site.skip("main", index), "n3 cannot write to its directory");
         assert!(files::exists(&file(0)) && files::exists(&file(1)));
         drop(servers);
         lose_directory(&file(2));

@@ -11,7 +11,7 @@ use quorate::{
     LocalGroup, LogIndex, Replicated, Server, ServerBuilder,
     admin::{AdminError, FailureCause, Method, Operation},
     client::CallError,
-    node::{Failure, RefusalReason, UnknownReason},
+    node::{Failure, RejectionReason, UnknownReason},
     state::State,
 };
 use serde::{Deserialize, Serialize};
@@ -100,7 +100,7 @@ fn failure_of<S: State>(group: &LocalGroup<S>) -> Failure {
 /// Waits until the replica works, and returns the result of a linearizable read.
 fn read_when_healed<S: State, T: Send + 'static>(group: &LocalGroup<S>, read: fn(&S::View) -> T) -> T {
     eventually("the replica works", || match group.read(read) {
-        Err(error) if is_refused_as_failed(&error) => None,
+        Err(error) if is_rejected_as_failed(&error) => None,
         result => Some(result.unwrap_or_else(|error| panic!("{error}\n{}", group.status().unwrap()))),
     })
 }
@@ -109,8 +109,8 @@ fn numbers(group: &LocalGroup<List>) -> Vec<u64> {
     read_when_healed(group, |list| list.numbers.clone())
 }
 
-fn is_refused_as_failed(error: &CallError) -> bool {
-    matches!(error, CallError::Refused(refusal) if matches!(refusal.reason, RefusalReason::StateMachineFailed { .. }))
+fn is_rejected_as_failed(error: &CallError) -> bool {
+    matches!(error, CallError::Rejected(rejection) if matches!(rejection.reason, RejectionReason::StateMachineFailed { .. }))
 }
 
 /// Pushes 1, 2 and the poison. Returns the index of the poison.
@@ -123,10 +123,10 @@ fn poison(group: &LocalGroup<List>) -> LogIndex {
 }
 
 #[track_caller]
-pub(super) fn assert_refused(mut operation: Operation, reason: &str) {
+pub(super) fn assert_rejected(mut operation: Operation, reason: &str) {
     let end = operation.wait(TIMEOUT);
     assert!(
-        matches!(&end, Err(AdminError::Refused { message: text, .. }) if text.contains(reason)),
+        matches!(&end, Err(AdminError::Rejected { message: text, .. }) if text.contains(reason)),
         "{end:?}"
     );
 }

@@ -102,7 +102,7 @@ fn rows_survive<const BATCHES: bool>(failing: &[(u64, &str)]) {
         drop((calls, server));
         server = start();
         assert_eq!(failure_of(&server).index, failure.index);
-        assert_refused(skip(&server, failure.index.previous()), "has applied index");
+        assert_rejected(skip(&server, failure.index.previous()), "has applied index");
         skip(&server, failure.index).wait(TIMEOUT).unwrap();
         assert_eq!(read_when_healed(&server, Vec::clone), rows);
         wait_until("the status shows that too", || server.status().unwrap().failure.is_none());
@@ -157,7 +157,7 @@ fn command_that_fails_a_batch_commit_is_named_and_can_be_skipped() {
         drop((calls, servers));
         let servers = start_all();
         assert_eq!(servers.each_ref().map(culprit), indexes);
-        assert_refused(skip(&servers[0], indexes[0].previous()), "has applied index");
+        assert_rejected(skip(&servers[0], indexes[0].previous()), "has applied index");
         skip(&servers[0], indexes[0]).wait(TIMEOUT).unwrap();
         for server in &servers {
             assert_eq!(read_when_healed(server, Vec::clone), [0, 1, 2, 3, 4]);
@@ -179,7 +179,7 @@ fn failed_group_with_a_compacted_log_does_not_block_a_new_voter() {
         let groups = [&first, &second, &third].map(start_group);
         wait_until("the logs are compacted", || {
             groups[0].call(Push(1)).unwrap();
-            groups.iter().all(|group| group.status().unwrap().counters.snapshots_made > 3)
+            groups.iter().all(|group| group.status().unwrap().counters.snapshots_created > 3)
         });
         groups[0].call(Push(POISON)).unwrap_err();
         let index = groups.iter().map(|group| failure_of(group).index).max().unwrap();
@@ -207,7 +207,7 @@ fn failed_group_with_a_compacted_log_does_not_block_a_new_voter() {
 
 /// A known limitation (`docs/guide/limits.md`), and the two ways out that the guide names.
 #[test]
-fn damaged_server_blocks_a_skip_until_it_is_removed_or_the_program_is_corrected() {
+fn corrupt_server_blocks_a_skip_until_it_is_removed_or_the_program_is_corrected() {
     for is_corrected in [false, true] {
         simulate_with_panics(|| {
             let site = Site(addresses());
@@ -226,7 +226,7 @@ fn damaged_server_blocks_a_skip_until_it_is_removed_or_the_program_is_corrected(
             let servers = start_with([0, 1, 2].map(|at| program(at, false))).map(Result::unwrap);
             wait_until("the logs are compacted", || {
                 servers[0].call(Push(1)).unwrap();
-                servers[..2].iter().all(|server| server.status().unwrap().counters.snapshots_made > 3)
+                servers[..2].iter().all(|server| server.status().unwrap().counters.snapshots_created > 3)
             });
             servers[0].call(Push(POISON)).unwrap_err();
             let index = servers.iter().map(|server| failure_of(server).index).max().unwrap();
@@ -234,10 +234,10 @@ fn damaged_server_blocks_a_skip_until_it_is_removed_or_the_program_is_corrected(
             drop(third);
             // It needs its log again, but only a snapshot of the others can replace the damaged entry.
             lose_directory(&directory(&site.0[2]).join("states"));
-            files::damage_entry(&directory(&site.0[2]), "Push");
-            let [damaged] = start_with([program(2, false)]);
-            assert_contains(&damaged.map(drop).unwrap_err(), "none of n1, n2 has it intact");
-            assert_refused(site.skip("main", index), "does not answer");
+            files::corrupt_entry(&directory(&site.0[2]), "Push");
+            let [corrupt] = start_with([program(2, false)]);
+            assert_contains(&corrupt.map(drop).unwrap_err(), "none of n1, n2 has it intact");
+            assert_rejected(site.skip("main", index), "does not answer");
 
             if is_corrected {
                 drop((first, second));

@@ -13,7 +13,7 @@ use quorate::{
 use quorate_simulator::os::Process;
 
 use self::disk::Disk;
-use super::failures::assert_refused;
+use super::failures::assert_rejected;
 use crate::support::*;
 
 /// Waits until the status has this fault tolerance, and problems with all these words, or none.
@@ -38,7 +38,7 @@ fn is_live(server: &Server<Words>) -> bool {
 }
 
 fn has_failed(server: &Server<Words>) -> bool {
-    server.server_status().conditions.iter().any(|it| it.kind == ConditionKind::StateFailed)
+    server.server_status().conditions.iter().any(|it| it.kind == ConditionKind::StateMachineFailed)
 }
 
 /// L1: A follower answered heartbeats while its disk hung, so the status counted it as healthy. The next failure
@@ -71,8 +71,8 @@ fn l1_follower_whose_disk_hangs_does_not_count() {
         let reason = format!("first repair {name}, or remove it. {name} says: the disk");
         let operations = [admin.remove(healthy.to_string()), admin.group("main").transfer(name.to_string())];
         let own_reason = reason.clone();
-        leader.run(move |server| assert_refused(server.admin().demote(healthy.to_string()), &own_reason));
-        operations.into_iter().for_each(|operation| assert_refused(operation, &reason));
+        leader.run(move |server| assert_rejected(server.admin().demote(healthy.to_string()), &own_reason));
+        operations.into_iter().for_each(|operation| assert_rejected(operation, &reason));
 
         follower.process.machine().stall_disk(false);
         await_health(&admin, Some(1), &[]);

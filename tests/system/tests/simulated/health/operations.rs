@@ -33,14 +33,14 @@ fn l6_failed_replica_gets_neither_the_leadership_nor_a_vote() {
 
         orders.call(Push(POISON)).unwrap();
         await_health(&admin, None, &[failed]);
-        assert_refused(admin.group("orders").transfer("n2"), failed);
-        assert_refused(admin.remove("n1"), "the group orders would stop");
+        assert_rejected(admin.group("orders").transfer("n2"), failed);
+        assert_rejected(admin.remove("n1"), "the group orders would stop");
         admin.demote("n2").wait(TIMEOUT).unwrap();
-        assert_refused(admin.replace("n1", "n2"), "n2 cannot replace n1");
+        assert_rejected(admin.replace("n1", "n2"), "n2 cannot replace n1");
 
         healthy.call(Push(POISON)).unwrap();
         await_health(&admin, Some(0), &["this replica of the main group has stopped applying"]);
-        assert_refused(admin.promote("n2"), failed);
+        assert_rejected(admin.promote("n2"), failed);
         assert_eq!(healthy.server_status().read_replicas, [NodeId(2)]);
     });
 }
@@ -59,13 +59,13 @@ fn l6_new_server_whose_state_fails_does_not_replace_a_healthy_one() {
         let _failing = new.group("orders").start(BUGGY).unwrap();
         await_obstacle(&mut replace, "n2 says: cannot apply the log");
         healthy.admin().remove("n2").wait(TIMEOUT).unwrap();
-        assert_refused(replace, "n2 was removed from the cluster");
+        assert_rejected(replace, "n2 was removed from the cluster");
         orders.call(Push(POISON)).unwrap();
     });
 }
 
 #[test]
-fn l6_promotion_of_a_stalled_learner_waits_or_is_refused() {
+fn l6_promotion_of_a_stalled_learner_waits_or_is_rejected() {
     simulate(|| {
         let ([first], second, machine) = (addresses(), ON_MACHINES[1], machine(2));
         let (voter, admin) = (server(&first).start(Words::default()).unwrap(), admin(&[&first, second]));
@@ -79,21 +79,21 @@ fn l6_promotion_of_a_stalled_learner_waits_or_is_refused() {
         machine.stall_disk(true);
         await_obstacle(&mut promotion, "n2 says: the disk has finished no write");
         voter.admin().demote("n2").wait(TIMEOUT).unwrap();
-        assert_refused(promotion, "another operation has demoted n2");
-        assert_refused(voter.admin().promote("n2"), "n2 cannot get a vote");
+        assert_rejected(promotion, "another operation has demoted n2");
+        assert_rejected(voter.admin().promote("n2"), "n2 cannot get a vote");
         assert_eq!(voter.call(add("a")).unwrap(), 1);
 
         machine.stall_disk(false);
         let _copy = learner.run(|server| start_on(server, "orders"));
         await_health(&admin, Some(0), &[]);
-        assert_refused(admin.replace("n1", "n9"), "no server n9 belongs to the cluster");
+        assert_rejected(admin.replace("n1", "n9"), "no server n9 belongs to the cluster");
         admin.replace("n1", "n2").wait(TIMEOUT).unwrap();
         assert_eq!(learner.run(|server| server.call(add("a"))), Ok(2));
     });
 }
 
 #[test]
-fn transfer_is_refused_when_its_target_turns_out_to_be_stalled() {
+fn transfer_is_rejected_when_its_target_turns_out_to_be_stalled() {
     simulate(|| {
         let (servers, admin) = (cluster_on_machines::<Words>(|builder| builder), admin(&ON_MACHINES));
         admin.group("main").transfer("n1").wait(TIMEOUT).unwrap();

@@ -58,8 +58,8 @@ fn e22_servers_that_rotate_their_addresses_keep_their_ids() {
         let [one, two] = [0, 1].map(|at| moved(&old[at], &new[at], &[]));
         wait_for_table([&one, &two], &[new[0].clone(), new[1].clone(), String::new()]);
         // This address names n2 now, and n3 is down.
-        let refusal = refusal(one.admin().remove(&old[2]));
-        assert!(refusal.contains("without n2") && refusal.contains("start n3"), "{refusal}");
+        let rejection = rejection(one.admin().remove(&old[2]));
+        assert!(rejection.contains("without n2") && rejection.contains("start n3"), "{rejection}");
         // n2 must not have called n1 at its own address.
         let events = [&one, &two].map(|server| server.server_status().events).concat();
         assert!(events.iter().all(|it| !it.text.contains("refused a connection")), "{events:?}");
@@ -116,6 +116,6 @@ fn the_answer_of_one_server_does_not_count_for_another() {
             one.server_status().addresses.values().flatten().any(|it| *it == to_two)
         });
         drop(three);
-        assert_contains(&refusal(one.admin().remove("n2")), "start n3");
+        assert_contains(&rejection(one.admin().remove("n2")), "start n3");
     });
 }

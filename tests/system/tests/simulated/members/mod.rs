@@ -97,7 +97,7 @@ fn operations_work_after_all_initial_members_were_replaced() {
         wait_until("the last server leads", || leads(&last));
         last.admin().remove(&addresses[2]).wait(TIMEOUT).unwrap();
         assert_eq!(last.call(add("a")).unwrap(), 2);
-        let error = refusal(last.admin().remove(&addresses[0]));
+        let error = rejection(last.admin().remove(&addresses[0]));
         assert!(error.contains("its servers are n4 at") && error.contains("n5 at"), "{error}");
     });
 }
@@ -107,7 +107,7 @@ fn the_last_server_cannot_be_removed() {
     simulate(|| {
         let [address] = addresses::<1>();
         let server = start_one(server(&address));
-        assert_contains(&refusal(server.admin().remove("n1")), "n1 is the last member");
+        assert_contains(&rejection(server.admin().remove("n1")), "n1 is the last member");
     });
 }
 
@@ -124,7 +124,7 @@ fn a_server_that_removes_itself_says_that_it_is_done() {
 }
 
 #[test]
-fn of_two_removals_that_are_safe_only_alone_one_is_refused() {
+fn of_two_removals_that_are_safe_only_alone_one_is_rejected() {
     simulate(|| {
         let addresses = addresses::<4>();
         let servers = cluster(&addresses);
@@ -171,14 +171,14 @@ fn a_second_server_gets_no_vote_until_it_has_all_groups() {
 }
 
 #[test]
-fn a_removal_is_refused_if_a_replica_could_move_only_to_a_stopped_server() {
+fn a_removal_is_rejected_if_a_replica_could_move_only_to_a_stopped_server() {
     simulate(|| {
         let addresses = addresses::<4>();
         let servers = cluster(&addresses);
         let _groups = servers.each_ref().map(|server| place_on(server, "orders", &addresses[..3]));
         servers[3].stop().unwrap();
-        let refusal = refusal(servers[1].admin().remove(&addresses[0]));
-        assert!(refusal.contains("the group orders") && refusal.contains("start n4"), "{refusal}");
+        let rejection = rejection(servers[1].admin().remove(&addresses[0]));
+        assert!(rejection.contains("the group orders") && rejection.contains("start n4"), "{rejection}");
         // The advice works.
         servers[1].admin().remove(&addresses[3]).wait(TIMEOUT).unwrap();
         servers[1].admin().remove(&addresses[0]).wait(TIMEOUT).unwrap();
@@ -191,7 +191,7 @@ fn a_server_does_not_replace_itself() {
         let addresses = addresses::<2>();
         let servers = cluster(&addresses);
         assert_contains(
-            &refusal(servers[0].admin().replace(&addresses[1], &addresses[1])),
+            &rejection(servers[0].admin().replace(&addresses[1], &addresses[1])),
             "n2 cannot replace itself",
         );
     });
@@ -212,7 +212,7 @@ fn a_cancelled_replacement_leaves_the_old_server_in_the_cluster() {
             end => panic!("{end:?}"),
         });
         servers[0].admin().remove(&addresses[3]).wait(TIMEOUT).unwrap();
-        assert!(matches!(replace.wait(TIMEOUT), Err(AdminError::Refused { .. })));
+        assert!(matches!(replace.wait(TIMEOUT), Err(AdminError::Rejected { .. })));
         assert_eq!((servers[0].addresses().len(), voter_count(&servers[0])), (3, 3));
     });
 }
@@ -250,7 +250,7 @@ fn servers_are_added_and_removed_while_the_main_group_has_failed() {
         // A server that is lost cannot promise that it has not applied the command.
         servers[2].process.kill();
         let index = fourth.run(|server| server.status().unwrap().failure.unwrap().index);
-        assert_contains(&refusal(admin.group("main").skip(index)), "remove it first");
+        assert_contains(&rejection(admin.group("main").skip(index)), "remove it first");
         admin.remove(ON_MACHINES[2]).wait(TIMEOUT).unwrap();
         admin.group("main").skip(index).wait(TIMEOUT).unwrap();
         // The operation waits only for the replica of the server that executes it.

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use crate::support::{
-    files::{damage_entry, edit, write},
+    files::{corrupt_entry, edit, write},
     *,
 };
 
@@ -15,7 +15,7 @@ fn a_server_that_can_repair_its_data_keeps_its_id() {
         three.call(add("damaged")).unwrap();
         let (before, path) = (three.status().unwrap().core.id, directory(&addresses[2]));
         drop(three);
-        damage_entry(&path, "damaged");
+        corrupt_entry(&path, "damaged");
         edit(&path.join("identity"), |bytes| bytes[9] ^= 1);
         let three = start_one(server(&addresses[2]));
         assert_eq!((three.status().unwrap().core.id, three.query(count("damaged"))), (before, Ok(1)));
@@ -23,21 +23,21 @@ fn a_server_that_can_repair_its_data_keeps_its_id() {
 }
 
 #[test]
-fn server_with_a_damaged_log_or_identity_rejoins_with_a_new_id() {
+fn server_with_a_corrupt_log_or_identity_rejoins_with_a_new_id() {
     simulate(|| {
         let addresses = addresses::<3>();
         let mut servers = cluster(&addresses);
         servers[0].call(add("a")).unwrap();
         let [at, other] = [1, 2].map(|step| (leader(&servers) + step) % 3);
-        let damages: [fn(&Path); 2] = [
+        let corruptions: [fn(&Path); 2] = [
             // The server cannot tell what it has lost.
             |path| edit(&path.join("log/segment-0000000000000001"), |bytes| bytes.truncate(4096)),
             |path| write(&path.join("identity"), b"?"),
         ];
-        for (expected, damage) in (2..).zip(damages) {
+        for (expected, corruption) in (2..).zip(corruptions) {
             let before = servers[at].status().unwrap().core.id;
             servers[at].stop().unwrap();
-            damage(&directory(&addresses[at]));
+            corruption(&directory(&addresses[at]));
             let error = start_error(server(&addresses[at]));
             assert!(error.contains("directory aside") && error.contains("`take_over`"), "{error}");
             assert!(!error.contains("empty") && !error.contains("delete"), "{error}");

@@ -89,7 +89,7 @@ fn single_node_counts_its_work() {
             ("quorate_leader_changes_total", "", 1.0),
             ("quorate_log_last_index", "", 11.0),
             ("quorate_commands_total", "outcome=\"applied\"", 10.0),
-            ("quorate_commands_total", "outcome=\"refused\"", 1.0),
+            ("quorate_commands_total", "outcome=\"rejected\"", 1.0),
             ("quorate_command_seconds_count", "", 10.0),
             ("quorate_queries_total", "outcome=\"answered\"", 1.0),
             ("quorate_entries_applied_total", "", 11.0),

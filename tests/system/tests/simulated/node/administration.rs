@@ -38,10 +38,10 @@ fn e16_new_voter_that_does_not_run_blocks_no_commit() {
     simulate(|| {
         let mut nodes = Nodes::start(1);
         let handle = nodes.handle(N1);
-        let refused = takes(SECOND..SECOND + TICK, || handle.add_voter(N2, SECOND));
+        let rejected = takes(SECOND..SECOND + TICK, || handle.add_voter(N2, SECOND));
         assert_eq!(
-            refusal_reason(&refused),
-            Some(RefusalReason::Membership(MembershipError::NotCaughtUp { node: N2 }))
+            rejection_reason(&rejected),
+            Some(RejectionReason::Membership(MembershipError::NotCaughtUp { node: N2 }))
         );
         assert_eq!(handle.status().core.membership.to_string(), "voters=[n1] learners=[n2]");
         assert_eq!(nodes.apply(N1, "x"), 1);
@@ -68,8 +68,8 @@ fn learner_that_falls_behind_again_during_a_slow_round_is_not_promoted() {
         nodes.apply(N1, "during the round");
         nodes.disk(N2).gate.open();
         assert_eq!(
-            refusal_reason(&promotion()),
-            Some(RefusalReason::Membership(MembershipError::NotCaughtUp { node: N2 }))
+            rejection_reason(&promotion()),
+            Some(RejectionReason::Membership(MembershipError::NotCaughtUp { node: N2 }))
         );
     });
 }
@@ -100,7 +100,7 @@ fn j24_new_voter_catches_up_by_snapshot_alone() {
         let options = Options { compact_after_bytes: 1, catch_up_log_bytes: 0, ..Options::default() };
         let mut nodes = Nodes::start_with(1, |nodes| nodes.options = options);
         members(nodes.handle(N1).add_learner(N2, TIMEOUT));
-        wait_until("a snapshot is made", || nodes.status(N1).counters.snapshots_made > 0);
+        wait_until("a snapshot is made", || nodes.status(N1).counters.snapshots_created > 0);
         nodes.start_node(N2);
         assert_eq!(members(nodes.handle(N1).add_voter(N2, TIMEOUT)), "voters=[n1 n2]");
         wait_until("it got a snapshot", || nodes.status(N2).counters.snapshots_restored > 0);
@@ -108,27 +108,30 @@ fn j24_new_voter_catches_up_by_snapshot_alone() {
 }
 
 #[test]
-fn empty_change_succeeds_and_one_without_voters_is_refused() {
+fn empty_change_succeeds_and_one_without_voters_is_rejected() {
     simulate(|| {
         let nodes = Nodes::start(1);
         let handle = nodes.handle(N1);
         assert_eq!(members(handle.add_voter(N1, TIMEOUT)), "voters=[n1]");
         assert_eq!(members(handle.remove(NodeId(9), TIMEOUT)), "voters=[n1]");
-        let refused = handle.set_membership(&[], &[], TIMEOUT);
-        assert_eq!(refusal_reason(&refused), Some(RefusalReason::ConfChange(ChangeError::NoVoters.into())));
+        let rejected = handle.set_membership(&[], &[], TIMEOUT);
+        assert_eq!(
+            rejection_reason(&rejected),
+            Some(RejectionReason::ConfChange(ChangeError::NoVoters.into()))
+        );
     });
 }
 
 #[test]
-fn follower_refuses_a_change_of_membership_and_names_the_leader() {
+fn follower_rejects_a_change_of_membership_and_names_the_leader() {
     simulate(|| {
         let nodes = Nodes::start(3);
         let handle = nodes.handle(N2);
-        for refused in
+        for rejected in
             [outcome(handle.change_membership(ConfChange::leave_joint())), handle.remove(N1, TIMEOUT)]
         {
-            let Outcome::Refused(refusal) = refused else { panic!("a follower changed it") };
-            assert_eq!((refusal.reason, refusal.leader), (RefusalReason::NotLeader, Some(N1)));
+            let Outcome::Rejected(rejection) = rejected else { panic!("a follower changed it") };
+            assert_eq!((rejection.reason, rejection.leader), (RejectionReason::NotLeader, Some(N1)));
         }
     });
 }

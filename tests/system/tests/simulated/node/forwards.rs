@@ -64,7 +64,7 @@ fn follower_that_restarts_with_the_same_config_gets_no_earlier_response() {
 }
 
 #[test]
-fn reordered_forward_is_applied_and_a_duplicate_is_not_refused() {
+fn reordered_forward_is_applied_and_a_duplicate_is_not_rejected() {
     simulate(|| {
         let nodes = Nodes::start(3);
         let interceptor = Interceptor::attach(&nodes);
@@ -80,7 +80,7 @@ fn reordered_forward_is_applied_and_a_duplicate_is_not_refused() {
 }
 
 #[test]
-fn batch_near_the_limit_of_the_leader_is_refused_as_a_whole() {
+fn batch_near_the_limit_of_the_leader_is_rejected_as_a_whole() {
     simulate(|| {
         let nodes = Nodes::start_with(3, |nodes| {
             nodes.has_writer = true;
@@ -93,13 +93,13 @@ fn batch_near_the_limit_of_the_leader_is_refused_as_a_whole() {
         let other = nodes.handle(N2).propose("other");
         sleep(TICK);
         nodes.disk(N1).gate.open();
-        assert_eq!(refusal_reason(&outcome(batch)), Some(RefusalReason::RefusedByLeader));
+        assert_eq!(rejection_reason(&outcome(batch)), Some(RejectionReason::RejectedByLeader));
         assert_eq!([earlier, other].map(outcome), [1, 2].map(Outcome::Applied));
     });
 }
 
 #[test]
-fn batch_is_sent_in_one_message_or_refused_at_once() {
+fn batch_is_sent_in_one_message_or_rejected_at_once() {
     simulate(|| {
         let nodes = Nodes::start(3);
         let interceptor = Interceptor::attach(&nodes);
@@ -107,6 +107,6 @@ fn batch_is_sent_in_one_message_or_refused_at_once() {
         let ticket = propose(3);
         nodes.handle(N1).deliver(interceptor.next());
         assert_eq!(outcome(ticket), Outcome::Applied(vec![1, 2, 3]));
-        assert!(matches!(refusal_reason(&outcome(propose(9))), Some(RefusalReason::TooLarge { .. })));
+        assert!(matches!(rejection_reason(&outcome(propose(9))), Some(RejectionReason::TooLarge { .. })));
     });
 }

@@ -143,7 +143,7 @@ fn idle_group_that_keeps_old_log_files_makes_a_snapshot() {
         write(&idle, 20);
         let has_snapshot = (0..100).any(|_| {
             write(&busy, 10);
-            idle.handle().status().counters.snapshots_made > 0
+            idle.handle().status().counters.snapshots_created > 0
         });
         assert!(has_snapshot, "{}", idle.handle().status());
     });

@@ -23,7 +23,7 @@ use std::time::Duration;
 use quorate::{
     NodeId,
     consensus::{Config, LogIndex, MemStorage, StateRole},
-    node::{Node, Options, Outcome, RefusalReason, StopReason, UnknownReason},
+    node::{Node, Options, Outcome, RejectionReason, StopReason, UnknownReason},
     transport::MemNetwork,
 };
 
@@ -32,7 +32,7 @@ use crate::support::{nodes::*, *};
 /// The time of something that waits for no timer. It allows for a few looks by `eventually`.
 const AT_ONCE: std::ops::Range<Duration> = Duration::ZERO..Duration::from_millis(12);
 
-fn refusal_reason<T>(outcome: &Outcome<T>) -> Option<RefusalReason> {
-    let Outcome::Refused(refusal) = outcome else { return None };
-    Some(refusal.reason)
+fn rejection_reason<T>(outcome: &Outcome<T>) -> Option<RejectionReason> {
+    let Outcome::Rejected(rejection) = outcome else { return None };
+    Some(rejection.reason)
 }

@@ -146,14 +146,14 @@ fn new_node_gets_a_copy_of_the_state_and_syncs_it() {
 }
 
 #[test]
-fn snapshot_on_demand_is_refused_while_a_sync_hangs() {
+fn snapshot_on_demand_is_rejected_while_a_sync_hangs() {
     simulate(|| {
         let nodes = Nodes::new(1);
         let node = start(&nodes, &Counter { sync_time: Some(100 * SECOND), ..Counter::default() });
         sleep(2 * SECOND);
         assert_eq!(outcome(node.handle().propose("x")), Outcome::Applied(1));
-        let refused = outcome(node.handle().snapshot());
-        assert_eq!(refusal_reason(&refused), Some(RefusalReason::SnapshotFailed));
+        let rejected = outcome(node.handle().snapshot());
+        assert_eq!(rejection_reason(&rejected), Some(RejectionReason::SnapshotFailed));
         assert_eq!(outcome(node.handle().propose("x")), Outcome::Applied(2));
     });
 }

@@ -55,7 +55,7 @@ fn requests_to_an_isolated_leader_time_out() {
         let (command, query) = (nodes.handle(N1).propose("undecided"), nodes.handle(N1).query(()));
 
         let query = takes(SECOND..SECOND + 2 * TICK, || outcome(query));
-        assert_eq!(refusal_reason(&query), Some(RefusalReason::ReadTimeout));
+        assert_eq!(rejection_reason(&query), Some(RejectionReason::ReadTimeout));
         // The leader has just stepped down, after two election timeouts. The timeout of the command counts from then.
         let command = takes(SECOND - 2 * TICK..SECOND + TICK, || outcome(command));
         assert_eq!(command, Outcome::Unknown(UnknownReason::Undecided));
@@ -67,13 +67,13 @@ fn requests_to_an_isolated_leader_time_out() {
 }
 
 #[test]
-fn full_queue_refuses_commands_at_once() {
+fn full_queue_rejects_commands_at_once() {
     simulate(|| {
         let nodes = Nodes::start_with(1, |nodes| nodes.options.max_pending_requests = 10);
         // The main loop does not run until this thread blocks.
         let mut tickets: Vec<_> = (0..40).map(|_| nodes.handle(N1).propose("x")).collect();
         for mut ticket in tickets.split_off(10) {
-            assert_eq!(refusal_reason(&ticket.try_take().unwrap()), Some(RefusalReason::Busy));
+            assert_eq!(rejection_reason(&ticket.try_take().unwrap()), Some(RejectionReason::Busy));
         }
         assert!(tickets.into_iter().map(outcome).eq((1..=10).map(Outcome::Applied)));
         assert_eq!(nodes.apply(N1, "later"), 11);
@@ -90,7 +90,7 @@ fn invalid_messages_do_not_stop_a_node() {
             Message::CommitNotice { commit: LogIndex(u64::MAX) },
             Message::VoteResponse { granted: true, committed: None },
             Message::ReadIndexResponse { token: "?".into(), index: LogIndex(u64::MAX) },
-            Message::ProposeRefused { sequences: vec![0, 1, u64::MAX], is_storage_full: false },
+            Message::ProposeRejected { sequences: vec![0, 1, u64::MAX], is_storage_full: false },
         ];
         for (number, message) in (0..5_000).zip(messages.into_iter().cycle()) {
             let from = NodeId(number % 9);
@@ -106,14 +106,14 @@ fn invalid_messages_do_not_stop_a_node() {
 }
 
 #[test]
-fn j25_command_for_a_term_that_is_over_is_refused() {
+fn j25_command_for_a_term_that_is_over_is_rejected() {
     simulate(|| {
         let nodes = Nodes::start(1);
         let (handle, term) = (nodes.handle(N1), nodes.status(N1).core.hard_state.term);
         assert_eq!(outcome(handle.propose_in_term(term, "in time")), Outcome::Applied(1));
         let term = Term(term.0 - 1);
         let late = outcome(handle.propose_in_term(term, "late"));
-        assert_eq!(refusal_reason(&late), Some(RefusalReason::TermNotLed { term }));
+        assert_eq!(rejection_reason(&late), Some(RejectionReason::NotLeaderInTerm { term }));
         assert_eq!(outcome(handle.query(())).applied().unwrap(), ["in time"]);
     });
 }

@@ -4,7 +4,7 @@ use quorate::{consensus::StorageError, node::Component, transport::Inbox as _};
 
 use super::*;
 
-const STOPPED: Option<RefusalReason> = Some(RefusalReason::Stopped);
+const STOPPED: Option<RejectionReason> = Some(RejectionReason::Stopped);
 const UNKNOWN: Outcome<usize> = Outcome::Unknown(UnknownReason::Stopped);
 
 /// How long `Node::stop` waits for a thread that hangs.
@@ -22,10 +22,10 @@ fn i3_stopped_node_answers_waiting_and_later_requests() {
         // It waits for the outcomes for `stop_transfer_ticks`.
         takes(4 * TICK..5 * TICK + MILLISECOND, || nodes.take(N1).stop().unwrap());
         pending.into_iter().for_each(|ticket| assert_eq!(outcome(ticket), UNKNOWN));
-        assert_eq!(refusal_reason(&outcome(queued)), Some(RefusalReason::TransferringLeadership));
-        assert_eq!(refusal_reason(&outcome(query)), STOPPED);
-        assert_eq!(refusal_reason(&outcome(handle.propose("too late"))), STOPPED);
-        assert_eq!(refusal_reason(&outcome(handle.query(()))), STOPPED);
+        assert_eq!(rejection_reason(&outcome(queued)), Some(RejectionReason::TransferringLeadership));
+        assert_eq!(rejection_reason(&outcome(query)), STOPPED);
+        assert_eq!(rejection_reason(&outcome(handle.propose("too late"))), STOPPED);
+        assert_eq!(rejection_reason(&outcome(handle.query(()))), STOPPED);
         assert!(matches!(handle.stop_reason(), Some(StopReason::Requested)));
         // These calls do nothing now.
         handle.campaign();
@@ -43,10 +43,10 @@ fn i3_state_machine_that_panics_stops_its_node_and_answers_all_requests() {
         let (fatal, behind) = (handle.propose("panic"), [(); 100].map(|()| handle.propose("behind")));
         assert_eq!(outcome(fatal), UNKNOWN);
         for outcome in behind.map(outcome) {
-            assert!(outcome == UNKNOWN || refusal_reason(&outcome) == STOPPED, "{outcome:?}");
+            assert!(outcome == UNKNOWN || rejection_reason(&outcome) == STOPPED, "{outcome:?}");
         }
         assert!(handle.stop_reason().is_some());
-        assert_eq!(refusal_reason(&outcome(handle.propose("too late"))), STOPPED);
+        assert_eq!(rejection_reason(&outcome(handle.propose("too late"))), STOPPED);
         let reason = nodes.take(N1).stop().unwrap_err();
         assert!(matches!(reason, StopReason::CommandPanicked { .. }), "{reason}");
         let text = reason.to_string();
@@ -75,7 +75,7 @@ fn i3_storage_that_fails_stops_its_node_and_answers_all_requests() {
             let mut nodes = Nodes::start_with(1, |nodes| nodes.has_writer = true);
             nodes.disk(N1).fail_with(fault);
             assert_eq!(outcome(nodes.handle(N1).propose("x")), UNKNOWN);
-            assert_eq!(refusal_reason(&outcome(nodes.handle(N1).propose("too late"))), STOPPED);
+            assert_eq!(rejection_reason(&outcome(nodes.handle(N1).propose("too late"))), STOPPED);
             nodes.take(N1).stop().unwrap_err()
         };
         let reason = stop_reason(|| StorageError::Io(std::io::Error::other("no space left")));
@@ -114,7 +114,7 @@ fn i6_stop_gives_up_on_a_state_machine_disk_or_loop_that_hangs() {
             let second = handle.propose("x");
             let reason = takes(STOP_TIMEOUT..STOP_TIMEOUT + TICK, || nodes.take(N1).stop().unwrap_err());
             assert!(matches!(reason, StopReason::Hung(hung) if hung == part), "{reason}");
-            assert_eq!(refusal_reason(&outcome(handle.propose("too late"))), STOPPED);
+            assert_eq!(rejection_reason(&outcome(handle.propose("too late"))), STOPPED);
             if part == Component::Loop {
                 // The loop has the commands, so they get their outcomes only if it comes back.
                 gate.open();

@@ -166,7 +166,10 @@ fn requests_end_and_a_condition_says_why_while_apply_is_stuck() {
                 takes(4 * SECOND..6 * SECOND, || outcome(command)),
                 Outcome::Unknown(UnknownReason::Undecided)
             );
-            assert_eq!(refusal_reason(&takes(AT_ONCE, || outcome(query))), Some(RefusalReason::ReadTimeout));
+            assert_eq!(
+                rejection_reason(&takes(AT_ONCE, || outcome(query))),
+                Some(RejectionReason::ReadTimeout)
+            );
             assert!(is_stalled());
         }
         nodes.journal(N2).gate.open();
@@ -198,7 +201,7 @@ fn slow_snapshots_delay_no_other_group() {
         other.apply(N1, &"x".repeat(1_000));
         wait_until("the log is compacted", || {
             other.apply(N1, "x");
-            other.status(N1).counters.snapshots_made > 5
+            other.status(N1).counters.snapshots_created > 5
         });
         other.network.heal_all();
         wait_until("a snapshot is installed", || other.status(N3).counters.snapshots_restored > 0);
@@ -218,7 +221,7 @@ fn restart_replays_only_seconds_of_slow_commands() {
             let saved = nodes.disk(N1).reader().initial_state().unwrap().snapshot_index.0;
             assert!(count <= saved + 52, "{saved} of {count} commands are in the snapshot");
         }
-        assert!(nodes.status(N1).counters.snapshots_made <= 10);
+        assert!(nodes.status(N1).counters.snapshots_created <= 10);
     });
 }
 

@@ -17,7 +17,7 @@ fn short_log(nodes: &mut Nodes) {
 /// Applies commands until node 1 has made three snapshots. Returns their number.
 fn apply_until_compacted(nodes: &Nodes) -> usize {
     eventually("the log is compacted", || {
-        Some(nodes.apply(N1, "x")).filter(|_| nodes.status(N1).counters.snapshots_made >= 3)
+        Some(nodes.apply(N1, "x")).filter(|_| nodes.status(N1).counters.snapshots_created >= 3)
     })
 }
 
@@ -97,9 +97,9 @@ fn d16_node_works_on_while_it_makes_a_snapshot() {
         sleep(20 * TICK);
         assert_eq!(takes(AT_ONCE, || nodes.apply(N1, "x")), 51);
         let counters = nodes.status(N1).counters;
-        assert_eq!((counters.ticks - ticks, counters.snapshots_made), (20, 0));
+        assert_eq!((counters.ticks - ticks, counters.snapshots_created), (20, 0));
         gate.open();
-        wait_until("the snapshot is kept", || nodes.status(N1).counters.snapshots_made > 0);
+        wait_until("the snapshot is kept", || nodes.status(N1).counters.snapshots_created > 0);
     });
 }
 
@@ -118,19 +118,19 @@ fn snapshot_on_demand_contains_all_that_was_applied_before_the_call() {
         assert_eq!([first, second].map(outcome), [2, 3].map(|index| Outcome::Applied(LogIndex(index))));
         assert_eq!(outcome(nodes.handle(N2).snapshot()), Outcome::Applied(LogIndex(3)));
         sleep(2 * TICK);
-        assert_eq!(nodes.status(N2).counters.snapshots_made, 2, "the last call found nothing new");
+        assert_eq!(nodes.status(N2).counters.snapshots_created, 2, "the last call found nothing new");
     });
 }
 
 #[test]
-fn snapshot_on_demand_is_refused_if_it_fails() {
+fn snapshot_on_demand_is_rejected_if_it_fails() {
     for method in [Method::Save, Method::Compact] {
         simulate(|| {
             let nodes = Nodes::start(1);
             let full = || quorate::consensus::StorageError::Full(std::io::ErrorKind::StorageFull.into());
             nodes.disk(N1).fail_in(method, full);
-            let refused = outcome(nodes.handle(N1).snapshot());
-            assert_eq!(refusal_reason(&refused), Some(RefusalReason::SnapshotFailed), "{method:?}");
+            let rejected = outcome(nodes.handle(N1).snapshot());
+            assert_eq!(rejection_reason(&rejected), Some(RejectionReason::SnapshotFailed), "{method:?}");
         });
     }
 }

@@ -29,7 +29,7 @@ fn error_that_may_have_changed_the_storage_stops_the_node() {
             simulate_with_panics(|| {
                 let nodes = fail_in(method, fault);
                 let later = outcome(nodes.handle(N1).propose("later"));
-                assert_eq!(refusal_reason(&later), Some(RefusalReason::Stopped), "{method:?}");
+                assert_eq!(rejection_reason(&later), Some(RejectionReason::Stopped), "{method:?}");
             });
         }
     }
@@ -41,7 +41,7 @@ fn shortage_is_retried() {
         simulate(|| {
             let nodes = fail_in(method, || StorageError::Full(io::ErrorKind::StorageFull.into()));
             nodes.disk(N1).stop_failing();
-            wait_until("the log is compacted", || nodes.status(N1).counters.snapshots_made > 0);
+            wait_until("the log is compacted", || nodes.status(N1).counters.snapshots_created > 0);
             nodes.apply_everywhere("later");
             assert_eq!(nodes.agree().len(), 2, "{method:?}");
         });

@@ -116,7 +116,7 @@ fn state_survives_snapshots_and_restarts() {
 }
 
 #[test]
-fn leader_refuses_unknown_commands_from_clients_and_followers() {
+fn leader_rejects_unknown_commands_from_clients_and_followers() {
     simulate(|| {
         let nodes = Nodes::new(3);
         let ([leader, third], newer) =
@@ -128,10 +128,13 @@ fn leader_refuses_unknown_commands_from_clients_and_followers() {
         let alone = outcome(leader.handle().propose(clear.clone()));
         let together = outcome(leader.handle().propose_all([encode(&add("a")).unwrap(), clear]));
         assert_eq!(
-            [refusal_reason(&alone), refusal_reason(&together)],
-            [Some(RefusalReason::UnknownCommand); 2]
+            [rejection_reason(&alone), rejection_reason(&together)],
+            [Some(RejectionReason::UnknownCommand); 2]
         );
-        assert_eq!(refusal_reason(&call(&newer, &NewCommand::Clear)), Some(RefusalReason::RefusedByLeader));
+        assert_eq!(
+            rejection_reason(&call(&newer, &NewCommand::Clear)),
+            Some(RejectionReason::RejectedByLeader)
+        );
 
         assert_eq!(call(&leader, &add("a")), Outcome::Applied(2), "only what is known was applied");
         assert!(leader.handle().stop_reason().is_none() && third.handle().stop_reason().is_none());
@@ -160,7 +163,7 @@ fn node_stops_at_an_unknown_committed_command_until_it_is_updated() {
 }
 
 #[test]
-fn command_that_its_encoding_would_change_is_refused() {
+fn command_that_its_encoding_would_change_is_rejected() {
     /// A small `Long` would be decoded as a `Short`.
     #[derive(Serialize, Deserialize)]
     #[serde(untagged)]
@@ -233,7 +236,7 @@ fn time_and_epoch_reach_the_state_of_every_node_also_through_a_snapshot() {
 }
 
 #[test]
-fn state_with_versions_is_refused() {
+fn state_with_versions_is_rejected() {
     simulate(|| {
         let state = Typed::<Lease<2>>::default();
         let transport = MemNetwork::new().transport(N1);

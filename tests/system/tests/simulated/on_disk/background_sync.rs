@@ -85,7 +85,7 @@ fn start_alone() -> Server<Durable> {
 }
 
 fn snapshots(server: &Server<Durable>) -> u64 {
-    server.status().unwrap().counters.snapshots_made
+    server.status().unwrap().counters.snapshots_created
 }
 
 #[test]

@@ -163,8 +163,8 @@ fn cluster_recovers_from_a_lost_majority() {
         }
         // Both logs begin with receipts now. The next group commits nothing yet.
         wait_until("the logs are cut", || {
-            let made = groups[2].status().map_or(0, |status| status.counters.snapshots_made);
-            made > 0 && servers[2].status().unwrap().counters.snapshots_made > 0
+            let made = groups[2].status().map_or(0, |status| status.counters.snapshots_created);
+            made > 0 && servers[2].status().unwrap().counters.snapshots_created > 0
         });
         let late = servers.each_ref().map(|server| group(server, "late"));
         assert_eq!(late[0].call(add("word")).unwrap(), 1);
@@ -215,7 +215,7 @@ fn a_state_on_disk_may_be_ahead_of_a_hole_in_the_recovered_log() {
         let server = start(server(&old));
         ["word", "damaged", "word"].iter().for_each(|word| assert!(server.call(add(word)).is_ok()));
         drop(server);
-        files::damage_entry(&directory(&old), "damaged");
+        files::corrupt_entry(&directory(&old), "damaged");
         let plan = RecoveryPlan::of([directory(&old)]).unwrap().accept_loss();
         plan.execute(directory(&first), |_, _| ()).unwrap();
         let server = start(self::server(&first));
@@ -349,7 +349,7 @@ fn a_state_on_disk_is_synced_before_its_log_is_compacted() {
         let server = start(never_syncing(builder(&address)));
         wait_until("the log is compacted", || {
             server.call(add("word")).unwrap();
-            server.status().unwrap().counters.snapshots_made > 0
+            server.status().unwrap().counters.snapshots_created > 0
         });
         assert!(synced(&directory(&address)).is_some());
     });
@@ -382,7 +382,7 @@ fn log_is_compacted_although_no_run_writes_enough() {
             let server = start(lone_server().configure(|config| config.node.compact_after_bytes = 64_000));
             server.call(add(&"x".repeat(40_000))).unwrap();
             sleep(SECOND);
-            snapshots += server.status().unwrap().counters.snapshots_made;
+            snapshots += server.status().unwrap().counters.snapshots_created;
             server.stop().unwrap();
         }
         assert_eq!(snapshots, 6);

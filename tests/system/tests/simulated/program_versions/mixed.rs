@@ -2,7 +2,7 @@
 
 use std::marker::PhantomData;
 
-use quorate::{Group, client::CallError, node::RefusalReason::UnknownCommand};
+use quorate::{Group, client::CallError, node::RejectionReason::UnknownCommand};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::*;
@@ -51,7 +51,7 @@ fn a_client_that_is_updated_first_waits_for_the_servers() {
         let impatient = client.with_timeout(SECOND);
         for request in [Group::call, Group::query] {
             let error = takes(SECOND..SECOND + MILLISECOND, || request(&impatient, New::Erase)).unwrap_err();
-            assert!(matches!(error, CallError::Refused(it) if it.reason == UnknownCommand));
+            assert!(matches!(error, CallError::Rejected(it) if it.reason == UnknownCommand));
             assert!(error.to_string().contains("upgrade all servers"), "{error}");
         }
 
@@ -76,7 +76,7 @@ fn query_unknown_to_an_older_server_fails_and_halts_nothing() {
         ];
         for result in results {
             let error = result.unwrap_err();
-            assert!(matches!(error, CallError::Refused(it) if it.reason == UnknownCommand), "{error}");
+            assert!(matches!(error, CallError::Rejected(it) if it.reason == UnknownCommand), "{error}");
             assert!(!error.may_have_taken_effect());
         }
         assert_eq!(client.call(New::Count), Ok(1));
@@ -126,14 +126,14 @@ fn an_old_program_does_not_start_with_a_snapshot_of_a_later_version() {
         let server = builder.start(version_2::Points::default()).unwrap();
         wait_until("version 2 has begun", || server.state_version() == Some(2));
         // The next snapshot may have begun before the switch.
-        let enough = server.status().unwrap().counters.snapshots_made + 2;
+        let enough = server.status().unwrap().counters.snapshots_created + 2;
         wait_until("a snapshot has version 2", || {
             server.call(version_2::Command::Buy { cents: 150 }).unwrap();
-            server.status().unwrap().counters.snapshots_made >= enough
+            server.status().unwrap().counters.snapshots_created >= enough
         });
         drop(server);
 
         let error = lone_server().start(version_1::Points::default()).unwrap_err();
-        assert!(matches!(error, ServerError::ProgramTooOld { .. }), "{error}");
+        assert!(matches!(error, ServerError::ApplicationTooOld { .. }), "{error}");
     });
 }

@@ -63,13 +63,13 @@ fn leader_with_silent_connections_is_replaced() {
 }
 
 /// Passes connections on to `target`, and flips a bit in as many pieces after the hello as `damage` says. Returns its address.
-fn relay(target: SocketAddr, damage: Arc<AtomicU32>) -> String {
-    let pump = |mut from: &TcpStream, mut to: &TcpStream, damage: &AtomicU32| {
+fn relay(target: SocketAddr, corruption: Arc<AtomicU32>) -> String {
+    let pump = |mut from: &TcpStream, mut to: &TcpStream, corruption: &AtomicU32| {
         let (mut piece, mut passed) = (vec![0; 32 << 10], 0);
         while let Ok(count @ 1..) = from.read(&mut piece) {
             // A longer length in the header of a frame would be noticed only when that many bytes have come.
             let take = |left: u32| left.checked_sub(1).filter(|_| passed >= 64 && count > 9);
-            if damage.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok() {
+            if corruption.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok() {
                 piece[count - 1] ^= 0x10;
             }
             passed += count;
@@ -82,9 +82,9 @@ fn relay(target: SocketAddr, damage: Arc<AtomicU32>) -> String {
     os::spawn("relay", move || {
         while let Ok((caller, _)) = listener.accept() {
             let Ok(called) = TcpStream::connect_timeout(&target, SECOND) else { continue };
-            let (there, damage) = (Arc::new((caller, called)), Arc::clone(&damage));
+            let (there, corruption) = (Arc::new((caller, called)), Arc::clone(&corruption));
             let back = Arc::clone(&there);
-            os::spawn("there", move || pump(&there.0, &there.1, &damage));
+            os::spawn("there", move || pump(&there.0, &there.1, &corruption));
             os::spawn("back", move || pump(&back.1, &back.0, &AtomicU32::new(0)));
         }
     });
@@ -96,18 +96,20 @@ fn bytes_that_are_changed_in_flight_reach_no_node() {
     for tcp in [defaults(), secured()] {
         simulate(|| {
             let (nodes, _) = over_tcp(&tcp, |_| {});
-            let damage = [(); 3].map(|()| Arc::new(AtomicU32::new(0)));
-            for ((id, target), damage) in nodes.sites.iter().zip(&damage) {
-                let (id, relay) = (*id, relay(target.transport.local_address(), Arc::clone(damage)));
+            let corruption = [(); 3].map(|()| Arc::new(AtomicU32::new(0)));
+            for ((id, target), corruption) in nodes.sites.iter().zip(&corruption) {
+                let (id, relay) = (*id, relay(target.transport.local_address(), Arc::clone(corruption)));
                 for (site, relay) in nodes.sites.values().zip(std::iter::repeat(relay)) {
                     site.run(move |site| site.transport.set_peer(id, relay));
                 }
             }
             nodes.apply_everywhere("undamaged");
-            damage.iter().for_each(|left| left.store(6, Ordering::Relaxed));
+            corruption.iter().for_each(|left| left.store(6, Ordering::Relaxed));
             let command = "x".repeat(1000);
             (0..20).for_each(|_| nodes.apply_everywhere(&command));
-            wait_until("the damage is done", || damage.iter().all(|left| left.load(Ordering::Relaxed) == 0));
+            wait_until("the damage is done", || {
+                corruption.iter().all(|left| left.load(Ordering::Relaxed) == 0)
+            });
             nodes.apply_everywhere("undamaged");
             assert!(nodes.agree().iter().all(|line| *line == command || line == "undamaged"));
             assert!(

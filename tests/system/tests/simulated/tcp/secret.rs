@@ -86,7 +86,7 @@ fn replayed_handshake_is_refused() {
         recorded.resize(recorded.len() + 80, 7);
         let said = until_closed(stranger(&endpoint, &recorded));
         assert_eq!(said.len(), 64, "the proof of the other side, and nothing else");
-        endpoint.expect_to_refuse(ConnectionRefusal::Damaged);
+        endpoint.expect_to_refuse(ConnectionRefusal::Corrupt);
         assert_eq!(endpoint.statistics().connections, 0);
     });
 }

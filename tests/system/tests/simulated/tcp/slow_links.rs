@@ -178,8 +178,8 @@ fn large_snapshot_arrives_while_writes_go_on() {
     simulate(|| {
         let behind = Behind::start();
         behind.wait_for_bytes(SNAPSHOT_BYTES / 8);
-        let snapshots_made = || behind.nodes.status(behind.leader).counters.snapshots_made;
-        let (made, messages) = (snapshots_made(), behind.received().messages_received);
+        let snapshots_created = || behind.nodes.status(behind.leader).counters.snapshots_created;
+        let (made, messages) = (snapshots_created(), behind.received().messages_received);
         for _ in 0..50 {
             behind.nodes.apply(behind.leader, &"y".repeat(2000));
             sleep(TICK);
@@ -187,7 +187,7 @@ fn large_snapshot_arrives_while_writes_go_on() {
         let during = behind.received();
         assert_eq!(during.snapshots_received, 0);
         assert!(during.messages_received >= messages + 50, "each tick, a heartbeat passes the snapshot");
-        assert!(snapshots_made() > made + 1, "newer snapshots were made meanwhile");
+        assert!(snapshots_created() > made + 1, "newer snapshots were made meanwhile");
         becomes_true(Duration::ZERO..SECOND, "it arrives", || behind.received().snapshots_received > 0);
         behind.expect_caught_up_with_one_snapshot();
     });

@@ -133,7 +133,7 @@ fn new_field_changes_the_layout_but_renaming_or_reordering_keeps_the_value() {
 }
 
 #[test]
-fn a_value_that_is_too_deep_is_refused() {
+fn a_value_that_is_too_deep_is_rejected() {
     #[derive(Serialize)]
     struct Chain(Vec<Chain>);
     let chain = (0..200).fold(Chain(Vec::new()), |chain, _| Chain(vec![chain]));

@@ -89,7 +89,7 @@ struct Simulated {
     begun: Option<InitialMembers>,
     /// `None` while the server is down, or after it has failed with an error.
     process: Option<Bootstrap>,
-    is_refused: bool,
+    is_rejected: bool,
 }
 
 impl Simulated {
@@ -110,7 +110,7 @@ impl Simulated {
         let Some(process) = &mut self.process else { return };
         match process.step() {
             Step::Ask => {}
-            Step::Join(_) => (self.process, self.is_refused) = (None, true),
+            Step::Join(_) => (self.process, self.is_rejected) = (None, true),
             Step::Prepare(members) => {
                 self.prepared = Some(members.clone());
                 if random.random_bool(0.1) {
@@ -137,7 +137,7 @@ fn simulate(seed: u64, emptied: f64) -> Vec<Simulated> {
             prepared: None,
             begun: None,
             process: None,
-            is_refused: false,
+            is_rejected: false,
         })
         .collect();
     // The messages in transit: receiver, sender and content.
@@ -148,10 +148,10 @@ fn simulate(seed: u64, emptied: f64) -> Vec<Simulated> {
         let server = &mut servers[number];
         if !is_undisturbed && random.random_bool(emptied) {
             (server.dir_id, next_id) = (next_id, next_id + 1);
-            (server.prepared, server.begun, server.process, server.is_refused) = (None, None, None, false);
+            (server.prepared, server.begun, server.process, server.is_rejected) = (None, None, None, false);
         } else if !is_undisturbed && random.random_bool(0.05) {
             server.process = None;
-        } else if server.process.is_none() && server.begun.is_none() && !server.is_refused {
+        } else if server.process.is_none() && server.begun.is_none() && !server.is_rejected {
             server.start(count);
         }
         let asked = random.random_range(0..count);
@@ -165,7 +165,7 @@ fn simulate(seed: u64, emptied: f64) -> Vec<Simulated> {
             if let Some(process) = &mut servers[to].process
                 && process.receive(&format!("s{from}"), state).is_err()
             {
-                (servers[to].process, servers[to].is_refused) = (None, true);
+                (servers[to].process, servers[to].is_rejected) = (None, true);
             }
         }
         servers.iter_mut().for_each(|server| server.step(&mut random));

@@ -20,11 +20,11 @@ fn number_of_seeds(usual: u64) -> u64 {
 
 /// Stores a plan, and returns the command that carries it out again.
 fn replay(plan: &Plan) -> String {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR"))
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("../../target/failures")
         .join(format!("{}-{}", plan.profile, plan.seed));
-    let path = folder.join("plan.json");
-    fs::create_dir_all(&folder).expect("the folder can be created");
+    let path = directory.join("plan.json");
+    fs::create_dir_all(&directory).expect("the folder can be created");
     fs::write(&path, serde_json::to_vec_pretty(plan).expect("a plan is data")).expect("it can be written");
     format!("cargo simulate --plan {}", path.display())
 }

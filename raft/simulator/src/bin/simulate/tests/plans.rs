@@ -28,10 +28,10 @@ macro_rules! stored {
 stored! {
     /// A server whose state was blocked refused some reads with a timeout, and the next ones as busy. Its
     /// client took that for a recovery, and never tried another server.
-    busy_refusal_hides_a_blocked_state,
+    busy_rejection_hides_a_blocked_state,
     /// All servers had damaged entries and new addresses, and only one was given the list. The others asked
     /// only at the old addresses, because a server began to look for its peers after its repair.
-    damaged_server_misses_new_addresses,
+    corrupt_server_misses_new_addresses,
     /// A leader whose state on disk hung looked for a successor once in five election timeouts. Each time,
     /// its check for a quorum had just forgotten which followers had answered, so it found none.
     hung_leader_finds_no_successor,

@@ -31,10 +31,10 @@ fn run(simulate: Simulate, seeds: u64, store: &Path) -> (Summary, String) {
 
 /// Returns the plan that was stored first.
 fn stored(store: &Path) -> (std::path::PathBuf, Plan) {
-    let folders = fs::read_dir(store).unwrap().map(|folder| folder.unwrap().path());
-    let folder = folders.min().unwrap();
-    let plan = fs::read_to_string(folder.join("plan.json")).unwrap();
-    (folder, plan.parse().unwrap())
+    let directories = fs::read_dir(store).unwrap().map(|directory| directory.unwrap().path());
+    let directory = directories.min().unwrap();
+    let plan = fs::read_to_string(directory.join("plan.json")).unwrap();
+    (directory, plan.parse().unwrap())
 }
 
 #[test]
@@ -42,9 +42,9 @@ fn divergence_after_a_restart_is_found_shrunk_and_replayed() {
     let store = tempfile::tempdir().unwrap();
     let (summary, told) = run(workload::another_after_restart, 3, store.path());
     assert!(summary.violations() > 0);
-    let (folder, plan) = stored(store.path());
+    let (directory, plan) = stored(store.path());
 
-    let original: Plan = fs::read_to_string(folder.join("original.json")).unwrap().parse().unwrap();
+    let original: Plan = fs::read_to_string(directory.join("original.json")).unwrap().parse().unwrap();
     assert!(original.actions.len() > 2 * plan.actions.len(), "{plan:#?}");
     assert!((1..=6).contains(&plan.actions.len()), "{:#?}", plan.actions);
     let restarts = |action: &Action| {
@@ -54,23 +54,23 @@ fn divergence_after_a_restart_is_found_shrunk_and_replayed() {
     };
     assert!(plan.actions.iter().any(|planned| restarts(&planned.action)), "{:#?}", plan.actions);
     for file in ["violation.json", "trace.txt", "trace.html", "replay.txt"] {
-        assert!(fs::metadata(folder.join(file)).unwrap().len() > 0, "{file}");
+        assert!(fs::metadata(directory.join(file)).unwrap().len() > 0, "{file}");
     }
-    assert!(told.contains(&format!("cargo simulate --plan {}", folder.join("plan.json").display())));
+    assert!(told.contains(&format!("cargo simulate --plan {}", directory.join("plan.json").display())));
     assert!(told.contains("--profile mixed --nodes 3"), "the command for the original");
-    repeat(&folder);
+    repeat(&directory);
 }
 
 /// Repeats a stored plan, with the bug and without it.
-fn repeat(folder: &Path) {
-    let path = folder.join("plan.json");
-    let trace = fs::read(folder.join("trace.txt")).unwrap();
-    fs::remove_file(folder.join("trace.txt")).unwrap();
+fn repeat(directory: &Path) {
+    let path = directory.join("plan.json");
+    let trace = fs::read(directory.join("trace.txt")).unwrap();
+    fs::remove_file(directory.join("trace.txt")).unwrap();
 
     let mut told = Vec::new();
     assert!(!replay(workload::another_after_restart, &path, false, &mut told).unwrap());
     assert!(String::from_utf8(told).unwrap().contains("VIOLATION of the same guarantee: "));
-    assert!(fs::read(folder.join("trace.txt")).unwrap() == trace, "the same happens");
+    assert!(fs::read(directory.join("trace.txt")).unwrap() == trace, "the same happens");
 
     let mut told = Vec::new();
     assert!(replay(crate::simulate, &path, false, &mut told).unwrap());
@@ -102,21 +102,21 @@ fn a_workload_that_is_not_deterministic_is_found() {
 
 #[test]
 fn invalid_plan_file_is_rejected_with_advice() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("plan.json");
-    let refusal = |text: &str| {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("plan.json");
+    let rejection = |text: &str| {
         fs::write(&path, text).unwrap();
-        let refused = replay(crate::simulate, &path, false, &mut Vec::new());
-        refused.map_err(|error: ReplayError| error.to_string()).unwrap_err()
+        let rejected = replay(crate::simulate, &path, false, &mut Vec::new());
+        rejected.map_err(|error: ReplayError| error.to_string()).unwrap_err()
     };
     let plan = Profile::Mixed.draw(1, Some(3));
     let mut voterless = plan;
     voterless.voters = 0;
-    assert!(refusal("{").contains("is no plan"));
-    assert!(refusal("{\"seed\": 1}").contains("missing field"));
-    let refused = refusal(&serde_json::to_string(&voterless).unwrap());
-    assert!(refused.contains("voters is 0: make it 1 to 32"), "{refused}");
+    assert!(rejection("{").contains("is no plan"));
+    assert!(rejection("{\"seed\": 1}").contains("missing field"));
+    let rejected = rejection(&serde_json::to_string(&voterless).unwrap());
+    assert!(rejected.contains("voters is 0: make it 1 to 32"), "{rejected}");
 
-    let refused = replay(crate::simulate, &folder.path().join("none"), false, &mut Vec::new());
-    assert!(refused.unwrap_err().to_string().contains("give --plan the plan.json of a violation"));
+    let rejected = replay(crate::simulate, &directory.path().join("none"), false, &mut Vec::new());
+    assert!(rejected.unwrap_err().to_string().contains("give --plan the plan.json of a violation"));
 }

@@ -17,7 +17,7 @@ pub(in crate::servers) mod places;
 use std::{collections::BTreeSet, time::Duration};
 
 use self::{
-    last_copy::{damage_all_copies, damage_both_zones, damage_last_write},
+    last_copy::{corrupt_all_copies, corrupt_both_zones, corrupt_last_write},
     places::{Defect, is_small_file},
 };
 use crate::{
@@ -42,22 +42,22 @@ const ATTEMPTS: u32 = 4;
 pub(super) fn corrupt(cluster: &mut ServerCluster, group: usize, corruption: &Corruption) -> Step {
     match *corruption {
         Corruption::Scattered { ref targets, places, choice, crash, down } => {
-            scatter_damage(cluster, group, targets, places, choice, crash.map(|power| (power, down)))
+            scatter_corruption(cluster, group, targets, places, choice, crash.map(|power| (power, down)))
         }
         Corruption::AllCopies { choice, are_running } => {
-            cluster.while_idle(|cluster| damage_all_copies(cluster, group, choice, are_running))
+            cluster.while_idle(|cluster| corrupt_all_copies(cluster, group, choice, are_running))
         }
         Corruption::BothZones { target, choice } => {
-            cluster.while_idle(|cluster| damage_both_zones(cluster, group, target, choice))
+            cluster.while_idle(|cluster| corrupt_both_zones(cluster, group, target, choice))
         }
         Corruption::LastWrite { target, choice, idle } => {
-            cluster.while_idle(|cluster| damage_last_write(cluster, group, target, choice, idle))
+            cluster.while_idle(|cluster| corrupt_last_write(cluster, group, target, choice, idle))
         }
     }?;
     Ok(())
 }
 
-fn scatter_damage(
+fn scatter_corruption(
     cluster: &mut ServerCluster,
     group: usize,
     targets: &[Target],
@@ -118,7 +118,7 @@ fn is_survivable(
     is_whole: bool,
 ) -> Step<bool> {
     let (disk, before) = (hosts[at].machine.disk().fork(0), copies.lost());
-    let is_first = !disk.damaged_files().contains(&defect.path);
+    let is_first = !disk.corrupt_files().contains(&defect.path);
     if is_small_file(&defect.path) {
         return Ok(is_first);
     }

@@ -13,7 +13,7 @@ use crate::{
         Abort, Step,
         checks::{
             copies::{Item, find, promises, read_log},
-            repairs::{REPAIR, await_repairs, require_no_damage},
+            repairs::{REPAIR, await_repairs, require_no_corruption},
         },
         clients::Caller,
         cluster::ServerCluster,
@@ -29,7 +29,7 @@ const CONFIRMATION: Duration = Duration::from_millis(750);
 const WAIT: Duration = Duration::from_secs(6);
 
 /// Damages a committed entry on all servers.
-pub(super) fn damage_all_copies(
+pub(super) fn corrupt_all_copies(
     cluster: &mut ServerCluster,
     group: usize,
     choice: u64,
@@ -51,13 +51,13 @@ pub(super) fn damage_all_copies(
     // One copy can be read again.
     let (at, _) = defects[random.index(defects.len())];
     cluster.hosts.crash(at, PowerLoss::None, RESTART_AFTER);
-    cluster.hosts[at].machine.disk().undo_damage();
+    cluster.hosts[at].machine.disk().undo_corruption();
     finish_scenario(cluster)
 }
 
 /// Lets a bare majority commit an entry, and damages it on all of these servers except for one, which starts
 /// last.
-pub(super) fn damage_last_write(
+pub(super) fn corrupt_last_write(
     cluster: &mut ServerCluster,
     group: usize,
     target: Target,
@@ -94,14 +94,14 @@ pub(super) fn damage_last_write(
 
 /// Damages both copies of some records on a running server. It must notice that, and be able to start again
 /// afterwards.
-pub(super) fn damage_both_zones(
+pub(super) fn corrupt_both_zones(
     cluster: &mut ServerCluster,
     group: usize,
     target: Target,
     choice: u64,
 ) -> Step {
     prepare_scenario(cluster, group)?;
-    require_no_damage(cluster)?;
+    require_no_corruption(cluster)?;
     let at = cluster.hosts.resolve(group, target)?;
     let disk = cluster.hosts[at].machine.disk();
     let log = read_log(&disk).map_err(|_| Abort::Skipped("it has no log"))?;
@@ -184,7 +184,7 @@ fn defects_in(
         require(is_hit, "the page has only zeros of the entry")?;
         // If another server has the entry, it may be unconfirmed here. Later entries may be on no other
         // server.
-        let runs = log.groups.iter().flat_map(|(id, it)| it.report.damaged.iter().map(|run| (*id, run)));
+        let runs = log.groups.iter().flat_map(|(id, it)| it.report.corrupt.iter().map(|run| (*id, run)));
         let mut unconfirmed = runs.filter(|(_, run)| run.is_unconfirmed);
         require(
             unconfirmed.all(|(id, run)| (id, run.first, run.last) == (group, entry.index.0, entry.index.0)),
@@ -237,7 +237,7 @@ fn expect_wait(
 ) -> Step {
     cluster.hosts.disturb();
     cluster.repairs.is_loss_intended = true;
-    cluster.context.lock().damage_warnings.clear();
+    cluster.context.lock().corruption_warnings.clear();
     for (at, defect) in defects {
         cluster.repairs.apply_defect(&mut cluster.hosts, *at, defect);
     }
@@ -256,7 +256,7 @@ fn expect_wait(
         let host = cluster.hosts[*at].machine.host();
         let is_silent = {
             let shared = cluster.context.lock();
-            !shared.damage_warnings.contains(&host) && !shared.blocked_logs.contains(&host)
+            !shared.corruption_warnings.contains(&host) && !shared.blocked_logs.contains(&host)
         };
         if is_silent {
             return Err(cluster.context.violate(

@@ -64,7 +64,7 @@ impl Cluster {
     }
 
     /// Changes a byte of the entry that has written this register.
-    fn damage(&self, id: u64, register: u64) {
+    fn corruption(&self, id: u64, register: u64) {
         let encoded = value(register).to_be_bytes();
         let mut flipped = 0;
         for file in fs::read_dir(self.servers.data(id).join("log")).unwrap() {
@@ -134,23 +134,23 @@ impl Drop for Cluster {
 }
 
 #[test]
-fn three_servers_with_different_damaged_entries_repair_each_other() {
+fn three_servers_with_different_corrupt_entries_repair_each_other() {
     let mut cluster = Cluster::new();
     cluster.kill(&[1, 2, 3]);
-    (1..=3).for_each(|id| cluster.damage(id, 3 * id));
+    (1..=3).for_each(|id| cluster.corruption(id, 3 * id));
     cluster.start(&[1, 2, 3]);
     cluster.await_registers(&[1, 2, 3], 10);
     cluster.write(11..=11);
 }
 
 #[test]
-fn two_damaged_servers_recover_entries_that_the_third_never_had() {
+fn two_corrupt_servers_recover_entries_that_the_third_never_had() {
     let mut cluster = Cluster::new();
     cluster.kill(&[3]);
     cluster.write(11..=70);
     cluster.kill(&[1, 2]);
-    cluster.damage(1, 30);
-    cluster.damage(2, 60);
+    cluster.corruption(1, 30);
+    cluster.corruption(2, 60);
     cluster.start(&[3, 1, 2]);
     cluster.await_registers(&[1, 2, 3], 70);
 }
@@ -164,7 +164,7 @@ fn running_servers_replace_an_entry_that_both_have_lost_with_their_states() {
     cluster.kill(&[1, 2]);
     cluster.start(&[1, 2]);
     cluster.await_registers(&[1, 2], 40);
-    (1..=2).for_each(|id| cluster.damage(id, 30));
+    (1..=2).for_each(|id| cluster.corruption(id, 30));
     cluster.start(&[3]);
     cluster.await_registers(&[1, 2, 3], 40);
     cluster.kill(&[1, 2, 3]);
@@ -173,12 +173,12 @@ fn running_servers_replace_an_entry_that_both_have_lost_with_their_states() {
 }
 
 #[test]
-fn a_server_whose_last_write_is_damaged_waits_for_the_one_that_has_it() {
+fn a_server_whose_last_write_is_corrupt_waits_for_the_one_that_has_it() {
     let mut cluster = Cluster::new();
     cluster.kill(&[3]);
     cluster.write(11..=11);
     cluster.kill(&[1, 2]);
-    cluster.damage(2, 11);
+    cluster.corruption(2, 11);
     cluster.start(&[2, 3]);
     cluster.await_line(2, "has it intact. Start n");
     cluster.start(&[1]);
@@ -186,7 +186,7 @@ fn a_server_whose_last_write_is_damaged_waits_for_the_one_that_has_it() {
 }
 
 #[test]
-fn running_servers_send_their_states_instead_of_damaged_snapshots() {
+fn running_servers_send_their_states_instead_of_corrupt_snapshots() {
     let mut cluster = Cluster::new();
     cluster.kill(&[3]);
     let swap = |register| cluster.client.call_async(Command::Swap { register, value: value(register) });
@@ -199,7 +199,7 @@ fn running_servers_send_their_states_instead_of_damaged_snapshots() {
         wait_until("there is a snapshot", || !cluster.snapshots(id).is_empty());
         for path in cluster.snapshots(id) {
             // The server may have replaced this one meanwhile.
-            let _damaged =
+            let _corrupt =
                 fs::File::options().write(true).open(path).and_then(|file| file.write_all_at(b"damage", 300));
         }
     }
@@ -212,7 +212,7 @@ fn running_servers_send_their_states_instead_of_damaged_snapshots() {
 
 /// Lets n1 and n2 acknowledge writes without n3, kills them, and lets `damage` change the last segment of n2. That gets the page
 /// with the last entry, and the segment as it was 20 writes earlier. Nothing may be lost if n1 starts last.
-fn start_the_intact_server_last(damage: impl Fn(&Cluster, usize, &[u8]), warning: &str) {
+fn start_the_intact_server_last(corruption: impl Fn(&Cluster, usize, &[u8]), warning: &str) {
     let mut cluster = Cluster::new();
     cluster.kill(&[3]);
     let mut last = 10;
@@ -227,7 +227,7 @@ fn start_the_intact_server_last(damage: impl Fn(&Cluster, usize, &[u8]), warning
         }
     };
     cluster.kill(&[1, 2]);
-    damage(&cluster, page, &earlier);
+    corruption(&cluster, page, &earlier);
     cluster.start(&[2, 3]);
     cluster.await_line(2, warning);
     cluster.start(&[1]);
@@ -244,23 +244,23 @@ fn a_server_whose_last_two_pages_are_zero_waits_for_the_one_that_has_them() {
 
 #[test]
 fn a_server_that_has_lost_all_its_recent_writes_does_not_start() {
-    let damage = |cluster: &Cluster, _, earlier: &[u8]| {
+    let corruption = |cluster: &Cluster, _, earlier: &[u8]| {
         let now = cluster.last_segment(2).1;
         let pages = now.chunks(PAGE).zip(earlier.chunks(PAGE)).enumerate();
         pages
             .filter(|(_, (now, earlier))| now != earlier)
             .for_each(|(page, _)| cluster.fill(2, page..page + 1, 0));
     };
-    start_the_intact_server_last(damage, "is damaged at offset");
+    start_the_intact_server_last(corruption, "is damaged at offset");
 }
 
 #[test]
-fn lost_page_before_a_torn_write_is_treated_as_damage() {
-    let damage = |cluster: &Cluster, page, _: &[u8]| {
+fn lost_page_before_a_torn_write_is_treated_as_corruption() {
+    let corruption = |cluster: &Cluster, page, _: &[u8]| {
         cluster.fill(2, page..page + 1, 0);
         cluster.fill(2, page + 1..page + 2, b'x');
     };
-    start_the_intact_server_last(damage, "has it intact. Start n");
+    start_the_intact_server_last(corruption, "has it intact. Start n");
 }
 
 #[test]
@@ -277,7 +277,7 @@ fn servers_can_restart_after_repairing_several_ranges_online() {
             wait_until("the log is repaired", || {
                 // Each inspection reads the whole log.
                 thread::sleep(50 * MILLISECOND);
-                !inspect(&cluster.servers.data(id).join("log")).unwrap().is_damaged()
+                !inspect(&cluster.servers.data(id).join("log")).unwrap().is_corrupt()
             });
         }
     }

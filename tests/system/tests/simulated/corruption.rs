@@ -25,7 +25,7 @@ fn compacting(builder: ServerBuilder<Words>, bytes: usize) -> ServerBuilder<Word
     builder.configure(|config| config.node.compact_after_bytes = bytes)
 }
 
-fn start_with_damaged_snapshots<const N: usize>() {
+fn start_with_corrupt_snapshots<const N: usize>() {
     let addresses = addresses::<N>();
     let start_all = || {
         let builder = |address: &String| compacting(server(address).cluster(&addresses), 8_000);
@@ -52,29 +52,29 @@ fn start_with_damaged_snapshots<const N: usize>() {
 }
 
 #[test]
-fn previous_snapshot_replaces_a_damaged_one_on_a_single_server() {
-    simulate(start_with_damaged_snapshots::<1>);
+fn previous_snapshot_replaces_a_corrupt_one_on_a_single_server() {
+    simulate(start_with_corrupt_snapshots::<1>);
 }
 
 #[test]
-fn previous_snapshot_replaces_a_damaged_one_on_all_servers() {
-    simulate(start_with_damaged_snapshots::<3>);
+fn previous_snapshot_replaces_a_corrupt_one_on_all_servers() {
+    simulate(start_with_corrupt_snapshots::<3>);
 }
 
 #[test]
-fn damaged_server_is_repaired_by_a_peer_that_has_moved() {
+fn corrupt_server_is_repaired_by_a_peer_that_has_moved() {
     // The outage decides whether the peer's transport or its discovery reaches the damaged server first.
     for outage in [3, 7, 11] {
         simulate(|| {
             let [old, learner, new] = addresses::<3>();
             let start_learner = || server(&learner).join(&old).learner().start(Words::default()).unwrap();
             let voter = server(&old).start(Words::default()).unwrap();
-            let damaged = start_learner();
+            let corrupt = start_learner();
             for number in 0..5 {
-                damaged.call(add(&long(number))).unwrap();
+                corrupt.call(add(&long(number))).unwrap();
             }
             sleep(SECOND);
-            drop((damaged, voter));
+            drop((corrupt, voter));
             let (segment, at) = files::find_in_log(&directory(&learner), "<2>");
             Process::current().machine().disk().flip_bit(&segment, at as u64, 0).unwrap();
 
@@ -86,7 +86,7 @@ fn damaged_server_is_repaired_by_a_peer_that_has_moved() {
 }
 
 #[test]
-fn running_replica_gets_past_a_damaged_entry_that_others_compacted() {
+fn running_replica_gets_past_a_corrupt_entry_that_others_compacted() {
     simulate(|| {
         let addresses = addresses::<4>();
         let start = |at: usize| {

@@ -33,7 +33,7 @@ struct Specimen {
 #[derive(Default, Debug)]
 struct Outcomes {
     intact: u64,
-    refused: u64,
+    rejected: u64,
     unreadable: u64,
     end_lost: u64,
 }
@@ -101,12 +101,12 @@ impl Specimen {
 
     /// Opens a damaged copy, and compares its contents with the original ones. `states` are earlier contents
     /// that are also allowed, because the log cannot detect the difference.
-    fn check(&self, damaged: SimulatedFileSystem, states: &[State], outcomes: &mut Outcomes) {
-        let storage = match node::open(&damaged) {
+    fn check(&self, corrupt: SimulatedFileSystem, states: &[State], outcomes: &mut Outcomes) {
+        let storage = match node::open(&corrupt) {
             Ok(storage) => storage,
             Err(error) => {
                 assert!(!matches!(error, OpenError::InUse(_)), "{error}");
-                outcomes.refused += 1;
+                outcomes.rejected += 1;
                 return;
             }
         };
@@ -132,7 +132,7 @@ impl Specimen {
         let mut model = Model::new();
         model.attempt(|state| *state = found);
         model.acknowledge();
-        Node::on(damaged, model).go_on_closed();
+        Node::on(corrupt, model).go_on_closed();
     }
 
     /// Returns whether the last write has written some of these bytes. If it is damaged, this cannot be
@@ -175,20 +175,20 @@ fn flip_every_byte(test: &str, is_closed: bool) {
         let bytes: Vec<_> = bytes.collect();
         at_each(test, seed, bytes.len() as u64, |number| {
             let (path, offset) = bytes[usize::try_from(number).unwrap() - 1];
-            let damaged = specimen.files.fork(number);
-            damaged.flip_bit(path, offset as u64, u8::try_from(number % 8).unwrap()).unwrap();
+            let corrupt = specimen.files.fork(number);
+            corrupt.flip_bit(path, offset as u64, u8::try_from(number % 8).unwrap()).unwrap();
             // If the log was closed, the last write only marks it as closed.
             let may_be_torn = !is_closed && specimen.is_of_last_write(path, offset..offset + 1);
             let states = if may_be_torn { &specimen.states[specimen.synced_before - 1..] } else { &[] };
-            specimen.check(damaged, states, &mut outcomes);
+            specimen.check(corrupt, states, &mut outcomes);
         });
     }
     println!("{outcomes:?}");
-    assert!(is_replay() || (outcomes.intact > 0 && outcomes.refused > 0), "{outcomes:?}");
+    assert!(is_replay() || (outcomes.intact > 0 && outcomes.rejected > 0), "{outcomes:?}");
 }
 
 #[test]
-fn flipped_bit_in_a_closed_log_is_refused_or_harmless() {
+fn flipped_bit_in_a_closed_log_is_rejected_or_harmless() {
     flip_every_byte("flipped_bit_in_a_closed_log", true);
 }
 
@@ -198,7 +198,7 @@ fn flipped_bit_in_a_killed_log_loses_at_most_the_last_sync() {
 }
 
 #[test]
-fn zeroed_page_is_refused_or_harmless() {
+fn zeroed_page_is_rejected_or_harmless() {
     let mut outcomes = Outcomes::default();
     for seed in seeds(8) {
         let specimen = specimen(seed, 25, seed % 2 == 0);
@@ -209,30 +209,30 @@ fn zeroed_page_is_refused_or_harmless() {
         let pages: Vec<_> = pages.collect();
         at_each("zeroed_page", seed, pages.len() as u64, |number| {
             let (path, offset) = &pages[usize::try_from(number).unwrap() - 1];
-            let damaged = specimen.files.fork(number);
-            damaged.zero_page(path, *offset as u64).unwrap();
+            let corrupt = specimen.files.fork(number);
+            corrupt.zero_page(path, *offset as u64).unwrap();
             // The page may contain the last write together with earlier ones.
             let may_be_torn = specimen.is_of_last_write(path, *offset..*offset + 4096);
             let states = if may_be_torn { &*specimen.states } else { &[] };
-            specimen.check(damaged, states, &mut outcomes);
+            specimen.check(corrupt, states, &mut outcomes);
         });
     }
     println!("{outcomes:?}");
-    assert!(is_replay() || (outcomes.intact > 0 && outcomes.refused > 0), "{outcomes:?}");
+    assert!(is_replay() || (outcomes.intact > 0 && outcomes.rejected > 0), "{outcomes:?}");
 }
 
 #[test]
-fn missing_file_is_refused_or_harmless() {
+fn missing_file_is_rejected_or_harmless() {
     let mut outcomes = Outcomes::default();
     for seed in seeds(8) {
         let specimen = specimen(seed, 25, true);
         let files = specimen.files.files();
         at_each("missing_file", seed, files.len() as u64, |number| {
-            let damaged = specimen.files.fork(number);
-            damaged.remove(&files[usize::try_from(number).unwrap() - 1]).unwrap();
-            specimen.check(damaged, &[], &mut outcomes);
+            let corrupt = specimen.files.fork(number);
+            corrupt.remove(&files[usize::try_from(number).unwrap() - 1]).unwrap();
+            specimen.check(corrupt, &[], &mut outcomes);
         });
     }
     println!("{outcomes:?}");
-    assert!(is_replay() || (outcomes.intact > 0 && outcomes.refused > 0), "{outcomes:?}");
+    assert!(is_replay() || (outcomes.intact > 0 && outcomes.rejected > 0), "{outcomes:?}");
 }

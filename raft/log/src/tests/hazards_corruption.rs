@@ -11,21 +11,21 @@ use crate::format::{
 };
 
 #[test]
-fn hazard_07_damage_to_acknowledged_entries_is_refused() {
+fn hazard_07_corruption_to_acknowledged_entries_is_rejected() {
     let directory = directory();
     killed_log(directory.path(), 5);
     let path = segment(directory.path(), 1);
     let entry = writes(&path)[2].entries;
     overwrite(&path, entry + 10, b"~");
-    let damage = damage(directory.path());
-    assert_eq!((&damage.path, damage.offset), (&path, entry));
-    let message = OpenError::from(damage).to_string();
+    let corruption = corruption(directory.path());
+    assert_eq!((&corruption.path, corruption.offset), (&path, entry));
+    let message = OpenError::from(corruption).to_string();
     assert!(message.contains("segment-0000000000000001 is damaged at offset"), "{message}");
     assert!(message.contains("remove it from the cluster"), "it says what to do: {message}");
 }
 
 #[test]
-fn hazard_07_zeros_are_damage_and_not_the_end() {
+fn hazard_07_zeros_are_corruption_and_not_the_end() {
     for lost in [1, 3, 5, 6] {
         let directory = directory();
         let mut storage = open(directory.path());
@@ -37,12 +37,12 @@ fn hazard_07_zeros_are_damage_and_not_the_end() {
         // Five writes are longer than a page, and the sixth is the last one.
         let (first, last) = (writes(&path)[1], writes(&path)[lost]);
         overwrite(&path, first.start.data, &vec![0; to_usize(last.end.data - first.start.data)]);
-        assert_eq!(damage(directory.path()).offset, first.entries);
+        assert_eq!(corruption(directory.path()).offset, first.entries);
     }
 }
 
 #[test]
-fn hazard_07_damaged_last_frame_of_a_closed_log_is_detected() {
+fn hazard_07_corrupt_last_frame_of_a_closed_log_is_detected() {
     let directory = directory();
     let mut storage = open(directory.path());
     storage.write(&ready_of(run(1, 1, 1))).unwrap();
@@ -51,17 +51,17 @@ fn hazard_07_damaged_last_frame_of_a_closed_log_is_detected() {
     let path = segment(directory.path(), 1);
     let [_, last, _closing] = writes(&path)[..] else { panic!("three writes") };
     overwrite(&path, last.entries + 10, b"~");
-    assert_eq!(damage(directory.path()).offset, last.entries);
+    assert_eq!(corruption(directory.path()).offset, last.entries);
 }
 
 #[test]
-fn hazard_07_last_write_with_a_zeroed_header_is_damaged_not_torn() {
+fn hazard_07_last_write_with_a_zeroed_header_is_corrupt_not_torn() {
     let directory = directory();
     killed_log(directory.path(), 2);
     let path = segment(directory.path(), 1);
     let last = writes(&path)[1];
     overwrite(&path, last.start.data, &[0; 512]);
-    assert_eq!(damage(directory.path()).offset, last.entries);
+    assert_eq!(corruption(directory.path()).offset, last.entries);
 }
 
 #[test]
@@ -80,7 +80,7 @@ fn hazard_07_a_sealed_segment_must_be_whole_up_to_its_end() {
         let marker = Head::new(seed, last.start, &[]).encode(seed, offset, &[]);
         overwrite(&path, offset, &[marker, vec![0; 496]].concat());
     }
-    assert_eq!(damage(directory.path()).offset, last.start.data);
+    assert_eq!(corruption(directory.path()).offset, last.start.data);
 }
 
 #[test]
@@ -99,18 +99,18 @@ fn hazard_07_missing_and_truncated_segments_are_detected() {
         let directory = directory();
         let path = write(directory.path()).swap_remove(missing);
         fs::remove_file(&path).unwrap();
-        assert!(damage(directory.path()).what.contains("missing"), "{}", path.display());
+        assert!(corruption(directory.path()).what.contains("missing"), "{}", path.display());
     }
     for shortened in 0..count {
         let directory = directory();
         let path = write(directory.path()).swap_remove(shortened);
         fs::OpenOptions::new().write(true).open(&path).unwrap().set_len(6000).unwrap();
-        assert_eq!(damage(directory.path()).what, "the file is cut short", "{}", path.display());
+        assert_eq!(corruption(directory.path()).what, "the file is cut short", "{}", path.display());
     }
 }
 
 #[test]
-fn hazard_07_a_commit_index_beyond_the_log_is_refused() {
+fn hazard_07_a_commit_index_beyond_the_log_is_rejected() {
     let directory = directory();
     let mut storage = open(directory.path());
     storage.write(&ready_of(run(1, 1, 2))).unwrap();
@@ -120,7 +120,7 @@ fn hazard_07_a_commit_index_beyond_the_log_is_refused() {
     writer.flush().unwrap();
     drop(writer);
     kill(storage);
-    assert_eq!(damage(directory.path()).what, "g0: entry 3 is committed, but the log ends at 2");
+    assert_eq!(corruption(directory.path()).what, "g0: entry 3 is committed, but the log ends at 2");
 }
 
 /// Overwrites a random part of the log with random bytes. The result may be damage or a torn tail, but every
@@ -136,7 +136,7 @@ fn hazard_14_noise_is_never_read_as_entries() {
     let path = segment(directory.path(), 1);
     let (good, writes) = (fs::read(&path).unwrap(), writes(&path));
     let (start, end) = (writes[0].start.both(), writes[7].end.both());
-    let mut refused = 0;
+    let mut rejected = 0;
     for seed in 0..200 {
         let mut chance = rand_pcg::Pcg64::seed_from_u64(seed as u64);
         let mut noise = vec![0; chance.random_range(1..200)];
@@ -144,7 +144,7 @@ fn hazard_14_noise_is_never_read_as_entries() {
         fs::write(&path, &good).unwrap();
         overwrite(&path, chance.random_range(start[seed % 2]..end[seed % 2]), &noise);
         match try_open(directory.path()) {
-            Err(_) => refused += 1,
+            Err(_) => rejected += 1,
             Ok(storage) => {
                 // This also checks that each entry has its own data.
                 held(&storage);
@@ -154,7 +154,7 @@ fn hazard_14_noise_is_never_read_as_entries() {
             }
         }
     }
-    assert!((50..200).contains(&refused), "{refused}");
+    assert!((50..200).contains(&rejected), "{rejected}");
 }
 
 /// Tests wrong lengths and counts with a correct checksum, as a bug or an attacker could write them.
@@ -179,7 +179,7 @@ fn hazard_14_lengths_with_a_good_checksum_are_bounded_too() {
         for offset in at.both() {
             overwrite(&path, offset, &Head::new(seed, at, &record).encode(seed, offset, &record));
         }
-        assert!(crate::inspect(directory.path()).unwrap().is_damaged(), "{record:?}");
+        assert!(crate::inspect(directory.path()).unwrap().is_corrupt(), "{record:?}");
         assert!(try_open(directory.path()).ok().is_none_or(|storage| held(&storage) == "1@1"), "{record:?}");
     }
 }
@@ -237,13 +237,13 @@ fn hazard_18_no_flipped_byte_changes_what_is_read() {
     kill(storage);
     let path = segment(directory.path(), 1);
     let (good, end) = (fs::read(&path).unwrap(), writes(&path)[2].end);
-    let mut refused = 0;
+    let mut rejected = 0;
     for offset in (0..end.index + 32).chain(4096..end.data + 32) {
         let mut bad = good.clone();
         bad[to_usize(offset)] ^= 0x10;
         fs::write(&path, bad).unwrap();
         match try_open(directory.path()) {
-            Err(_) => refused += 1,
+            Err(_) => rejected += 1,
             Ok(storage) => {
                 assert_eq!(held(&storage), "1@1 2@2 3@2", "offset {offset}");
                 assert_eq!(storage.reader().hard_state(), hard_state(3, 2, 1), "offset {offset}");
@@ -251,5 +251,5 @@ fn hazard_18_no_flipped_byte_changes_what_is_read() {
             }
         }
     }
-    assert_eq!(refused, 3 * 12, "only the bytes of the three entries have no copy");
+    assert_eq!(rejected, 3 * 12, "only the bytes of the three entries have no copy");
 }
