@@ -1,9 +1,9 @@
-# `promtool test rules docs/monitoring/alerts.test.yml` checks the alerts against these stories.
+# `promtool test rules docs/monitoring/alerts.test.yml` tests the alerts against these scenarios.
 rule_files: [alerts.yml]
 evaluation_interval: 1m
 
 tests:
-  # A cluster of three that works, and another that loses one server after two minutes.
+  # A healthy three-server cluster, and another that loses one server after two minutes.
   - interval: 1m
     input_series:
       - { series: 'quorate_running{job="well", instance="a"}', values: "1x30" }
@@ -26,19 +26,19 @@ tests:
         exp_alerts:
           - exp_labels: { job: hurt, severity: ticket }
             exp_annotations:
-              summary: "2 servers of hurt run, and there should be more"
-              description: "Start the servers that are down. If they are not to come back, remove them from the cluster."
+              summary: "Only 2 of the servers in hurt are running"
+              description: "Restart the servers that are down, or remove them from the cluster if they are permanently lost."
       - { alertname: QuorateNoMargin, eval_time: 10m, exp_alerts: [] }
       - alertname: QuorateNoMargin
         eval_time: 20m
         exp_alerts:
           - exp_labels: { job: hurt, severity: page }
             exp_annotations:
-              summary: "hurt can take no more failures"
-              description: "`quorate status` says which server or link does not work."
+              summary: "hurt can tolerate no more failures"
+              description: "Run `quorate status` to identify the failed server or link."
       - { alertname: QuorateNoLeader, eval_time: 20m, exp_alerts: [] }
 
-  # The disk of one server hangs, and another one has refused a stranger.
+  # One server's disk stalls. Another server is overloaded and rejects an unauthenticated peer.
   - interval: 1m
     input_series:
       - { series: 'quorate_conditions{job="jobs", instance="a", condition="disk_stalled", severity="critical"}', values: "0 1x10" }
@@ -51,18 +51,18 @@ tests:
         exp_alerts:
           - exp_labels: { job: jobs, instance: b, event: overloaded, severity: ticket }
             exp_annotations:
-              summary: "b keeps having the event overloaded"
-              description: "The log of that server says what to do."
+              summary: "b repeatedly reports event overloaded"
+              description: "See the server's log for details."
       - alertname: QuorateCriticalCondition
         eval_time: 5m
         exp_alerts:
           - exp_labels: { job: jobs, instance: a, condition: disk_stalled, severity: page }
             exp_annotations:
-              summary: "a has the condition disk_stalled"
-              description: "`quorate status` and the log of that server say what to do."
+              summary: "a reports condition disk_stalled"
+              description: "See `quorate status` or the server's log for details."
       - { alertname: QuorateWarningCondition, eval_time: 10m, exp_alerts: [] }
 
-  # One server still knows a leader, and then none does.
+  # At first one server still has a leader; later none does.
   - interval: 1m
     input_series:
       - { series: 'quorate_leader_known{job="jobs", instance="a"}', values: "1 1 1 0x10" }
@@ -74,10 +74,10 @@ tests:
         exp_alerts:
           - exp_labels: { job: jobs, severity: page }
             exp_annotations:
-              summary: "jobs has no leader, so it accepts no commands"
-              description: "More than half of the servers must run and reach each other. Their logs say what is missing."
+              summary: "jobs has no leader and cannot accept commands"
+              description: "A majority of the servers must be running and able to reach each other. Check their logs for the cause."
 
-  # Two commands of a hundred fail.
+  # 2% of commands fail.
   - interval: 1m
     input_series:
       - { series: 'quorate_commands_total{job="jobs", outcome="applied"}', values: "0+98x20" }
@@ -88,10 +88,10 @@ tests:
         exp_alerts:
           - exp_labels: { job: jobs, severity: page }
             exp_annotations:
-              summary: "2% of the commands to jobs fail"
-              description: "Look for a full disk, a missing leader, and servers that are overloaded."
+              summary: "2% of commands to jobs are failing"
+              description: "Check for a full disk, a missing leader or overloaded servers."
 
-  # Two servers report the same difference, until the third is rebuilt.
+  # Two servers report the same divergence until the third is rebuilt.
   - interval: 1m
     input_series:
       - { series: 'quorate_replicas_diverged{job="jobs", instance="a", group="orders", servers="n1 n2 | n3", entries="5 to 9"}', values: "1 1 1 stale" }
@@ -102,6 +102,6 @@ tests:
         exp_alerts:
           - exp_labels: { job: jobs, group: orders, servers: "n1 n2 | n3", entries: "5 to 9", severity: page }
             exp_annotations:
-              summary: "The replicas of the group orders in jobs differ (n1 n2 | n3) since an entry from 5 to 9"
-              description: "Run `quorate verify`, which names the replicas and says what to do. Do not rebuild any before you know the cause."
+              summary: "Replicas of group orders in jobs diverged (n1 n2 | n3), starting in entries 5 to 9"
+              description: "Run `quorate verify` to identify the replicas and the next steps. Do not rebuild any replica until you know the cause."
       - { alertname: QuorateReplicasDiffer, eval_time: 4m, exp_alerts: [] }

@@ -1,6 +1,6 @@
 //! Log messages with Maelstrom's names for nodes.
 //!
-//! Raft identifies nodes by numbers. For example, it logs `n1 leads term 3` about the node that Maelstrom
+//! Raft identifies nodes by numbers. For example, it logs `following leader n1` about the node that Maelstrom
 //! calls `n0`. The readers of the log only know the name.
 
 use std::sync::Arc;
@@ -99,7 +99,7 @@ mod tests {
     #[test]
     fn only_node_ids_are_replaced_by_names() {
         let said = |text: &str| renamed(text, &names());
-        assert_eq!(said("n1 leads term 1 -> follow"), "n0 leads term 1 -> follow");
+        assert_eq!(said("following leader n1 in term 1"), "following leader n0 in term 1");
         assert_eq!(said("voters=[n1 n2 n3]; n4@7"), "voters=[n0 n1 n10]; alpha@7");
         for unchanged in [
             "no leader",

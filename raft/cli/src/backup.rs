@@ -20,40 +20,40 @@ use crate::{
 
 const PROGRESS: &str = "{spinner} {binary_bytes} copied ({elapsed})";
 
-/// Returns whether this stands for the standard input or output.
-fn is_standard(file: &Path) -> bool {
+/// Returns whether `file` refers to stdin or stdout.
+fn is_stdio(file: &Path) -> bool {
     matches!(file.to_str(), Some("-" | "/dev/stdin" | "/dev/stdout"))
 }
 
 pub(crate) fn may_be_backup(path: &Path) -> bool {
-    is_standard(path) || (path.exists() && !path.is_dir())
+    is_stdio(path) || (path.exists() && !path.is_dir())
 }
 
 fn open(file: &Path) -> Result<Backup, RecoveryError> {
-    if is_standard(file) { Ok(Backup::from_reader(io::stdin())) } else { Backup::open(file) }
+    if is_stdio(file) { Ok(Backup::from_reader(io::stdin())) } else { Backup::open(file) }
 }
 
 pub(crate) fn back_up(options: &Options, file: &Path) -> Result<(), Failure> {
-    if is_standard(file) && io::stdout().is_terminal() {
-        return Err(Failure::Usage("a backup is no text: redirect the output, or name a file".to_owned()));
+    if is_stdio(file) && io::stdout().is_terminal() {
+        return Err(Failure::Usage("cannot write a binary backup to a terminal; redirect the output to a file".to_owned()));
     }
     let admin = options.admin()?;
-    match wait(options, if is_standard(file) { admin.backup_to(io::stdout()) } else { admin.backup(file) }) {
-        // Unlike other operations, this one ends with the command.
+    match wait(options, if is_stdio(file) { admin.backup_to(io::stdout()) } else { admin.backup(file) }) {
+        // Unlike other operations, a backup is aborted when this process exits.
         Err(Failure::InProgress(blocker)) => {
-            // Before this backup has begun, the file may belong to another one.
-            if blocker.starts_with("the backup") && !is_standard(file) {
+            // If this backup has not started yet, the `.unfinished` file may belong to another backup.
+            if blocker.starts_with("the backup") && !is_stdio(file) {
                 let mut unfinished = follow_links(file).last().unwrap_or_default().into_os_string();
                 unfinished.push(".unfinished");
                 let _removed = std::fs::remove_file(unfinished);
             }
-            return Err(Failure::Failed(format!("the backup was given up at the --timeout ({blocker})")));
+            return Err(Failure::Failed(format!("aborted because --timeout expired ({blocker})")));
         }
         end => end?,
     }
-    // A pipe may be the standard output, and nothing must follow the backup there.
-    let written = file.metadata().ok().filter(|it| it.is_file() && !is_standard(file));
-    written.map_or(Ok(()), |it| print(format_args!("wrote {} with {}", file.display(), bytes(it.len()))))
+    // Print a summary only for a regular file. A pipe may be stdout, where nothing may follow the backup.
+    let written = file.metadata().ok().filter(|it| it.is_file() && !is_stdio(file));
+    written.map_or(Ok(()), |it| print(format_args!("wrote {} ({})", file.display(), bytes(it.len()))))
 }
 
 pub(crate) fn restore(file: &Path, into: &Path, accept_loss: bool) -> Result<(), Failure> {
@@ -70,7 +70,7 @@ pub(crate) fn restore(file: &Path, into: &Path, accept_loss: bool) -> Result<(),
     }
 }
 
-/// Shows the contents of a backup. All of it is read and checked.
+/// Reads and verifies an entire backup, and prints its manifest.
 pub(crate) fn inspect(file: &Path, json: bool) -> Result<(), Failure> {
     match open(file).and_then(Backup::verify) {
         Ok(manifest) => {

@@ -1,33 +1,32 @@
-//! Why the command has failed, as a message for people and an exit code for scripts.
+//! Error messages and exit codes of the CLI.
 
 use std::{error::Error, io, process::ExitCode};
 
 use quorate::admin::AdminError;
 
-/// Why the command has failed.
+/// The reason a command failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
     #[error(transparent)]
     Operation(#[from] AdminError),
-    /// The operation has not ended before the timeout. The text says what it waits for.
-    #[error("not finished yet ({0}): repeat the command to wait for the end")]
+    /// The operation did not complete before the timeout. The string says what it is waiting for.
+    #[error("operation still in progress ({0}); rerun the command to keep waiting")]
     InProgress(String),
-    /// The request was refused, or something on this machine has failed.
+    /// The request was rejected, or a local error occurred.
     #[error("{0}")]
     Failed(String),
     #[error("cannot write the output: {0}")]
     Output(#[from] io::Error),
-    /// The command line is wrong.
+    /// The command-line arguments are invalid.
     #[error("{0}")]
     Usage(String),
-    /// The command has shown what it was asked for, and there is a problem with it. No further message is
-    /// printed.
+    /// The command's output already reports a problem, so no further message is printed.
     #[error("a problem was found")]
     Unhealthy,
 }
 
 impl Failure {
-    /// Converts an error whose message is complete.
+    /// Converts an error whose message needs no additional context.
     pub(crate) fn of(error: impl Error) -> Self {
         Self::Failed(error.to_string())
     }

@@ -1,4 +1,4 @@
-//! `quorate inspect`: shows the contents of a server's log, and whether it is damaged.
+//! `quorate inspect`: shows the contents of a server's log and reports any corruption.
 
 use std::{fmt, fs, path::Path};
 
@@ -19,17 +19,17 @@ use crate::{
 };
 
 const NOT_REPAIRED: &str = "\n\
-this log has damage that is not repaired yet. The server repairs it when it runs, with the copies on the other servers. If none of
+this log has unrepaired corruption. A running server repairs it automatically from the other servers. If none of
 them has a copy, `quorate recover` shows what can be saved";
 
 const REPAIRED: &str =
-    "\nthe log does not need any of the damaged places; if there are more and more of them, replace the disk";
+    "\nthe log does not need any of the corrupt data; replace the disk if the corruption keeps growing";
 
-/// The contents of a server's directory.
+/// The contents of a server's data directory.
 #[derive(Serialize)]
 struct Report {
     is_corrupt: bool,
-    /// Why the server would not start although its log can be opened.
+    /// Corruption that prevents the server from starting even though its log can be opened.
     corruption_outside_log: Option<String>,
     states: Vec<String>,
     #[serde(flatten)]
@@ -37,25 +37,25 @@ struct Report {
 }
 
 pub(crate) fn run(directory: &Path, json: bool) -> Result<(), Failure> {
-    // The log of a server is in a subdirectory of the server's directory.
+    // A server keeps its log in a subdirectory of its data directory.
     let log = directory.join("log");
     let inspection = inspect(if log.is_dir() { &log } else { directory }).map_err(Failure::of)?;
     if inspection.segments.is_empty() && inspection.snapshots.is_empty() {
         return Err(Failure::Failed(format!(
-            "{} holds no log: name the directory that was given to `Server::builder`",
+            "no log found in {}; specify the directory that was passed to `Server::builder`",
             directory.display()
         )));
     }
-    let beside =
+    let outside =
         inspection.log.as_ref().ok().and_then(|log| corruption_outside_log(directory, log.incarnation));
-    let is_corrupt = inspection.is_corrupt() || beside.is_some();
-    let report = Report { is_corrupt, corruption_outside_log: beside, states: states(directory), inspection };
+    let is_corrupt = inspection.is_corrupt() || outside.is_some();
+    let report = Report { is_corrupt, corruption_outside_log: outside, states: states(directory), inspection };
     if json { print_json(&report) } else { print(report.to_string().trim_end()) }?;
     if is_corrupt { Err(Failure::Unhealthy) } else { Ok(()) }
 }
 
-/// Returns the directories of states that are durable by themselves. The log only has checkpoint markers
-/// instead of their snapshots.
+/// Returns the directories of on-disk state machines, for which the log stores checkpoint markers instead of
+/// snapshots.
 fn states(directory: &Path) -> Vec<String> {
     let entries = fs::read_dir(directory.join("states")).into_iter().flatten().flatten();
     let directories = entries.filter(|entry| entry.path().is_dir());
@@ -75,20 +75,20 @@ impl fmt::Display for Report {
             writeln!(f, "{}", name(path))?;
             match size {
                 Ok(size) => writeln!(f, "  {}, up to entry {last} of {group}\n  good", bytes(*size))?,
-                Err(error) => writeln!(f, "  DAMAGED: {error}")?,
+                Err(error) => writeln!(f, "  CORRUPT: {error}")?,
             }
         }
         for other in &inspection.others {
             writeln!(f, "{}\n  not in use", name(other))?;
         }
         for state in states {
-            writeln!(f, "{state}\n  a state on disk, not checked: only your program can read it")?;
+            writeln!(f, "{state}\n  on-disk state machine, not checked: only the application can read it")?;
         }
         let log = match &inspection.log {
             Ok(log) => log,
             Err(error) => return writeln!(f, "\nthis log cannot be opened: {error}"),
         };
-        let condition = if log.is_closed { "closed" } else { "in use, or left by a crash" };
+        let condition = if log.is_closed { "closed" } else { "in use, or not closed cleanly" };
         writeln!(f, "\nlog {:016x}, {condition}", log.incarnation)?;
         for group in &log.groups {
             write_group(f, group)?;
@@ -101,7 +101,8 @@ impl fmt::Display for Report {
         self.corruption_outside_log.iter().try_for_each(|corruption| {
             writeln!(
                 f,
-                "\nCORRUPT: {corruption}. The server does not start; `quorate recover` can still use its log"
+                "\nCORRUPT: {corruption}. The server will not start; `quorate recover` can still use its \
+                 log"
             )
         })
     }
@@ -118,13 +119,13 @@ fn write_group(f: &mut fmt::Formatter<'_>, group: &GroupReport) -> fmt::Result {
         None => writeln!(f, "  no snapshot, initial members: {}", group.membership)?,
     }
     if group.is_snapshot_corrupt {
-        writeln!(f, "  DAMAGED: the snapshot")?;
+        writeln!(f, "  CORRUPT: snapshot")?;
     }
     group.corrupt.iter().try_for_each(|&CorruptEntries { first, last, is_unconfirmed, .. }| {
         let entries =
             if first == last { format!("entry {first}") } else { format!("entries {first} to {last}") };
-        let cause = if is_unconfirmed { ", in the last write, which a crash may have cut off" } else { "" };
-        writeln!(f, "  DAMAGED: {entries}{cause}")
+        let cause = if is_unconfirmed { " (in the last write, which may have been torn by a crash)" } else { "" };
+        writeln!(f, "  CORRUPT: {entries}{cause}")
     })
 }
 
@@ -138,7 +139,7 @@ fn write_segment(
         writeln!(f, "  {} frames up to offset {}", segment.frames, segment.end)?;
     }
     for Corruption { offset, what, .. } in corruption.iter().filter(|place| place.path == segment.path) {
-        writeln!(f, "  damaged at offset {offset}: {what}")?;
+        writeln!(f, "  corrupt at offset {offset}: {what}")?;
     }
     writeln!(f, "  {}", segment.condition)
 }

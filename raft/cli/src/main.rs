@@ -1,8 +1,7 @@
-//! The command `quorate` for operators: it shows the state of a cluster, changes its members, makes backups,
-//! and helps after failures.
+//! The `quorate` CLI for operators: cluster status, membership changes, backups and disaster recovery.
 //!
-//! `quorate --help` lists everything that it can do. Programs can do the same with `quorate::Admin` for
-//! running clusters, and with `quorate::log::inspect` for the directories of servers.
+//! `quorate --help` lists all commands. Applications get the same functionality from `quorate::Admin` for
+//! running clusters, and from `quorate::log::inspect` for data directories.
 
 mod backup;
 
@@ -44,7 +43,7 @@ fn run(CommandLine { command, options }: CommandLine) -> Result<(), Failure> {
     let options = &options;
     let json = options.json;
     if options.timeout.is_some() && !matches!(command, Command::Operation(_) | Command::Backup { .. }) {
-        return Err(Failure::Usage("--timeout is only for changes and backups: leave it out".to_owned()));
+        return Err(Failure::Usage("--timeout applies only to cluster changes and backups".to_owned()));
     }
     match command {
         Command::Status => status::servers(&options.admin()?, json),
@@ -53,7 +52,7 @@ fn run(CommandLine { command, options }: CommandLine) -> Result<(), Failure> {
         Command::Verify { group } => verify::run(&options.admin()?, group.as_deref(), json),
         Command::Inspect { path } if backup::may_be_backup(&path) => backup::inspect(&path, json),
         Command::Inspect { path } => inspect::run(&path, json),
-        _ if json => Err(Failure::Usage("this command prints no JSON: leave out --json".to_owned())),
+        _ if json => Err(Failure::Usage("this command does not support --json".to_owned())),
         Command::Operation(command) => operations::run(options, &command),
         Command::Backup { file } => backup::back_up(options, &file),
         Command::Restore { file, directory, accept_loss } => backup::restore(&file, &directory, accept_loss),

@@ -1,7 +1,7 @@
-//! The commands that change a cluster. Each asks for confirmation if it cannot be undone, waits for its
-//! operation, and says what has happened.
+//! Commands that change a cluster. Each asks for confirmation if it is irreversible, waits for the operation
+//! to complete, and prints the outcome.
 
-#![expect(clippy::wildcard_enum_match_arm, reason = "most commands need neither a question nor a comment")]
+#![expect(clippy::wildcard_enum_match_arm, reason = "most commands need no confirmation or warning")]
 
 use std::time::Duration;
 
@@ -19,36 +19,37 @@ use crate::{
 pub(crate) fn run(options: &Options, command: &OperationCommand) -> Result<(), Failure> {
     let admin = options.admin()?;
     if let Some(consequences) = consequences(&admin, command)? {
-        confirm(options, &consequences, "Go on?")?;
+        confirm(options, &consequences, "Continue?")?;
     }
     let (operation, done) = match command {
         OperationCommand::Promote { server } => (admin.promote(server), format!("{server} is a voter")),
         OperationCommand::Demote { server } => (admin.demote(server), format!("{server} is a read replica")),
         OperationCommand::Remove { server } => {
-            (admin.remove(server), format!("removed {server}. It may be switched off"))
+            (admin.remove(server), format!("removed {server}; it can now be shut down"))
         }
         OperationCommand::Replace { old, new, group: None } => {
-            (admin.replace(old, new), format!("replaced {old} by {new}. {old} may be switched off"))
+            (admin.replace(old, new), format!("replaced {old} with {new}; {old} can now be shut down"))
         }
         OperationCommand::Replace { old, new, group: Some(group) } => (
             admin.group(group).replica(old).move_to(new),
             format!("moved the replica of {group} from {old} to {new}"),
         ),
         OperationCommand::Transfer { server, group } => {
-            (admin.group(group).transfer(server), format!("{server} leads the group {group}"))
+            (admin.group(group).transfer(server), format!("{server} is now the leader of group {group}"))
         }
         OperationCommand::BalanceLeaders => (
             admin.balance_leaders(),
-            "servers of equal priority lead about the same number of groups".to_owned(),
+            "group leaders are now balanced across servers of equal priority".to_owned(),
         ),
         OperationCommand::Rebuild { server, from, group } => (
             admin.group(group).replica(server).rebuild_from(from),
-            format!("rebuilt the replica of the group {group} on {server} from {from}"),
+            format!("rebuilt the replica of group {group} on {server} from {from}"),
         ),
         OperationCommand::Skip { index, group } => (
             admin.group(group).skip(LogIndex(*index)),
             format!(
-                "skipped index {index} of the group {group}. Check with `quorate status` that no later command fails"
+                "skipped index {index} in group {group}; run `quorate status` to check that no later \
+                 command fails"
             ),
         ),
     };
@@ -61,14 +62,14 @@ pub(crate) fn run(options: &Options, command: &OperationCommand) -> Result<(), F
     if !matches!(command, OperationCommand::Promote { .. } | OperationCommand::Demote { .. }) {
         return print(done);
     }
-    // Some servers learn of the change a moment later.
+    // Give the change a moment to reach all servers.
     let settled = admin.with_timeout(Duration::from_secs(2)).wait_until(|status| {
         let main = |server: &ServerStatus| server.quorums.first().cloned();
         status.health.problems.is_empty() && status.servers.values().map(main).is_sorted_by(PartialEq::eq)
     });
     match settled.or_else(|_| admin.status()) {
         Ok(status) => print(format_args!("{done}. {}", status.health)),
-        // The operation has succeeded all the same.
+        // The operation succeeded even though the status is unavailable.
         Err(_) => print(done),
     }
 }
@@ -78,7 +79,8 @@ fn consequences(admin: &Admin, command: &OperationCommand) -> Result<Option<Stri
     Ok(Some(match command {
         OperationCommand::Remove { server } => {
             let after = afterwards(&admin.status()?, server);
-            format!("{server} will leave the cluster for good: it cannot come back with its data.{after}")
+            format!("{server} will be permanently removed from the cluster and cannot rejoin with its \
+                 data.{after}")
         }
         OperationCommand::Replace { old, new, group: None } => {
             let status = admin.status()?;
@@ -86,16 +88,17 @@ fn consequences(admin: &Admin, command: &OperationCommand) -> Result<Option<Stri
                 status.servers.values().flat_map(|it| it.quorums.first()).any(|it| it.voters.contains(&id))
             };
             let what = if find(&status, new).is_some_and(is_voter) {
-                format!("{new} is a voter already, so this only removes {old}.{}\n", afterwards(&status, old))
+                format!("{new} is already a voter, so this only removes {old}.{}\n", afterwards(&status, old))
             } else {
-                format!("{new} will take the place of {old}. ")
+                format!("{new} will replace {old}. ")
             };
             format!(
-                "{what}When {new} has all data, {old} will leave for good: it cannot come back with its data."
+                "{what}Once {new} has caught up, {old} will be permanently removed and cannot rejoin with \
+                 its data."
             )
         }
         OperationCommand::Rebuild { server, from, group } => format!(
-            "The state of the replica of the group {group} on {server} will be lost, and replaced by a copy from {from}."
+            "The state of group {group} on {server} will be lost and replaced with a copy from {from}."
         ),
         OperationCommand::Skip { index, group } => {
             let mut failures = admin.status()?.servers.into_values().flat_map(|server| server.failures);
@@ -103,9 +106,10 @@ fn consequences(admin: &Admin, command: &OperationCommand) -> Result<Option<Stri
                 .find(|failure| failure.group == *group && failure.index == LogIndex(*index))
                 .and_then(|it| it.command);
             format!(
-                "The command at index {index} of the group {group} will never take effect, even with a corrected program: {}\n\
-                 If a server that was removed has applied it, its replies since then are void.",
-                command.as_deref().unwrap_or("no server reports a failure there")
+                "The command at index {index} in group {group} will never be applied, even after the \
+                 application is fixed: {}\nIf a removed server applied it, all replies that server has \
+                 sent since are invalid.",
+                command.as_deref().unwrap_or("no server reports a failure at that index")
             )
         }
         _ => return Ok(None),
@@ -121,7 +125,7 @@ fn is_another_preferred(admin: &Admin, server: &str, group: &str) -> Option<bool
     Some(best.priority > status.servers.get(&find(&status, server)?)?.priority)
 }
 
-/// Returns the id of the server with this id or address.
+/// Resolves a server ID or address to a node ID.
 fn find(status: &ClusterStatus, server: &str) -> Option<NodeId> {
     status
         .addresses
@@ -130,7 +134,7 @@ fn find(status: &ClusterStatus, server: &str) -> Option<NodeId> {
         .map(|it| *it.0)
 }
 
-/// Returns a line with the health of the cluster without `server`.
+/// Returns a line describing what the cluster's health would be without `server`.
 fn afterwards(status: &ClusterStatus, server: &str) -> String {
     find(status, server)
         .map(|id| format!("\nAfterwards: {}.", Health::without(status, id)))

@@ -1,4 +1,4 @@
-//! The command line.
+//! Command-line arguments.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -22,11 +22,12 @@ pub(crate) struct CommandLine {
     pub(crate) options: Options,
 }
 
-/// The options that all commands have.
+/// Options shared by all commands.
 #[derive(Args, Debug)]
 #[command(next_help_heading = "Global options")]
 pub(crate) struct Options {
-    /// A server of the cluster, which knows the others. You can name several, separated by commas
+    /// Address of any server in the cluster; the others are discovered from it. Accepts a comma-separated
+    /// list
     #[arg(
         id = "servers",
         long = "server",
@@ -37,41 +38,41 @@ pub(crate) struct Options {
     )]
     #[arg(value_delimiter = ',')]
     servers: Vec<String>,
-    /// The id of the cluster, as `quorate status` shows it. Nothing is sent to servers of other clusters
+    /// Expected cluster ID, as shown by `quorate status`. No requests are sent to servers of other clusters
     #[arg(long, global = true, env = "QUORATE_CLUSTER_ID", value_name = "ID")]
     cluster_id: Option<String>,
-    /// The file with an admin's secret, or with the cluster's
+    /// File containing the admin secret or the cluster secret
     #[arg(long, global = true, env = "QUORATE_SECRET_FILE", value_name = "FILE")]
     secret_file: Option<PathBuf>,
-    /// If the servers use certificates: the certificate of the cluster's authority, as PEM
+    /// The cluster's CA certificate in PEM format, if the servers use certificates
     #[arg(long, global = true, env = "QUORATE_AUTHORITY", value_name = "FILE")]
     authority: Option<PathBuf>,
-    /// A certificate for the DNS name admin.quorate that the authority has signed
+    /// Certificate for the DNS name admin.quorate, signed by the cluster's CA
     #[arg(long, global = true, env = "QUORATE_CERTIFICATE", value_name = "FILE")]
     certificate: Option<PathBuf>,
-    /// The key of the certificate
+    /// The certificate's private key
     #[arg(long, global = true, env = "QUORATE_KEY", value_name = "FILE")]
     key: Option<PathBuf>,
-    /// Print JSON. For status, members, groups, verify and inspect
+    /// Print JSON (status, members, groups, verify and inspect only)
     #[arg(long, global = true)]
     pub(crate) json: bool,
-    /// Do not ask for confirmation. For scripts
+    /// Skip confirmation prompts, for use in scripts
     #[arg(long, short, global = true)]
     pub(crate) yes: bool,
-    /// How long to wait for the end of an operation. After that, the cluster continues it without this
-    /// command [default: until it is done]
+    /// How long to wait for an operation to complete. After the timeout, a cluster change continues in the
+    /// background, but a backup is aborted [default: no limit]
     #[arg(long, global = true, value_name = "TIME", value_parser = duration)]
     pub(crate) timeout: Option<Duration>,
 }
 
 impl Options {
-    /// Only this checks the options for the connection, so that wrong variables in the environment disturb no
-    /// other command.
+    /// Builds the admin client. Connection options are validated only here, so that invalid environment
+    /// variables do not break offline commands.
     pub(crate) fn admin(&self) -> Result<Admin, Failure> {
         let usage = |text: &str| Err(Failure::Usage(text.to_owned()));
         if self.servers.is_empty() {
             return usage(
-                "name a server of the cluster with --server, or in the environment variable QUORATE_SERVER",
+                "no server specified; use --server or set QUORATE_SERVER",
             );
         }
         if let Some(wrong) = self.servers.iter().find(|server| !is_address(server)) {
@@ -81,7 +82,7 @@ impl Options {
             None => Admin::builder(&self.servers),
             Some(Ok(id)) => Admin::builder(&self.servers).cluster_id(id),
             Some(Err(_)) => {
-                return usage("write --cluster-id as the 16 hexadecimal digits that `quorate status` shows");
+                return usage("invalid --cluster-id: expected the 16 hexadecimal digits shown by `quorate status`");
             }
         };
         let builder = match (&self.secret_file, &self.authority, &self.certificate, &self.key) {
@@ -98,143 +99,142 @@ impl Options {
 
 const EXIT_CODES: &str = "\
 Exit codes:
-  0  done
-  1  refused, or failed
-  2  the command line is wrong, or there is no terminal to ask for confirmation
-  3  no server can be reached, none accepts the secret or the certificate, or none knows a leader
-  4  not finished before the timeout; the cluster continues the operation if a server has accepted it
-  5  a problem was found (status, verify, inspect), or a restore or a recovery would lose data";
+  0  success
+  1  the request was rejected or failed
+  2  invalid arguments, or confirmation is required but there is no terminal
+  3  no server is reachable, authentication failed, or there is no known leader
+  4  timed out; the operation continues in the background if a server accepted it
+  5  a problem was found (status, verify, inspect), or restore or recover would lose data";
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
-    /// Show the state of the servers, and what is wrong
+    /// Show the status of all servers and any problems
     Status,
-    /// Show the members of a group, and how far each of them is, as the leader sees it
+    /// Show a group's members and their replication progress, as seen by the leader
     Members {
-        /// The group
+        /// Group name
         #[arg(long, value_name = "NAME", default_value = MAIN_GROUP)]
         group: String,
     },
-    /// Show the groups of the cluster: where they are, and which servers lead them
+    /// List the cluster's groups with their replica placement and leaders
     Groups,
     #[command(flatten)]
     Operation(OperationCommand),
-    /// Compare the states of the replicas of all groups now. Exits with 5 unless all of them are shown to be
-    /// equal
+    /// Check all groups for diverged replicas. Exits with code 5 unless all replicas are confirmed to match
     Verify {
         /// Compare only the replicas of this group
         #[arg(long, value_name = "NAME")]
         group: Option<String>,
     },
-    /// Show the contents of a server's log, or of a backup, and whether it is damaged. Changes nothing, so
-    /// the server may be running
+    /// Show the contents of a server's log or a backup, and check for corruption. Read-only, so the server
+    /// may be running
     Inspect {
-        /// The directory of a server, or a backup
+        /// A server's data directory, or a backup
         #[arg(value_name = "PATH")]
         path: PathBuf,
     },
-    /// Write the state of the whole cluster to a file on this machine. The cluster keeps working
+    /// Back up the whole cluster to a local file. The cluster stays available
     Backup {
-        /// The new file, a pipe, or - for the standard output
+        /// Output file, a pipe, or - for stdout
         file: PathBuf,
     },
-    /// Start a new cluster from a backup: creates the directory of its first server
+    /// Restore a backup by creating the data directory for the first server of a new cluster
     Restore {
-        /// The file that `quorate backup` has written, a pipe, or - for the standard input
+        /// File written by `quorate backup`, a pipe, or - for stdin
         file: PathBuf,
-        /// The new directory. It must be empty, or not exist yet
+        /// New data directory, which must be empty or not exist
         directory: PathBuf,
-        /// Create the cluster even if the backup lacks groups. They begin empty
+        /// Create the cluster even if groups are missing from the backup. Those groups start empty
         #[arg(long)]
         accept_loss: bool,
     },
-    /// Continue after a majority of the servers has lost its data, or after damage that they cannot repair:
-    /// shows what the remaining servers have, and creates a new cluster from it
+    /// Recover from data loss on a majority of servers or from unrepairable corruption. Shows the surviving
+    /// data and creates a new cluster from it
     Recover {
-        /// The directories of all remaining servers, even damaged ones. Copy those of other machines to this
-        /// one first
+        /// Data directories of all surviving servers, including corrupt ones. Copy remote directories to this
+        /// machine first
         #[arg(required = true, value_name = "DIRECTORY")]
         survivors: Vec<PathBuf>,
-        /// Create the first server of the new cluster in this directory. It must be empty, or not exist yet.
-        /// Without this option, nothing is changed
+        /// Create the new cluster's first server in this directory, which must be empty or not exist. Without
+        /// this option, the command is a dry run
         #[arg(long, value_name = "DIRECTORY")]
         into: Option<PathBuf>,
         /// Create the cluster even if entries or groups are known to be lost. `--yes` does not imply this
         #[arg(long, requires = "into")]
         accept_loss: bool,
     },
-    /// Create the secret of a cluster, or derive that of an admin or a client from it
+    /// Generate a cluster secret, or derive an admin or client secret from it
     #[command(subcommand)]
     Secret(SecretCommand),
     /// Print completions for a shell, for example: quorate completions bash > /etc/bash_completion.d/quorate
     Completions {
-        /// The shell
+        /// Shell to generate completions for
         shell: Shell,
     },
 }
 
-/// The commands that have the cluster execute an operation.
+/// Commands that run an operation on the cluster.
 #[derive(Subcommand, Debug)]
 pub(crate) enum OperationCommand {
-    /// Make a read replica a voter, or wait until a server that is joining has become one
+    /// Promote a read replica to a voter, or wait for a joining server to become one
     Promote {
-        /// The server's address, or its id, such as n3
+        /// Server address or ID, such as n3
         server: String,
     },
-    /// Make a voter a read replica, which serves reads and has no vote
+    /// Demote a voter to a read replica, which serves reads but does not vote
     Demote {
-        /// The server's address, or its id, such as n3
+        /// Server address or ID, such as n3
         server: String,
     },
-    /// Remove a server for good
+    /// Permanently remove a server
     Remove {
-        /// The server's address, or its id, such as n3
+        /// Server address or ID, such as n3
         server: String,
     },
-    /// Let a server, usually a new read replica, take the place of another one, and remove that one for good
+    /// Replace a server with another, usually a new read replica, and permanently remove the old one
     Replace {
-        /// The address of the server to remove, or its id, such as n3
+        /// Address or ID (such as n3) of the server to remove
         old: String,
-        /// The address or the id of the new server, which was started with `join` and `learner`
+        /// Address or ID of the new server, started with `join` and `learner`
         new: String,
-        /// Move only the replica of this group, from one server of the cluster to another
+        /// Only move this group's replica between two servers in the cluster
         #[arg(long, value_name = "NAME")]
         group: Option<String>,
     },
     /// Transfer leadership to another server
     Transfer {
-        /// The server's address, or its id, such as n3
+        /// Server address or ID, such as n3
         server: String,
-        /// The group
+        /// Group name
         #[arg(long, value_name = "NAME", default_value = MAIN_GROUP)]
         group: String,
     },
-    /// Distribute the leaders of the groups evenly among the servers with the highest priority
+    /// Spread group leaders evenly across the highest-priority servers
     BalanceLeaders,
-    /// Replace the state of a replica that differs with a copy from a server that you choose
+    /// Replace a diverged replica's state with a copy from another server
     Rebuild {
-        /// The server whose state is wrong: its address, or its id, such as n3
+        /// Address or ID (such as n3) of the server with the incorrect state
         server: String,
-        /// The server whose state is right
+        /// Server with the correct state
         #[arg(long, value_name = "SERVER")]
         from: String,
-        /// The group
+        /// Group name
         #[arg(long, value_name = "NAME", default_value = MAIN_GROUP)]
         group: String,
     },
-    /// Skip the command at which all replicas of a group have failed, for good. `status` shows its index
+    /// Permanently skip a command that failed on all replicas of a group. `status` shows its index
     Skip {
-        /// The index of the command in the log
+        /// Log index of the command
         index: u64,
-        /// The group
+        /// Group name
         #[arg(long, value_name = "NAME", default_value = MAIN_GROUP)]
         group: String,
     },
 }
 
-/// Parses a time such as `30s` or `5m`.
+/// Parses a duration such as `30s` or `5m`.
 fn duration(text: &str) -> Result<Duration, String> {
-    humantime::parse_duration(text).map_err(|_| "write it as in 30s, 5m or 2h".to_owned())
+    humantime::parse_duration(text).map_err(|_| "expected a duration such as 30s, 5m or 2h".to_owned())
 }
 
 #[cfg(test)]
@@ -244,12 +244,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_line_is_consistent() {
+    fn clap_definition_is_valid() {
         CommandLine::command().debug_assert();
     }
 
     #[test]
-    fn an_address_has_a_port() {
+    fn address_requires_host_and_port() {
         for good in ["10.0.0.1:7000", "db-1:7000", "[::1]:7000"] {
             assert!(is_address(good), "{good}");
         }

@@ -1,5 +1,5 @@
-//! `quorate recover`: continues a cluster after a majority of its servers has lost its data, or after damage
-//! that they cannot repair.
+//! `quorate recover`: recovers a cluster from data loss on a majority of its servers or from unrepairable
+//! corruption.
 
 use std::path::{Path, PathBuf};
 
@@ -12,12 +12,12 @@ use crate::{
 };
 
 const WARNING: &str = "\n\
-Never start a server of the old cluster again after this. If the missing servers are only cut off, they may still serve clients:
+Never start a server of the old cluster again after this. If the missing servers are only partitioned, they may still serve clients:
 stop them first.";
 
 const LOSS: &str = "\n\
-nothing was changed, because a recovery from these directories may lose data. Check whether another directory or a backup has more.
-To create a new cluster without the lost data, use --into DIRECTORY --accept-loss";
+nothing was changed, because recovering from these directories may lose data.
+If no other directory or backup has that data, create a new cluster without it using --into DIRECTORY --accept-loss";
 
 pub(crate) fn run(
     options: &Options,
@@ -32,7 +32,7 @@ pub(crate) fn run(
         return Err(Failure::Unhealthy);
     }
     let Some(into) = into else {
-        return print("\nnothing was changed; to create a new cluster from these data, add --into DIRECTORY");
+        return print("\nnothing was changed; to create a new cluster from this data, add --into DIRECTORY");
     };
     let question = "Are all servers of the old cluster stopped, and do you accept the losses above?";
     confirm(options, WARNING, question)?;
@@ -48,13 +48,13 @@ pub(crate) fn run(
     print("\nKeep the old directories until the new cluster works, but do not start a server with them.")
 }
 
-/// Returns instructions for the directory of a new cluster's first server.
+/// Returns instructions for starting a new cluster whose first server has the data directory `first`.
 pub(crate) fn next_steps(first: &Path) -> String {
     format!(
-        "\n{} is the directory of the first server of a new cluster. What to do next:\n\
-         \x20 1. Start your program with it: `Server::builder({first:?})`, with the address and the secret as before.\n\
-         \x20 2. Start the other servers with empty directories, and with `.join(ADDRESS)`, where ADDRESS is that of the first one.\n\
-         \x20 3. Check the new cluster: `quorate status --server ADDRESS`.",
+        "\n{} is the data directory of the new cluster's first server. What to do next:\n\x20 1. Start the \
+         application with `Server::builder({first:?})`, using the same address and secret as before.\n\x20 \
+         2. Start the other servers with empty directories and `.join(ADDRESS)`, where ADDRESS is the \
+         first server's address.\n\x20 3. Check the new cluster: `quorate status --server ADDRESS`.",
         first.display()
     )
 }

@@ -1,4 +1,4 @@
-//! `quorate secret`: creates the secret of a cluster, and derives weaker ones from it.
+//! `quorate secret`: generates a cluster secret and derives less privileged secrets from it.
 
 use std::{
     fs::{self, File},
@@ -19,17 +19,17 @@ use crate::{failure::Failure, terminal::print};
 pub(crate) enum SecretCommand {
     /// Create a new secret for the servers of a cluster
     New {
-        /// The new file, which only you can read
+        /// Output file, readable only by its owner
         file: PathBuf,
     },
-    /// Compute the secret of a role from a stronger one. The result is the same each time
+    /// Derive a role's secret from a more privileged one. The result is deterministic
     Derive {
-        /// The new file, which only you can read
+        /// Output file, readable only by its owner
         file: PathBuf,
-        /// A client can use the states of all groups. An admin can also use this command
+        /// A client can access the state machines of all groups. An admin can also use this CLI
         #[arg(long, value_parser = role())]
         role: Role,
-        /// The file with the cluster's secret, or with an admin's
+        /// File containing the cluster secret or the admin secret
         #[arg(long, value_name = "FILE")]
         from: PathBuf,
     },
@@ -37,7 +37,7 @@ pub(crate) enum SecretCommand {
 
 fn role() -> impl TypedValueParser<Value = Role> {
     PossibleValuesParser::new(Role::ALL.map(Role::name))
-        .try_map(|name| Role::ALL.into_iter().find(|role| role.name() == name).ok_or("there is no such role"))
+        .try_map(|name| Role::ALL.into_iter().find(|role| role.name() == name).ok_or("unknown role"))
 }
 
 pub(crate) fn run(command: SecretCommand) -> Result<(), Failure> {
@@ -50,7 +50,7 @@ pub(crate) fn run(command: SecretCommand) -> Result<(), Failure> {
     let name = file.display();
     write(&file, &secret).map_err(|error| {
         Failure::Failed(if error.kind() == io::ErrorKind::AlreadyExists {
-            format!("{name} exists, and a secret is never overwritten: choose another name")
+            format!("{name} already exists and secrets are never overwritten; choose another file name")
         } else {
             format!("cannot write {name}: {error}")
         })
@@ -61,6 +61,6 @@ pub(crate) fn run(command: SecretCommand) -> Result<(), Failure> {
 fn write(path: &Path, secret: &Secret) -> io::Result<()> {
     let mut file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
     let written = file.write_all(secret.expose().as_bytes()).and_then(|()| file.sync_all());
-    // An incomplete file would be in the way of the next attempt.
+    // Remove a partial file, which would make a retry fail.
     written.inspect_err(|_| drop(fs::remove_file(path)))
 }

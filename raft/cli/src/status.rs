@@ -13,7 +13,7 @@ use crate::{
     terminal::{print, print_json},
 };
 
-/// Shows the state of the servers, and what is wrong.
+/// Shows the status of all servers and any problems.
 pub(crate) fn servers(admin: &Admin, json: bool) -> Result<(), Failure> {
     let status = admin.status()?;
     if json { print_json(&status) } else { print_status(&status) }?;
@@ -48,7 +48,8 @@ fn print_status(status: &ClusterStatus) -> Result<(), Failure> {
 
     if servers.values().any(|server| server.replicas_without_digest > 0) {
         print(
-            "\nSome replicas are unchecked, because their states supply no digest. `quorate verify` names them",
+            "\nSome replicas are not checked for divergence because their state machines provide no \
+             digest; run `quorate verify` to list them",
         )?;
     }
     if !health.problems.is_empty() {
@@ -58,14 +59,15 @@ fn print_status(status: &ClusterStatus) -> Result<(), Failure> {
     let commands: BTreeSet<_> =
         failures.filter_map(|it| Some((&it.group, it.index, it.command.as_ref()?))).collect();
     commands.into_iter().try_for_each(|(group, index, command)| {
-        print(format_args!("  the command at index {index} of the group {group}: {command}"))
+        print(format_args!("  command at index {index} in group {group}: {command}"))
     })
 }
 
 fn row(status: &ClusterStatus, id: NodeId, leader: Option<&ServerStatus>) -> [String; 11] {
     let server = status.servers.get(&id);
     let reported = |cell: fn(&ServerStatus) -> String| or_unknown(server.map(cell));
-    // The worst condition if there is a critical one, and otherwise what the leader is doing for the server.
+    // The state column shows the first critical condition, or else the leader's replication state for this
+    // server.
     let critical = server.and_then(|it| it.conditions.first()).filter(|it| it.severity == Severity::Critical);
     let member = leader.and_then(|leader| leader.main.members.iter().find(|member| member.id == id));
     let state =
@@ -73,7 +75,7 @@ fn row(status: &ClusterStatus, id: NodeId, leader: Option<&ServerStatus>) -> [St
     [
         id.to_string(),
         server.map_or(&status.addresses[&id], |server| &server.address).as_deref().unwrap_or("-").to_owned(),
-        server.map_or("no answer".to_owned(), role),
+        server.map_or("no response".to_owned(), role),
         reported(|server| number(server.main.applied.0)),
         or_unknown(status.health.behind.get(&id).copied().map(number)),
         reported(|server| bytes(server.log_bytes)),
@@ -89,15 +91,15 @@ fn role(ServerStatus { main, priority, .. }: &ServerStatus) -> String {
     if *priority == 0 { main.role.to_string() } else { format!("{} (priority {priority})", main.role) }
 }
 
-/// Shows the active version of the state, and the latest one that the server's program supports if that is
-/// another.
+/// Formats the active state machine version, plus the latest version the application supports if that
+/// differs.
 fn version(
     ReplicaStatus { state_version: active, known_state_version: known, .. }: &ReplicaStatus,
 ) -> String {
-    if known == active { active.to_string() } else { format!("{active} (knows {known})") }
+    if known == active { active.to_string() } else { format!("{active} (supports {known})") }
 }
 
-/// Shows the members of a group, and how far each of them is.
+/// Shows a group's members and their replication progress.
 pub(crate) fn members(group: &GroupAdmin, json: bool) -> Result<(), Failure> {
     let ReplicaStatus { members, last, leader, failure, .. } = group.status()?;
     let rows = members.iter().map(|member| {
@@ -113,15 +115,15 @@ pub(crate) fn members(group: &GroupAdmin, json: bool) -> Result<(), Failure> {
     let table = table(["server", "role", ">matched", ">behind", ">last heard", "state"], rows);
     let has_problem = leader.is_none() || failure.is_some();
     let hint =
-        if has_problem { "\n\n! the group has no leader, or has failed: run `quorate status`" } else { "" };
+        if has_problem { "\n\n! the group has no leader or has failed; run `quorate status` for details" } else { "" };
     if json { print_json(&members) } else { print(format_args!("{table}{hint}")) }
 }
 
-/// Shows where the named groups are, and which servers lead them.
+/// Lists the named groups with their replica placement and leaders.
 pub(crate) fn groups(admin: &Admin, json: bool) -> Result<(), Failure> {
     let groups = admin.groups()?;
     if groups.is_empty() && !json {
-        return print("the servers have no groups in addition to their own state");
+        return print("the cluster has no groups other than the main group");
     }
     let rows = groups.iter().map(|group| {
         [

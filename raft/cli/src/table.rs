@@ -1,11 +1,11 @@
-//! Formats tables, and numbers in a readable way.
+//! Formats tables and human-readable numbers.
 
 use std::{iter, time::Duration};
 
-/// Is shown for an unknown value.
+/// Placeholder for an unknown value.
 const UNKNOWN: &str = "-";
 
-/// Formats rows of text below headings. If a heading begins with `>`, its column is aligned to the right.
+/// Formats `rows` as a table. A heading that starts with `>` right-aligns its column.
 pub(crate) fn table<const N: usize>(headings: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
     let first = headings.map(|heading| heading.trim_start_matches('>').to_owned());
     let rows: Vec<_> = iter::once(first).chain(rows).collect();
@@ -25,7 +25,7 @@ pub(crate) fn or_unknown(text: Option<impl ToString>) -> String {
     text.map(|text| text.to_string()).filter(|text| !text.is_empty()).unwrap_or_else(|| UNKNOWN.to_owned())
 }
 
-/// Formats a number with separators for thousands: `1,234,567`.
+/// Formats a number with thousands separators: `1,234,567`.
 pub(crate) fn number(number: u64) -> String {
     indicatif::HumanCount(number).to_string()
 }
@@ -35,7 +35,7 @@ pub(crate) fn bytes(bytes: u64) -> String {
     indicatif::BinaryBytes(bytes).to_string()
 }
 
-/// Formats a duration with its two largest units at most: `3days 4h`, `5m`, `12s`.
+/// Formats a duration using at most its two largest units: `3days 4h`, `5m`, `12s`.
 pub(crate) fn age(age: Duration) -> String {
     let text = humantime::format_duration(Duration::from_secs(age.as_secs())).to_string();
     text.split(' ').take(2).collect::<Vec<_>>().join(" ")

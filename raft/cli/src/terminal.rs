@@ -1,5 +1,4 @@
-//! What the command prints, and what it asks its user. `println` would panic if the reader has closed the
-//! standard output.
+//! Terminal output and prompts. Avoids `println!`, which panics if the reader has closed stdout.
 
 use std::{
     fmt::Display,
@@ -16,7 +15,8 @@ use crate::{failure::Failure, options::Options};
 /// How often the progress of an operation is updated.
 const INTERVAL: Duration = Duration::from_millis(500);
 
-/// If a reader such as `head` has closed the output, the command goes on, so that its exit code stays true.
+/// Prints a line. Ignores a broken pipe (from `| head`, for example), so that the exit code still reflects
+/// the command's result.
 pub(crate) fn print(line: impl Display) -> Result<(), Failure> {
     match writeln!(io::stdout(), "{line}") {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error.into()),
@@ -34,8 +34,7 @@ pub(crate) fn progress_bar(template: &str) -> ProgressBar {
     ProgressBar::no_length().with_style(style)
 }
 
-/// Asks the user for confirmation, and fails if it is refused. `consequences` describes in sentences what
-/// will change.
+/// Prints `consequences` and asks for confirmation. Fails if the user declines.
 pub(crate) fn confirm(options: &Options, consequences: &str, question: &str) -> Result<(), Failure> {
     if options.yes {
         eprintln!("{}", consequences.trim_start());
@@ -43,7 +42,7 @@ pub(crate) fn confirm(options: &Options, consequences: &str, question: &str) -> 
     }
     if !io::stdin().is_terminal() {
         return Err(Failure::Usage(format!(
-            "{}\nThere is no terminal to ask for confirmation: add --yes to confirm",
+            "{}\nCannot ask for confirmation without a terminal; add --yes to confirm",
             consequences.trim_start()
         )));
     }
@@ -52,11 +51,11 @@ pub(crate) fn confirm(options: &Options, consequences: &str, question: &str) -> 
     io::stdin().read_line(&mut answer)?;
     match answer.trim().to_lowercase().as_str() {
         "y" | "yes" => Ok(()),
-        _ => Err(Failure::Failed("nothing was done".to_owned())),
+        _ => Err(Failure::Failed("canceled; nothing was changed".to_owned())),
     }
 }
 
-/// Waits for the end of an operation. Meanwhile, a terminal shows what it waits for.
+/// Waits for an operation to complete. On a terminal, a spinner shows what is blocking it.
 pub(crate) fn wait(options: &Options, mut operation: Operation) -> Result<(), Failure> {
     let bar = progress_bar("{spinner} {msg} ({elapsed})");
     let begin = Instant::now();

@@ -1,4 +1,4 @@
-//! `quorate verify`: finds replicas whose states differ.
+//! `quorate verify`: detects diverged replicas.
 
 use quorate::admin::{Admin, Comparison};
 
@@ -20,7 +20,7 @@ pub(crate) fn run(admin: &Admin, group: Option<&str>, json: bool) -> Result<(), 
     if comparisons.iter().all(is_verified) { Ok(()) } else { Err(Failure::Unhealthy) }
 }
 
-/// Returns whether all replicas are known to be equal. A single replica has nothing to differ from.
+/// Returns whether all replicas are known to match, which is trivially true for a single replica.
 fn is_verified(comparison: &Comparison) -> bool {
     comparison.is_alone() || (comparison.states.len() == 1 && comparison.unchecked.is_empty())
 }
@@ -35,16 +35,16 @@ fn print_comparisons(comparisons: &[Comparison]) -> Result<(), Failure> {
         _ => print(format_args!("the replicas of {} groups are equal", equal.len()))?,
     }
     if !alone.is_empty() {
-        print(format_args!("groups with only one replica, which were not compared: {}", alone.len()))?;
+        print(format_args!("single-replica groups (not compared): {}", alone.len()))?;
     }
     for comparison in &others {
         print(format_args!("! {comparison}"))?;
     }
     if others.iter().any(|comparison| comparison.differs()) {
         print(
-            "\nCorrect what is not deterministic in the state machine. Then choose a server whose state is right, and run\n\
-             `quorate rebuild SERVER --from RIGHT [--group NAME]` for each server with another state.\n\
-             But if a directory was replaced by an older copy, rebuild nothing: one replica may have the only copy of some commands",
+            "\nFix the nondeterminism in the state machine, then run\n`quorate rebuild SERVER --from \
+             CORRECT_SERVER [--group NAME]` for each diverged server.\nDo not rebuild if a data directory \
+             was replaced with an older copy: one replica may hold the only copy of some commands",
         )?;
     }
     Ok(())

@@ -1,11 +1,11 @@
-//! Makes errors print their name and their message with `Debug`.
+//! A `Debug` implementation for errors that prints the name and the message.
 //!
-//! `fn main() -> Result<(), Box<dyn Error>>` prints the error that ends it with `Debug`, and so do `unwrap`
-//! and `expect`. A derived `Debug` would show names of fields there, and hide the sentence that says what to
-//! do. So no public error derives it: each invokes this macro instead. `tests/tools/tidy` checks that.
+//! `unwrap`, `expect` and `fn main() -> Result<(), Box<dyn Error>>` all print errors with `Debug`. A derived
+//! `Debug` would show field names and hide the actionable message, so every public error uses this macro
+//! instead. `tests/tools/tidy` enforces this.
 
-/// Implements `Debug` for an error as `Name: message`. The name is that of a struct, or of the variant of an
-/// enum. The compiler checks that the list of variants is complete.
+/// Implements `Debug` for an error as `Name: message`, where `Name` is the struct or enum variant. The
+/// compiler checks that the variant list is exhaustive.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! debug_with_message {

@@ -1,4 +1,4 @@
-//! Runs of entries, which are stored once and shared.
+//! Reference-counted runs of contiguous log entries.
 
 use alloc::{boxed::Box, string::ToString, sync::Arc, vec::Vec};
 use core::{fmt, ops::Deref};
@@ -8,21 +8,21 @@ use super::{
     types::{EntryId, LogIndex},
 };
 
-/// A run of entries without gaps: indexes increase by one, and terms never decrease.
+/// A run of contiguous log entries: indexes are consecutive, and terms never decrease.
 ///
-/// Clones and slices share the entries. The log, the writer, all followers and the state machine use the same
-/// run. It can be used as a slice: `for entry in &*entries`.
+/// Clones and slices share the underlying entries, so the log, the writer, all followers and the state
+/// machine use a single copy. Dereferences to a slice: `for entry in &*entries`.
 #[derive(Clone, Default)]
 #[cfg_attr(feature = "serde", derive(serde::Deserialize), serde(try_from = "Vec<Entry>"))]
 pub struct Entries {
-    // `None` is the empty run, which costs no allocation.
+    // `None` when empty, to avoid an allocation.
     run: Option<Arc<Run>>,
     start: u32,
     end: u32,
 }
 
 enum Run {
-    /// A single entry, in one allocation. If a cluster has little to do, most runs are like this.
+    /// A single entry in a single allocation. This is the common case under light load.
     One(Entry),
     Many(Many),
 }
@@ -33,13 +33,13 @@ struct Many {
     first: LogIndex,
     /// The sum of the entries' sizes.
     bytes: usize,
-    /// Whether a change of membership is among them.
+    /// Whether any entry is a membership change.
     has_change: bool,
 }
 
-/// Entries that cannot be a run, because one of them cannot follow the one before it.
+/// The entries have non-consecutive indexes or a decreasing term.
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("entry {after} cannot follow entry {before} in a log: indexes count up by one, terms never go down")]
+#[error("entry {after} cannot follow entry {before}: indexes must be consecutive and terms must not decrease")]
 pub struct NotContiguous {
     before: EntryId,
     after: EntryId,
@@ -78,7 +78,7 @@ impl Entries {
         Self { run: Some(Arc::new(run)), start: 0, end }
     }
 
-    /// The part of this run that is within `from..=to`.
+    /// Returns the entries within `from..=to`.
     #[must_use]
     pub fn slice(&self, from: LogIndex, to: LogIndex) -> Self {
         let Some(run) = &self.run else { return Self::EMPTY };
@@ -92,7 +92,7 @@ impl Entries {
             return Self::EMPTY;
         }
         let slice = Self { run: Some(Arc::clone(run)), start, end };
-        debug_assert!(slice.first_index() >= Some(from), "{slice} begins before {from}");
+        debug_assert!(slice.first_index() >= Some(from), "{slice} starts before {from}");
         debug_assert!(slice.last_index() <= Some(to), "{slice} ends after {to}");
         slice
     }
@@ -107,10 +107,10 @@ impl Entries {
         self.run.as_ref().map(|run| LogIndex(run.first().0 + u64::from(self.end - 1)))
     }
 
-    /// How many entries there are.
+    /// The number of entries.
     #[must_use]
     pub fn len(&self) -> usize {
-        // This does not use the length of the slice, for which the run would have to be accessed.
+        // Avoids the pointer dereference that the slice's `len` would need.
         (self.end - self.start) as usize
     }
 
@@ -154,8 +154,8 @@ impl Entries {
         self.iter().map(Entry::size).sum()
     }
 
-    /// Whether there may be a change of membership among these entries. It may also be in another part of the
-    /// run from which they were sliced.
+    /// Whether these entries may include a membership change. A slice can yield a false positive, because the
+    /// flag covers the whole underlying run.
     pub(super) fn may_hold_change(&self) -> bool {
         self.run.as_deref().is_some_and(|run| match run {
             Run::One(entry) => entry.is_change(),
@@ -163,13 +163,13 @@ impl Entries {
         })
     }
 
-    /// The id of the first entry.
+    /// The ID of the first entry.
     #[must_use]
     pub fn first_id(&self) -> Option<EntryId> {
         self.first().map(|entry| entry.id)
     }
 
-    /// The id of the last entry.
+    /// The ID of the last entry.
     #[must_use]
     pub fn last_id(&self) -> Option<EntryId> {
         self.last().map(|entry| entry.id)
@@ -180,7 +180,7 @@ impl Entries {
     pub fn at(&self, index: LogIndex) -> Option<&Entry> {
         let distance = index.0.checked_sub(self.first()?.id.index.0)?;
         let entry = self.get(usize::try_from(distance).ok()?)?;
-        debug_assert!(entry.id.index == index, "{} is found at {index}", entry.id);
+        debug_assert!(entry.id.index == index, "found entry {} at index {index}", entry.id);
         Some(entry)
     }
 }
@@ -277,7 +277,7 @@ mod tests {
     /// middle instead of the end, and the follower received entries with a gap.
     /// <https://github.com/logcabin/logcabin/issues/160>
     #[test]
-    fn b5_entries_with_a_gap_are_rejected() {
+    fn entries_with_a_gap_are_rejected() {
         assert!(run(&[(1, 1), (1, 3)]).is_err());
         assert!(run(&[(2, 1), (1, 2)]).is_err());
         assert!(run(&[(1, u64::MAX), (1, 0)]).is_err());
@@ -286,7 +286,7 @@ mod tests {
 
     #[test]
     fn run_is_at_most_one_word_larger_than_an_entry() {
-        // A run of one lies beside its two reference counts, and the mark that it is one.
+        // A single-entry run stores its entry inline, next to the `Arc` reference counts and the enum tag.
         assert!(size_of::<Run>() <= size_of::<Entry>() + size_of::<usize>());
     }
 
@@ -296,7 +296,7 @@ mod tests {
         assert_eq!(entries.slice(LogIndex(6), LogIndex(99)).to_string(), "[6@1 7@2]");
         assert_eq!(entries.slice(LogIndex(1), LogIndex(5)).to_string(), "[5@1]");
         assert!(entries.slice(LogIndex(8), LogIndex(9)).is_empty());
-        assert!(entries.slice(LogIndex(1), LogIndex(4)).is_empty(), "what lies below the run is not in it");
+        assert!(entries.slice(LogIndex(1), LogIndex(4)).is_empty(), "a range before the first entry must be empty");
         assert_eq!(
             entries.slice(LogIndex(6), LogIndex(7)).slice(LogIndex(7), LogIndex(7)).to_string(),
             "[7@2]"
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn a_prefix_holds_at_least_one_entry() {
+    fn prefix_holds_at_least_one_entry() {
         let entries = run(&[(1, 5), (1, 6), (2, 7)]).unwrap();
         let one = Entry::OVERHEAD + 1;
         assert_eq!(entries.clone().prefix_of_bytes(0).len(), 1);

@@ -10,11 +10,11 @@ use super::types::{EntryId, NodeId};
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum EntryKind {
-    /// A command for the state machine, as almost all entries are.
+    /// A state machine command. Almost all entries are of this kind.
     Normal,
-    /// An entry without data, with which a leader opens its term (§8). It is not passed to the state machine.
+    /// An empty entry that a leader appends at the start of its term (§8). Not passed to the state machine.
     Noop,
-    /// A change of membership: a [`ConfChange`](super::ConfChange).
+    /// A membership change: see [`ConfChange`](super::ConfChange).
     ConfChange,
 }
 
@@ -23,33 +23,31 @@ pub enum EntryKind {
 /// Clones are cheap, because they share the payload.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Entry {
-    /// The position of the entry, and the term in which it was created.
+    /// The entry's index and the term in which it was created.
     pub id: EntryId,
     content: Content,
 }
 
-/// The content of an entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Content {
-    /// A command without a context. Most entries are of this kind, so it only takes the memory of a `Bytes`.
+    /// A command without a context. This is the common case, so it is kept as small as a `Bytes`.
     Command(Bytes),
     /// Every other kind of entry. Boxed, so that plain commands stay at 48 bytes.
     Other(Arc<Proposal>),
 }
 
 impl Entry {
-    /// The size in bytes that each entry counts in addition to its payload, for the limits in
-    /// [`Config`](super::Config). So these limits also work for many empty entries.
+    /// Per-entry overhead in bytes, counted toward the size limits in [`Config`](super::Config) so that they
+    /// also bound the number of empty entries.
     pub const OVERHEAD: usize = 16;
 
-    /// Creates the entry with which a leader opens its term. It makes it possible to commit the entries of
-    /// earlier leaders (§8).
+    /// Creates the no-op entry that a new leader appends in order to commit entries from earlier terms (§8).
     #[must_use]
     pub fn noop(id: EntryId) -> Self {
         Proposal::NOOP.into_entry(id)
     }
 
-    /// A command for the state machine, as almost all entries are.
+    /// Creates an entry that holds a state machine command.
     #[must_use]
     pub fn command(id: EntryId, data: impl Into<Bytes>) -> Self {
         Self { id, content: Content::Command(data.into()) }
@@ -64,7 +62,7 @@ impl Entry {
         }
     }
 
-    /// Whether it is a change of membership.
+    /// Whether this entry is a membership change.
     pub(super) fn is_change(&self) -> bool {
         self.kind() == EntryKind::ConfChange
     }
@@ -88,7 +86,7 @@ impl Entry {
         }
     }
 
-    /// The size in bytes that the entry counts for the limits in [`Config`](super::Config).
+    /// The entry's size in bytes, as counted toward the limits in [`Config`](super::Config).
     #[must_use]
     pub fn size(&self) -> usize {
         match &self.content {
@@ -97,13 +95,13 @@ impl Entry {
         }
     }
 
-    /// The size in bytes that a command will count as an entry.
+    /// The size of a command in bytes once appended as a log entry.
     pub(super) fn size_of_command(data: &Bytes) -> usize {
         Self::OVERHEAD + data.len()
     }
 }
 
-/// The content of a future entry, before a leader has given it a position in the log.
+/// The contents of an entry before the leader assigns it an index and a term.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 pub struct Proposal {
@@ -124,26 +122,26 @@ impl Proposal {
         Self { kind: EntryKind::Normal, context: Context::NONE, data }
     }
 
-    /// The size in bytes that it will count as an entry.
+    /// The size in bytes once appended as a log entry.
     #[must_use]
     pub fn size(&self) -> usize {
         Entry::OVERHEAD + self.data.len() + self.context.len()
     }
 
-    /// Its id, if a follower of this library has forwarded it.
+    /// The proposal's ID, if it was forwarded by a Quorate follower.
     #[must_use]
     pub fn forward_id(&self) -> Option<ForwardId> {
         ForwardId::from_context(&self.context)
     }
 
-    /// Splits the proposals of a message into the batches that were [proposed
-    /// together](crate::RawNode::propose_all). The proposals of a batch have consecutive ids.
+    /// Splits a message's proposals into the batches that were [proposed
+    /// together](crate::RawNode::propose_all). Proposals in a batch have consecutive IDs.
     pub fn batches(proposals: &[Self]) -> impl Iterator<Item = &[Self]> {
         proposals
             .chunk_by(|one, next| one.forward_id().is_some_and(|id| next.forward_id() == Some(id.nth(1))))
     }
 
-    /// Creates the entry with this id.
+    /// Converts the proposal into an entry with this ID.
     #[must_use]
     pub fn into_entry(self, id: EntryId) -> Entry {
         let size = self.size();
@@ -152,18 +150,19 @@ impl Proposal {
         } else {
             Entry { id, content: Content::Other(Arc::new(self)) }
         };
-        // The leader counts the size when it accepts the proposal, and again when the entry is committed.
+        // The sizes must match: the leader adds the proposal's size to its uncommitted bytes, and subtracts
+        // the entry's size on commit.
         debug_assert!(
             entry.size() == size,
-            "the proposal for {id} has {size} bytes, and the entry {}",
+            "proposal for {id} is {size} bytes, but its entry is {} bytes",
             entry.size()
         );
         entry
     }
 }
 
-/// Bytes that are replicated with an entry, but not passed to the state machine. Almost all entries have
-/// none, so that case only takes one word of memory.
+/// Bytes that are replicated with an entry but not passed to the state machine. An empty context, the common
+/// case, takes only one word of memory.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Context(Option<Arc<Bytes>>);
 
@@ -177,7 +176,7 @@ impl Context {
         if bytes.is_empty() { Self::NONE } else { Self(Some(Arc::new(bytes))) }
     }
 
-    /// Its length in bytes.
+    /// The length in bytes.
     #[must_use]
     pub fn len(&self) -> usize {
         self.as_bytes().len()
@@ -189,30 +188,29 @@ impl Context {
         self.0.is_none()
     }
 
-    /// The bytes, shared.
+    /// Returns the context as `Bytes`, without copying.
     #[must_use]
     pub fn bytes(&self) -> Bytes {
         self.0.as_deref().cloned().unwrap_or_default()
     }
 
-    /// The bytes themselves.
+    /// Returns the context as a byte slice.
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
         self.0.as_deref().map_or(&[], |bytes| bytes)
     }
 }
 
-/// The id of a proposal that a follower has forwarded to its leader.
+/// The ID of a proposal that a follower forwarded to the leader.
 ///
-/// It is in the context of the entry. The leader accepts each id once in its term, however often the network
-/// delivers the proposal. The follower recognizes its proposal by the id when the entry comes back in the
-/// leader's log.
+/// The ID is stored in the entry's context. The leader uses it to deduplicate proposals within its term, and
+/// the follower uses it to recognize its own proposal among the replicated entries.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct ForwardId {
-    /// The follower that has forwarded the proposal.
+    /// The follower that forwarded the proposal.
     pub origin: NodeId,
-    /// A number that counts up. Its upper half is drawn from the seed, so that a node does not use the
-    /// numbers of an earlier run again.
+    /// An increasing sequence number. The upper half derives from the seed, so that numbers are not reused
+    /// after a restart.
     pub sequence: u64,
 }
 
@@ -221,13 +219,13 @@ impl ForwardId {
     const TAG: u8 = b'Q';
     const LENGTH: usize = 17;
 
-    /// The id of the proposal that is `n` places after this one in the same batch.
+    /// The ID of the proposal `n` positions later in the same batch.
     #[must_use]
     pub const fn nth(self, n: usize) -> Self {
         Self { origin: self.origin, sequence: self.sequence.wrapping_add(n as u64) }
     }
 
-    /// Encodes the id as the context of an entry.
+    /// Encodes the ID as an entry context.
     #[must_use]
     pub fn to_context(self) -> Context {
         let mut bytes = Vec::with_capacity(Self::LENGTH);
@@ -237,7 +235,7 @@ impl ForwardId {
         Context::new(Bytes::from(bytes))
     }
 
-    /// Decodes an id. `None` if the context contains something else.
+    /// Decodes an ID. Returns `None` if the context contains something else.
     #[must_use]
     pub fn from_context(context: &Context) -> Option<Self> {
         let (tag, rest) = context.as_bytes().split_first()?;

@@ -1,4 +1,4 @@
-//! The errors of the core, one type for each operation.
+//! Error types of the Raft core, one per operation.
 
 use alloc::{
     borrow::ToOwned,
@@ -12,7 +12,7 @@ use super::{
     types::{EntryId, LogIndex, NodeId, Term},
 };
 
-/// Why a node could not be created from its configuration and its storage.
+/// An error creating a node from its configuration and storage.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum NewError {
@@ -22,13 +22,13 @@ pub enum NewError {
     /// Storage could not be read.
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// The storage was filled wrongly.
+    /// The storage was initialized incorrectly.
     #[error(transparent)]
     Usage(#[from] UsageError),
     /// The log lost entries that were committed, so this node may have forgotten what it promised.
     #[error(
-        "the hard state says that entry {commit} is committed, but the log ends at {last}: entries were \
-         lost; remove this node from the cluster and add it again with empty storage under a new id"
+        "log entries were lost: the stored commit index is {commit}, but the log ends at {last}; replace \
+         this node with one that has a new ID and empty storage"
     )]
     CommitBeyondLog {
         /// The commit index in the hard state.
@@ -38,8 +38,8 @@ pub enum NewError {
     },
     /// The state machine has applied entries that are not in the log.
     #[error(
-        "the state machine has applied entry {applied}, but the log ends at {last}: \
-         they do not belong together, or the log lost entries"
+        "the state machine has applied entry {applied}, but the log ends at {last}: it belongs to a \
+         different log, or entries were lost"
     )]
     AppliedBeyondLog {
         /// [`Config::applied`](super::Config::applied).
@@ -47,11 +47,10 @@ pub enum NewError {
         /// The last entry in the log.
         last: LogIndex,
     },
-    /// The state machine needs the snapshot, and storage does not return it.
+    /// The state machine needs the snapshot, but storage did not return it.
     #[error(
-        "the state machine has applied entry {applied}, and needs the snapshot up to {snapshot}, which \
-         storage does not return: set Config::applied to what the state machine contains, or check \
-         Storage::snapshot"
+        "the state machine is at index {applied} and needs the snapshot at {snapshot}, which \
+         Storage::snapshot did not return; check that Config::applied matches the state machine"
     )]
     SnapshotMissing {
         /// [`Config::applied`](super::Config::applied).
@@ -61,8 +60,8 @@ pub enum NewError {
     },
     /// The log does not continue where the snapshot ends.
     #[error(
-        "the snapshot ends at entry {snapshot}, but the log goes from {first} to {last}: entries were lost, \
-         or Storage::initial_state does not return the index of the latest snapshot"
+        "the snapshot ends at entry {snapshot}, but the log spans {first} to {last}: entries were lost, or \
+         Storage::initial_state did not return the latest snapshot index"
     )]
     SnapshotOutsideLog {
         /// [`RaftState::snapshot_index`](super::RaftState::snapshot_index).
@@ -72,17 +71,17 @@ pub enum NewError {
         /// The last entry in the log.
         last: LogIndex,
     },
-    /// The term or the last index is so large that no cluster can have reached it.
-    #[error("storage says term {term} and last entry {last}, which no cluster reaches: storage is damaged")]
+    /// The term or the last index is implausibly large.
+    #[error("storage is corrupt: term {term} or last index {last} is out of range")]
     BeyondLast {
         /// The term in the hard state.
         term: Term,
         /// The index of the last entry.
         last: LogIndex,
     },
-    /// The log has an entry of a later term than the hard state.
+    /// The log has an entry with a higher term than the hard state.
     #[error(
-        "the log ends in term {last_term}, but the hard state knows only term {term}: the hard state was lost"
+        "the hard state was lost: its term is {term}, but the log ends in term {last_term}"
     )]
     TermBehindLog {
         /// The term in the hard state.
@@ -97,91 +96,90 @@ crate::debug_with_message! {
     BeyondLast, TermBehindLog
 }
 
-/// Why there is no [`Ready`](super::Ready), or no [snapshot](super::RawNode::create_snapshot). If `ready`
+/// An error producing a [`Ready`](super::Ready) or a [snapshot](super::RawNode::create_snapshot). If `ready`
 /// fails, stop the node.
 #[derive(thiserror::Error)]
 pub enum ReadyError {
     /// The log cannot be read.
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// The program that drives the node has a bug.
+    /// The driver misused the API.
     #[error(transparent)]
     Usage(#[from] UsageError),
 }
 
 crate::debug_with_message!(ReadyError: Storage, Usage);
 
-/// A mistake of the program that drives a node, which would have led to a wrong result.
+/// API misuse by the driver that would have produced incorrect results.
 ///
-/// The node ignores the call in which it has noticed the mistake. From then on,
-/// [`RawNode::ready`](super::RawNode::ready) returns this error, so the node sends and applies nothing more.
+/// The node ignores the offending call. From then on, [`RawNode::ready`](super::RawNode::ready) returns this
+/// error, so the node stops sending messages and applying entries.
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum UsageError {
-    /// The next `Ready` was asked for before the last one was given back.
+    /// A new `Ready` was requested before the previous one was advanced.
     #[error(
-        "Ready {number} was not given back, so its work may be lost: pass each Ready to advance, or to \
-         advance_append_async, before you ask for the next one"
+        "Ready {number} was not advanced, so its work may be lost; pass each Ready to advance or \
+         advance_append_async before requesting the next"
     )]
     NotAdvanced {
         /// The number of the last `Ready`.
         number: u64,
     },
-    /// A `Ready` was given back twice or to another node, or reported before the node had returned it.
+    /// A `Ready` was advanced twice, advanced on the wrong node, or reported before the node produced it.
     #[error(
-        "this node does not wait for Ready {number}: give each Ready back once, to the node that has \
-         returned it"
+        "unexpected Ready {number}; advance each Ready exactly once, on the node that produced it"
     )]
     UnexpectedReady {
-        /// The number that was given.
+        /// The number of the offending `Ready`.
         number: u64,
     },
-    /// A write was reported as durable, and the node's storage does not have it.
+    /// A write was reported as durable, but is missing from the node's storage.
     #[error(
-        "Ready {number} was reported as durable, but the storage of this node does not have it: write its \
-         snapshot, entries and hard state first (StorageWriter::write), to the storage that RawNode::new was \
-         given"
+        "Ready {number} was reported as durable, but is missing from storage; first persist it with \
+         StorageWriter::write to the storage passed to RawNode::new"
     )]
     NotWritten {
         /// The number that was reported.
         number: u64,
     },
-    /// A `Ready` was given back with a snapshot in [`Ready::restore`](super::Ready::restore).
+    /// A `Ready` was advanced with a snapshot still in [`Ready::restore`](super::Ready::restore).
     #[error(
-        "the state machine was not restored from the snapshot up to entry {last}: call \
-         `ready.restore.take()`, and replace the state by the data of that snapshot"
+        "the state machine was not restored from the snapshot at {last}; restore it from \
+         `ready.restore.take()`"
     )]
     NotRestored {
         /// The last entry of the snapshot.
         last: EntryId,
     },
-    /// An entry was reported as applied before a `Ready` had handed it out.
+    /// An entry was reported as applied before a `Ready` dispatched it to the state machine.
     #[error(
-        "entry {index} was reported as applied, but the entries were handed out only up to {dispatched}: \
-         apply Ready::committed_entries, and not Ready::entries"
+        "entry {index} was reported as applied, but only entries up to {dispatched} were dispatched; apply \
+         Ready::committed_entries, not Ready::entries"
     )]
     NotDispatched {
         /// The index that was reported.
         index: LogIndex,
-        /// The last entry that was handed out to be applied.
+        /// The last entry dispatched to the state machine.
         dispatched: LogIndex,
     },
-    /// An entry has the kind of a change of membership, and other data.
+    /// A membership change entry has data that cannot be decoded.
     #[error(
-        "entry {id} should contain a change of membership, and cannot be read: convert the entries of \
-         raft-rs with wire::decode_entry, and do not copy their fields"
+        "cannot decode the membership change in entry {id}; convert raft-rs entries with \
+         wire::decode_entry instead of copying their fields"
     )]
     UnreadableChange {
         /// The entry.
         id: EntryId,
     },
-    /// The node was created with voters that could elect a leader of their own, and has joined a cluster.
+    /// The node joined an existing cluster, but was initialized with voters that could elect their own
+    /// leader.
     #[error(
-        "entry {id} shows that this node was created with other voters than its cluster, so its state may \
-         differ: remove it, and add a node with a new id and a storage without members"
+        "entry {id} shows that this node's initial voters differ from the cluster's, so its state may have \
+         diverged; replace it with a node that has a new ID and an empty membership"
     )]
     OtherCluster {
-        /// The first change of membership in the cluster's log.
+        /// The first membership change in the cluster's log.
         id: EntryId,
     },
 }
@@ -191,49 +189,50 @@ crate::debug_with_message! {
     OtherCluster
 }
 
-/// Why a proposal was refused. It is in no log, and never will be.
+/// The reason a proposal was rejected. A rejected proposal is never appended to any log.
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ProposeError {
-    /// No leader is known: an election is in progress, this node is cut off, or it has led and was removed.
-    #[error("no leader is known: try again after an election timeout")]
+    /// No leader is known: an election is in progress, this node is partitioned, or it was removed while it
+    /// was the leader.
+    #[error("no leader is known; retry after an election timeout")]
     NoLeader,
-    /// Another node leads, and this one does not forward the proposal.
-    #[error("node {leader} leads: propose there")]
+    /// This node is not the leader and does not forward the proposal.
+    #[error("this node is not the leader; retry on node {leader}")]
     NotLeader {
         /// The leader.
         leader: NodeId,
     },
-    /// The proposal is only valid for the leader of a certain term, and this node does not lead that term.
-    #[error("this node does not lead term {term}: work the command out anew, from the state as it is now")]
+    /// The proposal is restricted to a specific term, and this node is not the leader in that term.
+    #[error("this node is not the leader in term {term}; recompute the command from the current state")]
     NotLeaderInTerm {
-        /// The term that was given.
+        /// The required term.
         term: Term,
     },
     /// The proposal is larger than [`Config::max_entry_bytes`](super::Config::max_entry_bytes). On a
     /// follower, commands that are proposed together count as one.
-    #[error("the proposal has {size} bytes, more than the {max} that max_entry_bytes allows")]
+    #[error("proposal of {size} bytes exceeds max_entry_bytes ({max})")]
     TooLarge {
-        /// Its size.
+        /// The proposal's size in bytes.
         size: usize,
-        /// What is allowed.
+        /// The limit in bytes.
         max: usize,
     },
-    /// Leadership is being transferred. There will be a new leader in a moment.
-    #[error("leadership is being handed over to {to}: propose there in a moment")]
+    /// A leadership transfer is in progress. A new leader is expected shortly.
+    #[error("leadership transfer to node {to} in progress; retry there")]
     TransferringLeadership {
-        /// The node that will be the leader.
+        /// The transfer target.
         to: NodeId,
     },
-    /// The storage of the leader is full ([`RawNode::set_storage_full`](super::RawNode::set_storage_full)).
-    #[error("the leader's disk is full: free some room there, and try again later")]
+    /// The leader's storage is full ([`RawNode::set_storage_full`](super::RawNode::set_storage_full)).
+    #[error("the leader's disk is full; retry after freeing disk space")]
     StorageFull,
     /// Too many entries are not committed yet, or not durable on the leader's own disk
     /// ([`Config::max_uncommitted_bytes`](super::Config::max_uncommitted_bytes)). A follower applies the same
     /// limit to the proposals that it forwards.
-    #[error("{uncommitted} bytes wait to be committed: slow down, and see whether a quorum is up")]
+    #[error("too much uncommitted data ({uncommitted} bytes): overloaded or no quorum; retry with backoff")]
     Busy {
-        /// The size of these entries.
+        /// The total size of the pending entries, in bytes.
         uncommitted: usize,
     },
 }
@@ -242,31 +241,31 @@ crate::debug_with_message! {
     ProposeError: NoLeader, NotLeader, NotLeaderInTerm, TooLarge, TransferringLeadership, StorageFull, Busy
 }
 
-/// Why a change of membership was refused. It is in no log.
+/// The reason a membership change was rejected. The change was not appended to any log.
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConfChangeError {
     /// Only a leader can change the membership.
-    #[error("this node does not lead: propose the change at the leader ({})", known(*leader))]
+    #[error("this node is not the leader; propose the change on the leader ({})", known(*leader))]
     NotLeader {
         /// The leader, if it is known.
         leader: Option<NodeId>,
     },
     /// An earlier change is not applied yet. Only one change can be in progress.
-    #[error("the change at index {index} is not applied yet ({applied} is): wait for it")]
+    #[error("membership change at index {index} is not applied yet (applied index {applied}); retry later")]
     InFlight {
-        /// The index up to which there may be a change.
+        /// The highest index that may hold a pending change.
         index: LogIndex,
-        /// The last entry that is applied.
+        /// The applied index.
         applied: LogIndex,
     },
     /// The leader has not committed an entry of its own term yet.
-    #[error("the leader has not committed anything in its term yet: try again in a moment")]
+    #[error("the leader has not committed an entry in its term yet; retry shortly")]
     TermNotCommitted,
     /// Leadership is being transferred.
-    #[error("leadership is being handed over to {to}: propose the change there")]
+    #[error("leadership transfer to node {to} in progress; retry there")]
     TransferringLeadership {
-        /// The node that will be the leader.
+        /// The transfer target.
         to: NodeId,
     },
     /// The change is not possible in the current membership.
@@ -278,27 +277,27 @@ crate::debug_with_message! {
     ConfChangeError: NotLeader, InFlight, TermNotCommitted, TransferringLeadership, Change
 }
 
-/// Why leadership cannot be transferred.
+/// The reason a leadership transfer was rejected.
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TransferError {
-    /// This node does not lead.
-    #[error("this node does not lead: ask the leader ({})", known(*leader))]
+    /// This node is not the leader.
+    #[error("this node is not the leader; retry on the leader ({})", known(*leader))]
     NotLeader {
         /// The leader, if it is known.
         leader: Option<NodeId>,
     },
-    /// The target is the leader already.
-    #[error("this node leads already")]
+    /// The target is already the leader.
+    #[error("this node is already the leader")]
     AlreadyLeader,
     /// The target cannot be elected.
-    #[error("{to} is not a voter: only voters can lead")]
+    #[error("node {to} is not a voter, so it cannot become leader")]
     NotVoter {
         /// The target.
         to: NodeId,
     },
-    /// The same transfer is in progress already.
-    #[error("leadership is already being handed over to {to}: wait for the outcome")]
+    /// A transfer to the same target is already in progress.
+    #[error("leadership transfer to node {to} is already in progress")]
     InProgress {
         /// The target.
         to: NodeId,
@@ -307,62 +306,62 @@ pub enum TransferError {
 
 crate::debug_with_message!(TransferError: NotLeader, AlreadyLeader, NotVoter, InProgress);
 
-/// Describes the leader, or says that none is known.
+/// Formats an optional leader ID for an error message.
 fn known(leader: Option<NodeId>) -> String {
-    leader.map_or_else(|| "none is known".to_owned(), |leader| leader.to_string())
+    leader.map_or_else(|| "currently unknown".to_owned(), |leader| leader.to_string())
 }
 
-/// Why a read was refused.
+/// The reason a read was rejected.
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReadError {
-    /// Leases are switched off.
-    #[error("lease reads are off: set lease_reads on every node, or read by ReadIndex")]
+    /// Lease reads are disabled.
+    #[error("lease reads are disabled; set lease_reads on every node to enable them")]
     LeaseReadsOff,
-    /// No leader is known: an election is in progress, or this node is cut off.
-    #[error("no leader is known: try again after an election timeout")]
+    /// No leader is known: an election is in progress, or this node is partitioned.
+    #[error("no leader is known; retry after an election timeout")]
     NoLeader,
-    /// Too many reads are waiting: a node accepts 65,536 at a time.
-    #[error("{pending} reads wait already: try again in a moment, and see whether a quorum is up")]
+    /// Too many reads are pending. The limit is 65,536 per node.
+    #[error("too many pending reads ({pending}): overloaded or no quorum; retry with backoff")]
     Busy {
-        /// The number of reads that are waiting.
+        /// The number of pending reads.
         pending: usize,
     },
 }
 
 crate::debug_with_message!(ReadError: LeaseReadsOff, NoLeader, Busy);
 
-/// Why a node does not start an election.
+/// The reason a node cannot start an election.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum CampaignError {
-    /// The node leads already.
-    #[error("this node leads already")]
+    /// The node is already the leader.
+    #[error("this node is already the leader")]
     AlreadyLeader,
     /// The node is not a voter in the current membership.
     #[error("this node is not a voter")]
     NotVoter,
-    /// There are no more terms.
-    #[error("this node is in the last term there is: its hard state, or that of a peer, is damaged")]
+    /// The term has reached its maximum value.
+    #[error("maximum term reached: the hard state of this node or a peer is corrupt")]
     LastTerm,
     /// The leader's lease may rely on this node not to vote
     /// ([`Config::lease_reads`](super::Config::lease_reads)).
-    #[error("the leader was heard of lately, and may have a lease: wait for an election timeout")]
+    #[error("the leader may still hold a lease; retry after an election timeout")]
     BoundByLease,
-    /// The storage of this node has lost entries that it had acknowledged, and perhaps also votes.
+    /// This node's storage has lost acknowledged entries, and possibly votes.
     #[error(
-        "this node has lost entries that it had acknowledged: it waits until a leader has sent them again"
+        "this node has lost acknowledged entries and is waiting for a leader to retransmit them"
     )]
     LostEntries,
     /// A snapshot from the leader is being written.
-    #[error("a snapshot is being installed: wait until it is written")]
+    #[error("a snapshot is being installed; retry once it is durable")]
     InstallingSnapshot,
-    /// The leader has asked this node to take over, but the storage of this node is full
+    /// This node is the target of a leadership transfer, but its storage is full
     /// ([`RawNode::set_storage_full`](super::RawNode::set_storage_full)).
-    #[error("this node's disk is full: it could take no proposals as a leader")]
+    #[error("this node's disk is full, so it could not accept proposals as leader")]
     StorageFull,
-    /// A change of membership is committed and not applied yet, so this node does not know all voters.
-    #[error("a committed change of membership is not applied yet: handle the next Ready first")]
+    /// A membership change is committed but not yet applied, so this node's voter set is out of date.
+    #[error("a committed membership change is not applied yet; handle the next Ready first")]
     UnappliedChange,
 }
 
@@ -371,35 +370,34 @@ crate::debug_with_message! {
     StorageFull, UnappliedChange
 }
 
-/// Why a message was refused. The node can go on, though it may have adopted the term of the message and
-/// followed its sender.
+/// The reason a message was rejected. The node remains usable, though it may have adopted the message's term
+/// and accepted the sender as leader.
 ///
-/// Only messages that no correct node could have sent are errors. Late messages, such as the answers of a
-/// node that was removed, are ignored, and counted in [`Status::ignored`](super::Status::ignored).
+/// Only messages that no correct node could have sent are errors. Stale messages, such as responses from a
+/// removed node, are ignored and counted in [`Status::ignored`](super::Status::ignored).
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum StepError {
     /// The message is for another node, or comes from this node itself.
-    #[error("a message from {from} to {to} has come to {id}: check the transport's addresses")]
+    #[error("message from node {from} to node {to} was delivered to node {id}; check the transport's addresses")]
     Misdirected {
         /// The sender.
         from: NodeId,
-        /// The receiver that the message names.
+        /// The intended receiver.
         to: NodeId,
         /// This node.
         id: NodeId,
     },
-    /// The message has a term that no cluster can reach.
-    #[error("{from} claims term {term}, which no cluster reaches: its hard state is damaged")]
+    /// The message's term is implausibly large.
+    #[error("node {from} sent out-of-range term {term}: its hard state is corrupt")]
     BeyondLastTerm {
         /// The sender.
         from: NodeId,
         /// The value in the message.
         term: Term,
     },
-    /// The last entry of the snapshot has a later term than the leader, no term, or an index that no log can
-    /// reach.
-    #[error("{from} sent a snapshot up to entry {last}, which cannot be in a log of term {term}")]
+    /// The snapshot's last entry has term 0, a term higher than the leader's, or an out-of-range index.
+    #[error("node {from} sent a snapshot whose last entry {last} is invalid in term {term}")]
     MalformedSnapshot {
         /// The sender.
         from: NodeId,
@@ -408,9 +406,8 @@ pub enum StepError {
         /// The sender's term.
         term: Term,
     },
-    /// The membership in the snapshot has no voters. With such a membership, nothing could ever be committed
-    /// again.
-    #[error("{from} sent a snapshot up to entry {last} without a voter in its membership")]
+    /// The snapshot's membership has no voters, so nothing could ever be committed again.
+    #[error("node {from} sent a snapshot at {last} whose membership has no voters")]
     SnapshotWithoutVoters {
         /// The sender.
         from: NodeId,
@@ -419,7 +416,8 @@ pub enum StepError {
     },
     /// Two nodes claim to lead the same term (Figure 3, Election Safety).
     #[error(
-        "{from} claims to lead term {term}, as {leader} does: two nodes share an id, or one lost its disk"
+        "nodes {from} and {leader} both claim to be leader in term {term}: two nodes share an ID, or a \
+         node lost its disk"
     )]
     SecondLeader {
         /// The node that claims to lead.
@@ -429,73 +427,74 @@ pub enum StepError {
         /// The term in question.
         term: Term,
     },
-    /// This node has elected itself as the only voter, and another node claims to lead it.
+    /// This node elected itself as the sole voter, but another node claims to be its leader.
     #[error(
-        "{from} leads another cluster than this node, which is the only voter of its own: a node that joins \
-         needs a storage without members"
+        "node {from} leads a different cluster, and this node is the sole voter of its own; a joining node \
+         must start with an empty membership"
     )]
     OtherCluster {
         /// The other leader.
         from: NodeId,
     },
-    /// The entries cannot follow the previous entry that the message names, or have a later term than the
+    /// The entries are not contiguous with the message's previous entry, or have a higher term than the
     /// leader.
-    #[error("{from} sent entries that cannot follow {previous} in term {term}")]
+    #[error("node {from} sent entries that cannot follow {previous} in term {term}")]
     MalformedAppend {
         /// The sender.
         from: NodeId,
-        /// The previous entry that the message names.
+        /// The message's previous entry.
         previous: EntryId,
         /// The sender's term.
         term: Term,
     },
     /// A follower has acknowledged entries that this leader does not have.
-    #[error("{from} says it holds entry {matched}, but the log ends at {last}")]
+    #[error("node {from} acknowledged entry {matched}, but the leader's log ends at {last}")]
     MatchedBeyondLog {
         /// The sender.
         from: NodeId,
         /// The value in the message.
         matched: LogIndex,
-        /// The last entry here.
+        /// The last index of the local log.
         last: LogIndex,
     },
-    /// An entry of the leader contradicts one that is committed on this node. So the leader lacks an
-    /// acknowledged entry. The node keeps its log, and refuses snapshots until a leader shows that it has the
-    /// committed entries.
+    /// The leader's log conflicts with an entry committed on this node, so the leader is missing an
+    /// acknowledged entry. The node keeps its log, and rejects snapshots until a leader proves that it has
+    /// the committed entries.
     #[error(
-        "this node has committed entries which the leader lacks ({ours} here, {theirs} on {leader}), because \
-         a node has voted after losing data: stop this node and keep its data, which may be the only copy"
+        "this node has committed entries which the leader lacks ({ours} here, {theirs} on node {leader}) \
+         because a node voted after losing data; stop this node and keep its data, which may be the only \
+         copy"
     )]
     CommittedLogDiverged {
         /// The leader.
         leader: NodeId,
-        /// The entry of the leader.
+        /// The leader's entry.
         theirs: EntryId,
-        /// The committed entry of this node.
+        /// This node's committed entry.
         ours: EntryId,
     },
     /// The leader's view of [`CommittedLogDiverged`](Self::CommittedLogDiverged).
     #[error(
-        "{from} has committed entries which the leader lacks (such as {theirs}), because a node has voted \
-         after losing data: stop {from} and keep its data, which may be the only copy"
+        "node {from} has committed entries which the leader lacks (such as {theirs}) because a node voted \
+         after losing data; stop node {from} and keep its data, which may be the only copy"
     )]
     FollowerLogDiverged {
         /// The follower.
         from: NodeId,
-        /// The committed entry of the follower.
+        /// The follower's committed entry.
         theirs: EntryId,
     },
-    /// The leader says that entries are committed here that this node does not have.
+    /// The leader sent a commit index beyond the end of this node's log.
     #[error(
-        "{from} says that entry {commit} is committed here, but the log ends at {last}: entries were lost, \
-         and the leader must send them again"
+        "node {from} sent commit index {commit}, but the local log ends at {last}: entries were lost, and \
+         the leader must retransmit them"
     )]
     CommitBeyondLog {
         /// The sender.
         from: NodeId,
         /// The value in the message.
         commit: LogIndex,
-        /// The last entry here.
+        /// The last index of the local log.
         last: LogIndex,
     },
     /// Storage could not be read.

@@ -1,7 +1,7 @@
 //! Invariants of a single node. Debug builds check them after each call.
 //!
-//! This file has those that concern several parts of a node. What is true of one part alone is checked by its
-//! own `check`: see `Log::check` and `Progress::check`.
+//! This file covers invariants that span several components. Each component checks its own in a `check`
+//! method: see `Log::check` and `Progress::check`.
 
 use super::{
     entries::Entries,
@@ -14,7 +14,7 @@ use super::{
     types::{EntryId, LogIndex, NodeId, Term, Tick},
 };
 
-/// The state of a node before a call, to check that nothing has gone back that must not.
+/// A node's state before a call, used to check that monotonic values never regress.
 pub(super) struct StateBeforeCall {
     now: Tick,
     vote: Option<NodeId>,
@@ -40,20 +40,20 @@ impl StateBeforeCall {
         }
     }
 
-    /// Checks that the call has changed the node only in ways that are allowed.
+    /// Checks that the call made only legal state transitions.
     pub(super) fn check(&self, raft: &Raft) {
         self.check_election(raft);
         self.check_positions(raft);
         // Every change of the term, the vote, the role or the leader sets `state_changed`. Otherwise, the
         // next `Ready` would not contain it.
         let is_same = (self.leadership, self.vote) == (raft.leadership(), raft.vote);
-        assert!(is_same || raft.state_changed, "nobody noted the change from {:?}", self.leadership);
+        assert!(is_same || raft.state_changed, "state changed from {:?} without setting state_changed", self.leadership);
         check_state(raft);
         match &raft.role {
-            Role::Follower { leader } => assert!(*leader != Some(raft.id), "{} follows itself", raft.id),
+            Role::Follower { leader } => assert!(*leader != Some(raft.id), "node {} follows itself", raft.id),
             Role::PreCandidate(_) => {}
             Role::Candidate(_) => {
-                assert!(raft.vote == Some(raft.id), "a candidate has voted for {:?}", raft.vote);
+                assert!(raft.vote == Some(raft.id), "candidate voted for {:?} instead of itself", raft.vote);
             }
             Role::Leader(leader) => check_leader(raft, leader),
         }
@@ -63,8 +63,8 @@ impl StateBeforeCall {
     fn check_election(&self, raft: &Raft) {
         let before = self.leadership;
         let now = raft.leadership();
-        // Terms only grow (§5.1).
-        assert!(now.term >= before.term, "the term went back from {} to {}", before.term, now.term);
+        // Terms never decrease (§5.1).
+        assert!(now.term >= before.term, "term regressed from {} to {}", before.term, now.term);
         if now.term > before.term {
             assert!(
                 now.role != StateRole::Leader,
@@ -73,7 +73,7 @@ impl StateBeforeCall {
             );
             return;
         }
-        // A vote, once given, is not changed within its term (§5.2).
+        // A vote never changes within a term (§5.2).
         assert!(
             self.vote.is_none() || raft.vote == self.vote,
             "the vote in term {} changed from {:?} to {:?}",
@@ -90,36 +90,36 @@ impl StateBeforeCall {
         assert!(is_allowed, "the role changed from {} to {} within term {}", before.role, now.role, now.term);
     }
 
-    /// Checks the positions in the log, and the clock.
+    /// Checks the log indexes and the clock.
     fn check_positions(&self, raft: &Raft) {
         let log = &raft.log;
-        assert!(raft.now >= self.now, "the clock went back from {:?} to {:?}", self.now, raft.now);
+        assert!(raft.now >= self.now, "clock regressed from {:?} to {:?}", self.now, raft.now);
         // A committed prefix never shrinks.
         let before = self.committed;
         let committed = log.committed();
-        assert!(committed >= before, "the commit index went back from {before} to {committed}");
+        assert!(committed >= before, "commit index regressed from {before} to {committed}");
         let before = self.applied;
         let applied = log.applied();
-        assert!(applied >= before, "the applied index went back from {before} to {applied}");
-        // Otherwise, the state machine would apply an entry twice.
+        assert!(applied >= before, "applied index regressed from {before} to {applied}");
+        // A regression would make the state machine apply an entry twice.
         let before = self.applying;
         let applying = log.applying();
-        assert!(applying >= before, "entries after {applying} are applied again, up to {before}");
-        // Otherwise, a late report about an earlier write would count for a later one.
+        assert!(applying >= before, "applying index regressed from {before} to {applying}");
+        // If write numbers were reused, a stale completion could be mistaken for a newer write.
         let before = self.next_write;
         let next = log.next_write();
-        assert!(next >= before, "the next write was {before}, and is {next} now");
+        assert!(next >= before, "next write number regressed from {before} to {next}");
         // A leader never overwrites or deletes entries in its log; it only appends (§5.3, Leader
         // Append-Only).
         let led_before = self.leadership.role == StateRole::Leader;
         let leads_on = led_before && raft.is_leader() && raft.term == self.leadership.term;
         let before = self.last;
         let last = log.last_id();
-        assert!(!leads_on || last >= before, "the leader's log ended at {before}, and now it ends at {last}");
+        assert!(!leads_on || last >= before, "leader's last entry regressed from {before} to {last}");
     }
 }
 
-/// Checks what is true of a node at any time, whatever its role is.
+/// Checks the invariants that hold in every role.
 pub(super) fn check_state(raft: &Raft) {
     let log = &raft.log;
     let term = raft.term;
@@ -127,104 +127,103 @@ pub(super) fn check_state(raft: &Raft) {
     log.check();
     // No entry has a later term than the node itself.
     let last = log.last_id();
-    assert!(last.term <= term, "the last entry {last} is of a later term than {term}");
-    assert!(term <= Term::LAST, "term {term} is beyond the last valid one");
+    assert!(last.term <= term, "last entry {last} is ahead of current term {term}");
+    assert!(term <= Term::LAST, "term {term} exceeds the maximum");
     let verified = raft.matched_prefix.verified;
-    assert!(verified <= last.index, "the log matches the leader's up to {verified}, and ends at {last}");
-    assert!(raft.settled <= log.applying(), "the change at {} is settled, and not in force", raft.settled);
+    assert!(verified <= last.index, "verified index {verified} is beyond last entry {last}");
+    assert!(raft.settled <= log.applying(), "membership change {} is settled but not in effect", raft.settled);
 
     assert!(
         raft.election_timer <= now,
-        "the election timer began at {:?}, and it is {now:?}",
+        "election timer started in the future: {:?} > {now:?}",
         raft.election_timer
     );
-    assert!(raft.leader_heard <= now, "the leader was heard at {:?}, and it is {now:?}", raft.leader_heard);
+    assert!(raft.leader_heard <= now, "leader contact is in the future: {:?} > {now:?}", raft.leader_heard);
     let shortest = raft.config.election_ticks;
     let timeout = raft.election_timeout;
-    assert!(timeout >= shortest, "the election timeout is {timeout}, and {shortest} is the shortest");
+    assert!(timeout >= shortest, "election timeout {timeout} is below the minimum {shortest}");
     assert!(
         timeout / 2 < shortest,
-        "the election timeout is {timeout}, more than twice as long as {shortest}"
+        "election timeout {timeout} is at least twice the minimum {shortest}"
     );
     let write = raft.vote_write.unwrap_or_default();
     let next = log.next_write();
-    assert!(write <= next, "the vote is in write {write}, and the next one is {next}");
+    assert!(write <= next, "vote is in write {write}, beyond next write {next}");
 
-    // A node without all entries that it has acknowledged must not be elected, and neither must one whose log
-    // is only partly on disk.
+    // A node must not be elected while it is missing acknowledged entries or installing a snapshot.
     let role = raft.role.kind();
     let is_follower = role == StateRole::Follower;
-    assert!(is_follower || !raft.has_lost_entries(), "a {role} lacks entries that it had acknowledged");
-    assert!(is_follower || !log.is_installing(), "the log of a {role} is being replaced by a snapshot");
+    assert!(is_follower || !raft.has_lost_entries(), "{role} is missing acknowledged entries");
+    assert!(is_follower || !log.is_installing(), "{role} is installing a snapshot");
     let leader = raft.leader();
     assert!(
         raft.awaited_transfer.is_none() || leader.is_none(),
-        "the outcome of a transfer is open, and {leader:?} leads"
+        "leadership transfer is unresolved, but leader {leader:?} is known"
     );
     let asked = raft.reads.len();
     let follows = leader.is_some_and(|leader| leader != raft.id);
     assert!(
         asked == 0 || follows,
-        "{asked} reads wait for the answer of a leader, and there is none: {leader:?}"
+        "{asked} forwarded reads are pending without a remote leader (leader: {leader:?})"
     );
     let won = raft.elections.won;
-    let begun = raft.elections.begun;
-    assert!(won <= begun, "{won} elections were won, and only {begun} were begun");
+    let started = raft.elections.started;
+    assert!(won <= started, "won {won} elections, but started only {started}");
 }
 
-/// Checks what is true of a leader at any time.
+/// Checks the leader's invariants.
 fn check_leader(raft: &Raft, leader: &Leader) {
     let log = &raft.log;
     let first_of_term = leader.first_of_term;
     let last = log.last_id();
     let committed = log.committed();
-    assert!(raft.vote == Some(raft.id), "the leader has voted for {:?}", raft.vote);
-    // The no-op entry that has opened the term is there, and only the leader itself has appended anything
-    // since.
-    assert!(last.term == raft.term, "the leader of term {} has the last entry {last}", raft.term);
-    assert!(first_of_term <= last.index, "the term begins at {first_of_term}, and the log ends at {last}");
+    assert!(raft.vote == Some(raft.id), "leader voted for {:?} instead of itself", raft.vote);
+    // The log contains this term's no-op entry, and only this leader has appended since.
+    assert!(last.term == raft.term, "leader's last entry {last} is not from its term {}", raft.term);
+    assert!(first_of_term <= last.index, "term starts at index {first_of_term}, but the log ends at {last}");
     if let Some(by) = leader.settling {
-        assert!(by > committed, "the change is settled by {by}, which is committed, as is {committed}");
-        assert!(by <= last.index, "the change is settled by {by}, and the log ends at {last}");
+        assert!(by > committed, "settling index {by} is already committed (commit index {committed})");
+        assert!(by <= last.index, "settling index {by} is beyond last entry {last}");
     }
     let is_settled = leader.settling.is_none();
     assert!(
         !is_settled || committed >= first_of_term,
-        "all is settled, and {first_of_term} is not committed"
+        "membership is settled, but the term's first entry {first_of_term} is uncommitted"
     );
     let after = leader.uncommitted_after;
     let bytes = leader.uncommitted_bytes;
     assert!(
         after >= first_of_term,
-        "entries after {after} are counted, and the term begins at {first_of_term}"
+        "uncommitted_after {after} is before the term's first entry {first_of_term}"
     );
-    assert!(after <= last.index, "entries after {after} are counted, and the log ends at {last}");
+    assert!(after <= last.index, "uncommitted_after {after} is beyond last entry {last}");
     let released = committed.min(log.durable()).max(first_of_term);
-    assert!(after == released, "entries after {after} are counted, and {released} is committed and durable");
-    assert!(after < last.index || bytes == 0, "no entry follows {after}, and {bytes} bytes are counted");
+    assert!(after == released, "uncommitted_after is {after}, expected {released}");
+    assert!(after < last.index || bytes == 0, "uncommitted_bytes is {bytes}, but no entry follows {after}");
 
-    assert!(leader.heartbeat_sent <= raft.now, "heartbeats were sent at {:?}", leader.heartbeat_sent);
+    assert!(leader.heartbeat_sent <= raft.now, "last heartbeat is in the future: {:?}", leader.heartbeat_sent);
     let next = leader.heartbeat_sent + raft.config.heartbeat_ticks;
-    assert!(raft.now < next, "heartbeats are due at {next:?}, and it is {:?}", raft.now);
-    // §8: the leader does not know the true commit index before.
+    assert!(raft.now < next, "heartbeat due at {next:?} is still unsent at {:?}", raft.now);
+    // §8: reads are deferred only until the leader commits an entry in its term, and so learns the true
+    // commit index.
     let waits = leader.reads.has_early();
     assert!(
         !waits || committed < first_of_term,
-        "reads wait for {first_of_term}, and {committed} is committed"
+        "reads still wait for entry {first_of_term}, but the commit index is {committed}"
     );
     leader.reads.check(raft.now);
     if let Some(transfer) = &leader.transfer {
         let to = transfer.to;
-        assert!(to != raft.id, "{to} transfers leadership to itself");
-        assert!(raft.membership.voters.contains(to), "leadership is transferred to {to}, which has no vote");
-        assert!(leader.progress.of(to).is_some(), "leadership is transferred to {to}, which gets no appends");
+        assert!(to != raft.id, "node {to} is transferring leadership to itself");
+        assert!(raft.membership.voters.contains(to), "leadership transfer target {to} is not a voter");
+        assert!(leader.progress.of(to).is_some(), "leadership transfer target {to} has no Progress");
     }
     let round = leader.reads.round();
     for (node, progress) in leader.progress.iter() {
-        assert!(node != raft.id, "{node} sends appends to itself");
-        assert!(raft.membership.contains(node), "{node} gets appends, and is not a member");
+        assert!(node != raft.id, "node {node} is replicating to itself");
+        assert!(raft.membership.contains(node), "replicating to node {node}, which is not a member");
         let answered = progress.acknowledged_round;
-        assert!(answered <= round, "{node} has answered round {answered}, and the latest is {round}");
+        assert!(answered <= round, "node {node} acknowledged round {answered}, but the latest is {round}");
         progress.check(last.index, committed);
     }
 }
@@ -234,23 +233,23 @@ pub(super) fn check_ready(raft: &Raft, ready: &Ready) {
     let log = &raft.log;
     let number = ready.number;
     let next = log.next_write();
-    assert!(number + 1 == next, "the Ready has write {number}, and the next one is {next}");
+    assert!(number + 1 == next, "Ready has write number {number}, but the next number is {next}");
     if let Some(first) = check_runs(&ready.entries) {
         let written = ready.entries.last().and_then(|run| run.last_id());
         let last = log.last_id();
-        assert!(written == Some(last), "write {number} ends at {written:?}, and the log at {last}");
+        assert!(written == Some(last), "write {number} ends at {written:?}, but the log ends at {last}");
         let begin = ready.snapshot.as_ref().map_or(first, |snapshot| snapshot.last.index.next());
         assert!(
             first == begin,
-            "the snapshot is followed by entry {begin}, and write {number} begins at {first}"
+            "write {number} starts at {first}, but the first index after its snapshot is {begin}"
         );
-        assert!(ready.must_sync, "write {number} has entries, and nobody waits until they are durable");
+        assert!(ready.must_sync, "write {number} has entries, but must_sync is not set");
     }
-    assert!(ready.snapshot.is_none() || ready.must_sync, "nobody waits until the snapshot is durable");
+    assert!(ready.snapshot.is_none() || ready.must_sync, "Ready has a snapshot, but must_sync is not set");
     let state = raft.hard_state();
     assert!(
         ready.hard_state.is_none_or(|written| written == state),
-        "{:?} is written, not {state:?}",
+        "Ready has hard state {:?}, expected {state:?}",
         ready.hard_state
     );
     if check_runs(&ready.committed_entries).is_some() {
@@ -258,16 +257,16 @@ pub(super) fn check_ready(raft: &Raft, ready: &Ready) {
         let applying = log.applying();
         assert!(
             last == Some(applying),
-            "entries are applied up to {last:?}, and {applying} counts as handed out"
+            "committed entries end at {last:?}, but the applying index is {applying}"
         );
     }
     check_independence(raft, ready);
     for envelope in &ready.messages {
-        assert!(!is_promise(&envelope.message), "{envelope} is sent before what it promises is durable");
+        assert!(!is_promise(&envelope.message), "{envelope} is sent before the state it depends on is durable");
         check_message(raft, envelope);
     }
     for envelope in raft.outbox.held_for(number) {
-        assert!(is_promise(&envelope.message), "{envelope} promises nothing, and waits for a write");
+        assert!(is_promise(&envelope.message), "{envelope} is needlessly held for a write");
         check_message(raft, envelope);
     }
 }
@@ -279,20 +278,20 @@ fn check_independence(raft: &Raft, ready: &Ready) {
     let first = ready.committed_entries.first().and_then(Entries::first_index);
     assert!(
         restored.is_none() || first.is_none(),
-        "{first:?} is applied together with the snapshot of {restored:?}"
+        "entry {first:?} is dispatched in the same Ready as snapshot {restored:?}"
     );
     for read in &ready.reads {
         let ReadOutcome::At(index) = read.outcome else { continue };
         let is_earlier = index <= applying && first.or(restored).is_none_or(|first| index < first);
-        assert!(is_earlier, "a read needs entry {index}, which no earlier Ready has handed out");
+        assert!(is_earlier, "read needs entry {index}, which no earlier Ready dispatched");
     }
     for forward in &ready.forwards {
         let ForwardOutcome::Appended(id) = forward.outcome else { continue };
-        assert!(id.index > applying, "a proposal is reported as {id}, and {applying} is handed out already");
+        assert!(id.index > applying, "proposal {id} is reported too late: applying index is {applying}");
     }
 }
 
-/// Checks that the runs follow one another without gaps. Returns the index of the first entry.
+/// Checks that the runs are contiguous. Returns the index of the first entry.
 fn check_runs(runs: &[Entries]) -> Option<LogIndex> {
     for pair in runs.windows(2) {
         let before = &pair[0];
@@ -303,7 +302,7 @@ fn check_runs(runs: &[Entries]) -> Option<LogIndex> {
     runs.first()?.first_index()
 }
 
-/// Whether the sender must keep what this message says even if it crashes, so that it has to be durable
+/// Whether this message makes a promise that must survive a crash, so the sender must persist its state
 /// first.
 fn is_promise(message: &Message) -> bool {
     matches!(
@@ -315,34 +314,34 @@ fn is_promise(message: &Message) -> bool {
     )
 }
 
-/// Checks that a message agrees with the state of its sender.
+/// Checks that a message is consistent with its sender's state.
 fn check_message(raft: &Raft, envelope: &Envelope) {
     let Envelope { from, to, term, ref message } = *envelope;
-    assert!(from == raft.id, "{envelope} is sent by {}", raft.id);
-    assert!(to != raft.id, "{envelope} is sent to the node itself");
+    assert!(from == raft.id, "{envelope}: sender should be node {}", raft.id);
+    assert!(to != raft.id, "{envelope}: addressed to its own sender");
     if term != raft.term {
-        // A pre-vote is about the next election. Other messages were created before the term changed.
+        // Pre-votes carry the next term. Any other message here was created before the term changed.
         return;
     }
     let committed = raft.log.committed();
     let last = raft.log.last_id();
     match message {
         Message::VoteRequest { .. } => {
-            assert!(raft.vote == Some(from), "{envelope}, and the candidate has voted for {:?}", raft.vote);
+            assert!(raft.vote == Some(from), "{envelope}: candidate voted for {:?}", raft.vote);
         }
         Message::VoteResponse { granted: true, .. } => {
-            assert!(raft.vote == Some(to), "{envelope}, and the vote belongs to {:?}", raft.vote);
+            assert!(raft.vote == Some(to), "{envelope}: recorded vote is for {:?}", raft.vote);
         }
         Message::AppendRequest { previous, entries, commit } => {
             let end = entries.last_id().unwrap_or(*previous);
-            assert!(end <= last, "{envelope}, and the leader's log ends at {last}");
-            assert!(*commit <= committed, "{envelope}, and only {committed} is committed");
+            assert!(end <= last, "{envelope}: beyond the leader's last entry {last}");
+            assert!(*commit <= committed, "{envelope}: beyond the leader's commit index {committed}");
         }
         Message::Heartbeat { commit, .. } | Message::CommitNotice { commit } => {
-            assert!(*commit <= committed, "{envelope}, and only {committed} is committed");
+            assert!(*commit <= committed, "{envelope}: beyond the leader's commit index {committed}");
         }
         Message::SnapshotRequest { snapshot } => {
-            assert!(snapshot.last.index <= last.index, "{envelope}, and the leader's log ends at {last}");
+            assert!(snapshot.last.index <= last.index, "{envelope}: beyond the leader's last entry {last}");
         }
         Message::PreVoteRequest { .. }
         | Message::PreVoteResponse { .. }

@@ -1,131 +1,126 @@
-//! Raft, from zero.
+//! The Raft consensus algorithm, explained from first principles.
 //!
 //! # The problem
 //!
-//! A program that must survive the loss of a machine runs on several machines. Its clients should see one
-//! program that never forgets anything and never contradicts itself. If every machine starts from the same
-//! state, and applies the same deterministic commands in the same order, then all of them have the same state
-//! at the same point. So the machines have to agree on one thing only: a **log** of commands. Raft is an
-//! algorithm for that (Ongaro and Ousterhout, *In Search of an Understandable Consensus Algorithm*, cited
-//! here as §, and Ongaro's thesis). It works as long as a majority of the machines runs and is connected. The
+//! A service that must survive machine failures runs on several machines, yet clients should see a single,
+//! consistent service that never loses data. If every machine starts from the same state and applies the same
+//! deterministic commands in the same order, they all go through the same states. The machines therefore need
+//! to agree on only one thing: a **log** of commands. Raft is an algorithm for reaching that agreement
+//! (Ongaro and Ousterhout, *In Search of an Understandable Consensus Algorithm*, cited here as §, and
+//! Ongaro's thesis). It makes progress as long as a majority of the machines are up and connected. The
 //! network may delay, reorder, duplicate or lose messages, and machines may crash at any point.
 //!
 //! # The log
 //!
-//! Each machine is a node with a [`NodeId`]. It has a log of entries, each an [`Entry`] at a [`LogIndex`]
-//! that is counted from 1. Time is divided into **terms**, which are numbered by [`Term`]. Each term has at
-//! most one **leader**, and only the leader decides what is appended to the log during its term. An entry is
-//! identified by its index and the term in which it was created. This is its [`EntryId`], printed as
-//! `index@term`.
+//! Each machine is a node with a [`NodeId`] and a log. Each [`Entry`] in the log has a [`LogIndex`], starting
+//! at 1. Time is divided into numbered **terms** ([`Term`]). Each term has at most one **leader**, which
+//! alone decides what is appended to the log during that term. An entry is identified by its index and the
+//! term in which it was created. This is its [`EntryId`], printed as `index@term`.
 //!
-//! An entry is **committed** when it is certain that it will stay at its index for ever, on every node. This
-//! is the case when a leader knows that a majority of nodes has the entry on disk, in the leader's own term
-//! (`commit.rs`). Committed entries are **applied** to the state machine, in their order. Everything below
-//! serves to keep this promise.
+//! An entry is **committed** once it is guaranteed to stay at its index forever, on every node. This happens
+//! when a leader learns that a majority has persisted an entry from the leader's own term (`commit.rs`).
+//! Committed entries are **applied** to the state machine in log order. The rest of the protocol exists to
+//! uphold this guarantee.
 //!
-//! # Who leads: `election.rs`
+//! # Leader election: `election.rs`
 //!
-//! A node is a follower, a pre-candidate, a candidate or a leader ([`StateRole`]). A follower that hears
-//! nothing from a leader for its **election timeout** starts an election. The length of this timeout is
-//! random, and is drawn again each time. The node moves to the next term, votes for itself, and asks the
-//! others for their votes ([`Message::VoteRequest`]). If a majority votes for it, it becomes the leader.
+//! A node is a follower, a pre-candidate, a candidate or a leader ([`StateRole`]). A follower that does not
+//! hear from a leader within its **election timeout**, which is randomized each time, starts an election. It
+//! increments its term, votes for itself, and requests votes from the others ([`Message::VoteRequest`]). If a
+//! majority votes for it, it becomes the leader.
 //!
-//! A node votes for one candidate in each term at most, and only if the candidate's log is at least as up to
-//! date as its own: the last [`EntryId`] of the candidate must not be smaller. Every majority of voters has a
-//! node in common with every majority that has a committed entry. So the winner of an election has all
-//! committed entries.
+//! A node votes for at most one candidate per term, and only if the candidate's log is at least as up to date
+//! as its own: the candidate's last [`EntryId`] must not be smaller. The majority that elects a leader
+//! overlaps every majority that stored a committed entry, so the winner has all committed entries.
 //!
-//! Two extensions are switched on by default. First, a node asks whether it *would* be elected before it
-//! starts an election ([`Message::PreVoteRequest`], thesis §9.6). So a node that was cut off cannot replace a
-//! working leader just by coming back. If two nodes ask in the same tick, the one with the greater id has
-//! precedence, so that they do not split the votes. Second, a leader steps down if no majority has answered
-//! it for an election timeout, and nodes that hear from a leader refuse to vote (thesis §6.2, §4.2.3).
+//! Two extensions are enabled by default. With pre-vote, a node asks whether it *would* win before starting
+//! an election ([`Message::PreVoteRequest`], thesis §9.6), so a partitioned node cannot disrupt a healthy
+//! leader when it rejoins. If two nodes ask in the same tick, the higher ID takes precedence, which avoids a
+//! split vote. With check-quorum, a leader steps down if it does not hear from a majority for an election
+//! timeout, and nodes that hear from a leader deny votes (thesis §6.2, §4.2.3).
 //!
-//! If the program notices that the leader's process has ended, it [reports](RawNode::report_down) that, and
-//! the followers need not wait for their timeouts. `failover.rs` explains why a false report is harmless.
+//! If the application detects that the leader's process has exited, it can [report](RawNode::report_down)
+//! this so that followers need not wait for their election timeouts. `failover.rs` explains why a false
+//! report is harmless.
 //!
-//! # How logs become equal: `replication.rs`
+//! # Log replication: `replication.rs`
 //!
-//! The leader sends each follower the entries that it lacks, together with the id of the entry right before
-//! them ([`Message::AppendRequest`]). A follower that does not have that entry rejects the message, with a
-//! hint about where the logs differ. The leader then tries again further back. A follower that has the entry
-//! removes conflicting entries after it, appends the new ones, and acknowledges them **when they are
-//! durable** ([`Message::AppendAccepted`]). It follows by induction that two logs which have the same entry
-//! are equal up to there.
+//! The leader sends each follower its missing entries, along with the ID of the preceding entry
+//! ([`Message::AppendRequest`]). A follower that lacks the preceding entry rejects the message with a hint
+//! about where the logs diverge, and the leader retries from an earlier index. Otherwise, the follower
+//! truncates any conflicting entries, appends the new ones, and acknowledges them **once they are durable**
+//! ([`Message::AppendAccepted`]). By induction, two logs that share an entry are identical up to that entry.
 //!
-//! For each follower, the leader keeps a [`Progress`]. As long as it does not know up to where the logs are
-//! equal, it *probes*: it sends one append at a time. When it knows, it *replicates*: it sends appends
-//! without waiting for the answers, within a window. If the log no longer has the entries that a follower
-//! needs, the leader sends its state machine instead, as a [`Snapshot`] (`snapshot.rs`).
+//! The leader tracks each follower's [`Progress`]. Until it knows how far their logs match, it *probes*,
+//! sending one append at a time. After that it *replicates*, pipelining appends within a window. If the
+//! entries that a follower needs have been compacted, the leader sends a [`Snapshot`] of its state machine
+//! instead (`snapshot.rs`).
 //!
-//! # When an entry is committed: `commit.rs`
+//! # Committing entries: `commit.rs`
 //!
-//! The leader commits an entry of its own term when a majority of the voters has it on disk. The leader
-//! itself may be one of them. Entries of earlier terms are only committed together with an entry of the
-//! leader's own term. Even if a majority has an old entry, a later leader could still replace it (§5.4.2,
-//! Figure 8). A new leader first appends a no-op entry, so that it need not wait for a client's command (§8).
+//! The leader commits an entry from its own term once a majority of voters, possibly including itself, has
+//! persisted it. Entries from earlier terms are committed only indirectly, along with an entry from the
+//! current term, because a later leader could overwrite an old entry even if a majority has it (§5.4.2,
+//! Figure 8). A new leader therefore appends a no-op entry instead of waiting for a client command (§8).
 //! Followers learn the commit index from the next message.
 //!
 //! # Proposals and reads: `proposals`, `read_index`
 //!
-//! Commands of clients are **proposals**. A leader appends them, and a follower forwards them to the leader.
-//! A read does not have to be written to the log. The leader notes its commit index, and confirms with a
-//! round of heartbeats that no other leader has replaced it. The read is then answered by a state machine
-//! that has applied everything up to the noted index (thesis §6.4).
+//! Client commands enter as **proposals**. A leader appends them, and a follower forwards them to the leader.
+//! Reads bypass the log: the leader records its commit index, and confirms with a heartbeat round that it is
+//! still the leader. The read can then be served by any state machine that has applied that index (thesis
+//! §6.4).
 //!
-//! # Who belongs to the cluster: `conf_change.rs`, and handing over: `leader_transfer.rs`
+//! # Membership changes and leadership transfer: `conf_change.rs`, `leader_transfer.rs`
 //!
-//! Changes of membership are entries in the log, too ([`ConfChange`]). Adding or removing a single voter is
-//! safe without further steps, because every majority before the change has a node in common with every
-//! majority after it. All other changes go through a **joint** configuration, in which both the old and the
-//! new voters have to agree ([`Membership`], §6). A change takes effect when it is applied. Learners receive
-//! the log, but do not vote.
+//! Membership changes are also log entries ([`ConfChange`]). A single voter can safely be added or removed in
+//! one step, because every old majority overlaps every new majority. All other changes go through a **joint**
+//! configuration, in which both the old and the new voters must agree ([`Membership`], §6). A change takes
+//! effect when it is applied. Learners receive the log, but do not vote.
 //!
-//! A leader can transfer its leadership to another node. It sends this node the rest of the log, refuses new
-//! proposals for a moment, and tells the node to start an election ([`Message::TimeoutNow`]).
+//! To transfer leadership, the leader briefly rejects new proposals, brings the target's log up to date, and
+//! tells the target to start an election ([`Message::TimeoutNow`]).
 //!
-//! # What survives a crash: [`Ready`]
+//! # Durability: [`Ready`]
 //!
-//! After a crash, a node only has what was on disk: its log, its latest snapshot, and its [`HardState`]. The
-//! hard state contains the term, the vote in that term, and the commit index. Before other nodes can rely on
-//! something, it must be durable. This applies above all to votes, and to acknowledgements of entries. But
-//! the core itself writes and sends nothing. It is a plain state machine: it takes messages, ticks and
-//! proposals, and returns a [`Ready`], which says what to send, to write and to apply. It holds each promise
-//! back until its write is durable. This makes every execution repeatable, and the core is the same in a
-//! server, in a test and in a simulation.
+//! After a crash, a node has only what it persisted: its log, its latest snapshot and its [`HardState`]
+//! (term, vote and commit index). State must be durable before other nodes rely on it, in particular votes
+//! and acknowledged entries. The core itself performs no I/O. It is a pure state machine that takes messages,
+//! ticks and proposals, and returns a [`Ready`] listing what to send, persist and apply. It holds back votes
+//! and acknowledgments until the corresponding write is durable. Every execution is therefore reproducible,
+//! and the same core runs in servers, tests and simulations.
 //!
 //! # How to read the code
 //!
-//! [`RawNode`] is the public interface. `raft/mod.rs` has the state of a node. `role.rs` has the data of each
-//! role, and the transitions between them. `step.rs` compares the terms of messages, and has the table of
-//! their handlers. Then there is one file for each part of the protocol, with requests and answers together,
-//! as described above. `log` tracks the positions in the log, with the help of `in_memory.rs`. `progress` is
-//! the leader's view of its followers. `quorum` computes majorities, for one or two sets of voters. `storage`
-//! is the interface to the disk. `invariants.rs` says what is always true, and debug builds check it after
-//! each call.
+//! [`RawNode`] is the public interface. `raft/mod.rs` defines the node's state, and `role.rs` the per-role
+//! state and role transitions. `step.rs` checks message terms and dispatches to the handlers. Each
+//! sub-protocol described above has one file with its request and response handlers. `log` tracks the log
+//! indexes, backed by `in_memory.rs`. `progress` is the leader's view of its followers. `quorum` computes
+//! simple and joint majorities. `storage` is the interface to the disk. `invariants.rs` lists the invariants,
+//! which debug builds check after each call.
 //!
-//! Time is counted in calls of [`RawNode::tick`]. Everything that can time out stores the tick in which it
-//! has begun, and times out when `now >= began + limit`.
+//! Time is measured in calls to [`RawNode::tick`]. Every timer records its start tick, and expires when
+//! `now >= start + limit`.
 //!
-//! # Sending and storing
+//! # Serialization
 //!
-//! Messages and the parts of a log are plain Rust types. Two optional features convert them to bytes:
+//! Messages and persistent state are plain Rust types. Two optional features serialize them:
 //!
-//! - `prost` adds the module `wire`, which uses the protocol buffers of raft-rs.
+//! - `prost` adds the `wire` module, which uses the raft-rs protobuf format.
 //! - `serde` implements `Serialize` and `Deserialize` for [`Envelope`], [`Entry`], [`HardState`],
-//!   [`Membership`], [`Snapshot`], [`ConfChange`] and their parts. It works with formats that describe
-//!   themselves, such as JSON, and with those that do not, such as postcard.
+//!   [`Membership`], [`Snapshot`], [`ConfChange`] and their components. It supports both self-describing
+//!   formats, such as JSON, and others, such as postcard.
 //!
-//! Both check what they decode by the same rules. For example, they refuse entries with a gap between them.
+//! Both features apply the same validation when decoding. For example, they reject non-contiguous entries.
 //!
-//! # What is not here
+//! # Out of scope
 //!
-//! A node has no threads, clocks, sockets, files or locks, and no random numbers that do not come from the
-//! seed. These belong to the runtime. There is no state machine. Without the default feature `std`, the crate
-//! is `no_std`.
+//! The core has no threads, clocks, sockets, files or locks; those belong to the runtime. All randomness
+//! derives from the seed. The application provides the state machine. Without the default `std` feature, the
+//! crate is `no_std`.
 //!
-//! Byzantine faults are out of scope by design. A message that no correct node would send is refused
-//! ([`StepError`]), but a peer that lies consistently can break the agreement.
+//! Byzantine faults are out of scope. A message that no correct node would send is rejected ([`StepError`]),
+//! but a peer that lies consistently can break consensus.
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 #![cfg_attr(not(any(test, feature = "conformance")), no_std)]
@@ -185,17 +180,17 @@ pub use types::{EntryId, LogIndex, NodeId, Term};
 pub use bytes::{Bytes, BytesMut};
 pub use slog::Logger;
 
-/// Returns a logger that drops everything, for [`RawNode::new`].
+/// Returns a logger that discards all records, for use with [`RawNode::new`].
 pub fn discard_logger() -> Logger {
     Logger::root(slog::Discard, slog::o!())
 }
 
-/// Tests the example of the README.
+/// Runs the README example as a doctest.
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
 struct Readme;
 
-/// What only tests and the simulator need. It may change in every version.
+/// Internals for tests and the simulator. May change in any release.
 #[doc(hidden)]
 pub mod internals {
     pub use crate::{config::ConfigOverrides, tracer::*};

@@ -1,4 +1,4 @@
-//! The messages between nodes.
+//! Messages exchanged between nodes.
 
 use alloc::{boxed::Box, format, string::String, vec::Vec};
 use core::fmt;
@@ -16,10 +16,10 @@ use super::{
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Envelope {
-    /// Who sent it.
+    /// The sender.
     #[cfg_attr(feature = "serde", serde(deserialize_with = "crate::codec::serde::node"))]
     pub from: NodeId,
-    /// Whom it is for.
+    /// The receiver.
     #[cfg_attr(feature = "serde", serde(deserialize_with = "crate::codec::serde::node"))]
     pub to: NodeId,
     /// The sender's term. A [`Message::PreVoteRequest`], and a response that grants it, carry the next term
@@ -34,62 +34,61 @@ pub struct Envelope {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct ForwardOrder {
-    /// The latest earlier proposal that was still unanswered when this message was sent.
+    /// The most recent proposal still awaiting a response when this message was sent.
     pub previous: Option<u64>,
     /// The last proposal of this message as it was sent. A driver may filter proposals out before `step`.
     pub last: u64,
 }
 
-/// What one node says to another.
-// `repr(u8)` gives the enum a separate tag. Otherwise the compiler stores the tag in unused values of a
-// field, from which it has to be decoded each time, and the kind of a message is checked several times on its
-// way.
+/// A Raft protocol message.
+// `repr(u8)` forces an explicit tag. Otherwise the compiler packs the tag into a field's niche, and must
+// decode it on each of the several matches that a message passes through.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[repr(u8)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum Message {
-    /// *Pre-candidate → voters.* Asks whether the voter would grant its vote (thesis §9.6). Changes no state
-    /// of the receiver.
+    /// *Pre-candidate → voters.* Asks whether the voter would grant its vote (thesis §9.6). Does not change
+    /// the receiver's state.
     PreVoteRequest {
         /// The last entry of the sender's log.
         last: EntryId,
         /// The sender's [`Config::election_priority`](super::Config::election_priority).
         priority: i64,
-        /// The last entry that the sender knows to be committed. A voter that refuses learns its commit index
-        /// from this, if it has the same entry.
+        /// The sender's last committed entry. A voter that rejects the request but has this entry advances
+        /// its commit index to it.
         #[cfg_attr(feature = "serde", serde(deserialize_with = "crate::codec::serde::committed"))]
         committed: Option<EntryId>,
     },
-    /// *Voter → pre-candidate.* Answers a pre-vote request. A refusal carries the voter's own term.
+    /// *Voter → pre-candidate.* Responds to a pre-vote request. A rejection carries the voter's own term.
     PreVoteResponse {
         /// Whether the voter would vote for the receiver.
         granted: bool,
-        /// With a refusal, the last entry that the voter knows to be committed. The candidate learns its
-        /// commit index from this, if it has the same entry, and perhaps of a change of membership.
+        /// On rejection, the voter's last committed entry. A candidate that has this entry advances its
+        /// commit index to it, which may commit a membership change.
         #[cfg_attr(feature = "serde", serde(deserialize_with = "crate::codec::serde::committed"))]
         committed: Option<EntryId>,
     },
-    /// *Candidate → voters.* Asks for the vote in this term (Figure 2, RequestVote).
+    /// *Candidate → voters.* Requests a vote in this term (Figure 2, RequestVote).
     VoteRequest {
-        /// Whether the current leader has asked the candidate to start this election (thesis §3.10). Then the
-        /// leader's lease is no reason to refuse.
+        /// Whether this election is part of a leadership transfer (thesis §3.10). If so, voters disregard the
+        /// leader's lease.
         transfer: bool,
         /// The last entry of the candidate's log.
         last: EntryId,
         /// The candidate's [`Config::election_priority`](super::Config::election_priority), or the highest priority if the
         /// leader has asked it to start the election.
         priority: i64,
-        /// The last entry that the sender knows to be committed. A voter that refuses learns its commit index
-        /// from this, if it has the same entry.
+        /// The sender's last committed entry. A voter that rejects the request but has this entry advances
+        /// its commit index to it.
         #[cfg_attr(feature = "serde", serde(deserialize_with = "crate::codec::serde::committed"))]
         committed: Option<EntryId>,
     },
-    /// *Voter → candidate.* Answers a vote request. It is sent only when the vote is durable.
+    /// *Voter → candidate.* Responds to a vote request. Sent only after the vote is durable.
     VoteResponse {
         /// Whether the voter votes for the receiver in this term.
         granted: bool,
-        /// With a refusal, the last entry that the voter knows to be committed. The candidate learns its
-        /// commit index from this, if it has the same entry, and perhaps of a change of membership.
+        /// On rejection, the voter's last committed entry. A candidate that has this entry advances its
+        /// commit index to it, which may commit a membership change.
         #[cfg_attr(feature = "serde", serde(deserialize_with = "crate::codec::serde::committed"))]
         committed: Option<EntryId>,
     },
@@ -104,76 +103,72 @@ pub enum Message {
         /// The leader's commit index.
         commit: LogIndex,
     },
-    /// *Follower → leader.* The follower's log is equal to the leader's up to `matched`, and is durable up to
-    /// there.
+    /// *Follower → leader.* The follower's log is durable and matches the leader's up to `matched`.
     AppendAccepted {
-        /// The last index up to which the logs are equal.
+        /// The highest index at which the logs are known to match.
         matched: LogIndex,
     },
-    /// *Follower → leader.* The follower does not have the entry `previous` of an append.
+    /// *Follower → leader.* The follower lacks an append's `previous` entry.
     AppendRejected {
-        /// The index of that `previous`.
+        /// The index of the missing `previous` entry.
         rejected: LogIndex,
-        /// The last entry of the follower that could also be in the leader's log (the optimization in §5.3).
+        /// The follower's last entry that could also be in the leader's log (the optimization in §5.3).
         hint: EntryId,
     },
-    /// *Leader → follower.* Asks whether the follower still has an entry that it has acknowledged, because it
-    /// has also rejected an append after that entry. If it has the entry, the rejection was late, and it does
-    /// not answer.
+    /// *Leader → follower.* Asks whether the follower still has an entry that it both acknowledged and
+    /// reported missing. If it does, the rejection was stale, and the follower does not respond.
     VerifyMatch {
         /// The last entry that the follower has acknowledged.
         matched: EntryId,
-        /// How many losses of this follower the leader has handled. The answer contains the same number, so
-        /// that the leader can ignore a late answer about a loss that it has repaired already.
+        /// The number of data loss reports that the leader has handled for this follower. The response echoes
+        /// it, so the leader can ignore stale reports.
         losses: u32,
     },
-    /// *Follower → leader.* Answers a [`VerifyMatch`](Self::VerifyMatch): the follower's disk has lost the
-    /// entry. It is sent only when the follower has stored on disk that it must not vote.
+    /// *Follower → leader.* Responds to [`VerifyMatch`](Self::VerifyMatch) that the entry was lost. Sent only
+    /// after the follower has durably recorded that it must not vote.
     EntriesLost {
-        /// The last entry of the follower that could also be in the leader's log.
+        /// The follower's last entry that could also be in the leader's log.
         hint: EntryId,
-        /// That of the request.
+        /// Copied from the request.
         losses: u32,
     },
     /// *Leader → follower.* The leader has compacted entries that the follower still needs, so it sends its
     /// snapshot instead (§7).
     SnapshotRequest {
-        /// The state that replaces the follower's log up to its last entry.
+        /// The snapshot, which replaces the log entries that it covers.
         snapshot: Box<Snapshot>,
     },
-    /// *Leader → follower.* Shows that the leader is alive, and how far the **follower's** log is committed.
+    /// *Leader → follower.* Signals that the leader is alive, and carries the commit index for **this
+    /// follower**.
     Heartbeat {
-        /// At most what the follower is known to hold.
+        /// The commit index, capped at the follower's match index.
         commit: LogIndex,
-        /// The leader's own commit index, or 0 if it does not say. A new leader counts all entries of earlier
-        /// terms, which may be committed (§8). This only shows how far behind the follower is.
+        /// The leader's own commit index, or 0 if not provided. A new leader includes all entries from
+        /// earlier terms, since they may be committed (§8). Used only to measure follower lag.
         leader_commit: LogIndex,
-        /// The follower copies this into its response. It tells to which round of heartbeats the response
-        /// belongs, so that a late response does not confirm a newer read (thesis §6.4).
+        /// Identifies the heartbeat round. The follower echoes it, so that a stale response cannot confirm a
+        /// newer read (thesis §6.4).
         echo: Bytes,
     },
-    /// *Follower → leader.* Answers a heartbeat.
+    /// *Follower → leader.* Responds to a heartbeat.
     ///
-    /// This is also the answer to a leader of an older term. That leader sees the newer term in the envelope,
-    /// and steps down.
+    /// Also sent to a stale leader, which sees the newer term in the envelope and steps down.
     HeartbeatResponse {
-        /// That of the heartbeat.
+        /// Copied from the heartbeat.
         echo: Bytes,
-        /// The last entry that the follower has applied, if there is one and the follower says so. It only
-        /// helps to choose the target of a transfer of leadership. The encodings have 0 for `None`.
+        /// The follower's applied index, if nonzero and provided. Used only to choose a leadership transfer
+        /// target. `None` is encoded as 0.
         #[cfg_attr(feature = "serde", serde(with = "crate::codec::serde::optional_index"))]
         applied: Option<LogIndex>,
     },
-    /// *Leader → follower.* Says how far the follower's log is committed, without asking for an answer.
+    /// *Leader → follower.* Updates the follower's commit index. Needs no response.
     ///
-    /// The next append or heartbeat would say the same, only later. So it does not matter much if this
-    /// message is lost.
+    /// Losing this message only causes a delay: the next append or heartbeat carries the same information.
     CommitNotice {
-        /// At most what the follower is known to hold.
+        /// The commit index, capped at the follower's match index.
         commit: LogIndex,
     },
-    /// *Follower → leader.* Forwards proposals of the follower's clients. The receiver never forwards them
-    /// again.
+    /// *Follower → leader.* Forwards client proposals. The receiver never forwards them again.
     Propose {
         /// The proposals, in the order in which they are to be appended.
         proposals: Vec<Proposal>,
@@ -181,40 +176,41 @@ pub enum Message {
         /// the message on arrival.
         order: Option<ForwardOrder>,
     },
-    /// *Leader → follower.* The leader has appended these proposals. It says so only to a follower that is
-    /// behind, and might give them up before their entries arrive.
+    /// *Leader → follower.* The leader appended these proposals. Sent only to a lagging follower, whose
+    /// proposals might otherwise time out before the entries arrive.
     ProposeAccepted {
-        /// Their sequence numbers ([`ForwardId`](super::ForwardId)).
+        /// The proposals' sequence numbers ([`ForwardId`](super::ForwardId)).
         sequences: Vec<u64>,
-        /// The index of the first one. The others follow it directly.
+        /// The log index of the first proposal. The others have consecutive indexes.
         first: LogIndex,
     },
-    /// *Leader → follower.* The leader has refused these proposals, and will never append them.
+    /// *Leader → follower.* The leader rejected these proposals, and will never append them.
     ProposeRejected {
-        /// Their sequence numbers ([`ForwardId`](super::ForwardId)).
+        /// The proposals' sequence numbers ([`ForwardId`](super::ForwardId)).
         sequences: Vec<u64>,
-        /// Whether the leader's storage has no room, so that it refuses all proposals.
+        /// Whether the leader is rejecting all proposals because its storage is full.
         is_storage_full: bool,
     },
     /// *Follower → leader.* Asks the leader to transfer leadership to the follower (thesis §3.10).
     TransferRequest,
-    /// *Leader → follower.* Tells the target of a transfer to start an election now. Its log is equal to the
-    /// leader's.
+    /// *Leader → follower.* Tells a caught-up leadership transfer target to start an election immediately.
     TimeoutNow,
-    /// *Follower → leader.* Asks which index the follower must have applied to answer a read that begins now.
+    /// *Follower → leader.* Requests the index that the follower must apply before serving a read that starts
+    /// now.
     ReadIndex {
-        /// Identifies the read. The answer contains it too.
+        /// Identifies the read. Echoed in the response.
         token: Bytes,
     },
-    /// *Leader → follower.* Answers a [`ReadIndex`](Self::ReadIndex).
+    /// *Leader → follower.* Responds to [`ReadIndex`](Self::ReadIndex).
     ReadIndexResponse {
-        /// That of the request.
+        /// Copied from the request.
         token: Bytes,
-        /// Everything that was committed when the request came is at or below this index.
+        /// The read index, which covers every entry committed before the request arrived.
         index: LogIndex,
     },
-    /// *Follower of raft-rs → leader.* Its program has called `request_snapshot`. Until it has one, this is
-    /// its answer to all appends and heartbeats. Nodes of this library never send it.
+    /// *raft-rs follower → leader.* The follower's application called `request_snapshot`. The follower sends
+    /// this in response to every append and heartbeat until it receives a snapshot. Quorate nodes never send
+    /// it.
     SnapshotWanted {
         /// The follower's last entry. The snapshot must contain it, because the follower drops its log.
         index: LogIndex,
@@ -222,8 +218,7 @@ pub enum Message {
 }
 
 impl Message {
-    /// Whether only a leader sends this message to its followers, so that it shows who leads the sender's
-    /// term.
+    /// Whether this is a leader-to-follower message that identifies its sender as the leader of its term.
     #[must_use]
     pub const fn shows_leader(&self) -> bool {
         match self {
@@ -251,7 +246,7 @@ impl Message {
         }
     }
 
-    /// The kind of message in one lower-case word or two, for logs, metrics and message diagrams.
+    /// The message type in snake case, for logs, metrics and sequence diagrams.
     #[must_use]
     pub const fn name(&self) -> &'static str {
         match self {
@@ -280,7 +275,7 @@ impl Message {
     }
 }
 
-/// One line in the notation of the tests: `n1@3 → n2 VoteRequest last=3@1`.
+/// Formats the envelope as in the test scripts: `n1@3 → n2 VoteRequest last=3@1`.
 impl fmt::Display for Envelope {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}@{} → {} {}", self.from, self.term, self.to, self.message)
@@ -337,7 +332,6 @@ impl fmt::Display for Message {
     }
 }
 
-/// Shows the entry only if there is one.
 fn show_committed(committed: Option<EntryId>) -> String {
     committed.map_or_else(String::new, |committed| format!(" committed={committed}"))
 }

@@ -1,4 +1,4 @@
-//! [`RawNode`], the public interface of the core: one Raft node, driven by the program that owns it.
+//! [`RawNode`], the public interface of the core: a single Raft node, driven by the application.
 
 use alloc::{boxed::Box, collections::VecDeque, vec::Vec};
 use core::{fmt, mem::swap};
@@ -26,9 +26,9 @@ use super::{
 
 /// One Raft node, as a state machine without I/O, threads, or clocks.
 ///
-/// The program passes in [messages](Self::step), [ticks](Self::tick) and [proposals](Self::propose). In
-/// return it gets a [`Ready`], which says what to send, to write and to apply. This loop is complete, also
-/// for snapshots, restarts and changes of membership:
+/// The application feeds in [messages](Self::step), [ticks](Self::tick) and [proposals](Self::propose), and
+/// gets back a [`Ready`] listing what to send, persist and apply. The following loop is complete, including
+/// snapshots, restarts and membership changes:
 ///
 /// ```
 /// use std::{
@@ -54,22 +54,22 @@ use super::{
 /// ) -> Result<(), Box<dyn Error>> {
 ///     let mut next_tick = Instant::now();
 ///     loop {
-///         // Neither error is a reason to stop: the node refuses what is wrong, and goes on.
+///         // Neither error is fatal: the node rejects the input and continues.
 ///         match inbox.recv_timeout(next_tick.saturating_duration_since(Instant::now())) {
 ///             Ok(Input::Message(envelope)) => {
 ///                 if let Err(error) = node.step(envelope) {
-///                     eprintln!("refused a message: {error}");
+///                     eprintln!("rejected a message: {error}");
 ///                 }
 ///             }
 ///             Ok(Input::Propose(command)) => {
 ///                 if let Err(error) = node.propose(command) {
-///                     eprintln!("refused a proposal: {error}");
+///                     eprintln!("rejected a proposal: {error}");
 ///                 }
 ///             }
 ///             Err(RecvTimeoutError::Timeout) => {}
 ///             Err(RecvTimeoutError::Disconnected) => return Ok(()),
 ///         }
-///         // Look at the clock in every turn. Under steady input, `recv_timeout` never times out.
+///         // Check the clock on every iteration. Under steady input, `recv_timeout` never times out.
 ///         if Instant::now() >= next_tick {
 ///             node.tick();
 ///             next_tick = Instant::now() + Duration::from_millis(100);
@@ -91,7 +91,7 @@ use super::{
 ///     }
 /// }
 /// # use quorate_consensus::{Config, Logger, MemStorage, NodeId};
-/// # // The node gets input all the time. It must refuse proposals, elect itself, and then apply one.
+/// # // Under constant input, the node must reject proposals, elect itself, and then apply one.
 /// # fn main() -> Result<(), Box<dyn Error>> {
 /// # let storage = MemStorage::with_voters([NodeId(1)]);
 /// # let config = Config { election_ticks: 2, ..Config::new(NodeId(1), 1) };
@@ -106,46 +106,45 @@ use super::{
 /// # }
 /// ```
 ///
-/// The example `raw_cluster` in the repository is a whole program with such loops. It also
-/// [compacts](Self::create_snapshot) the log, and [reads](Self::read_index).
+/// The `raw_cluster` example in the repository is a complete application built on this loop. It also
+/// [compacts](Self::create_snapshot) the log and serves [reads](Self::read_index).
 ///
-/// If a loop forgets a step, or repeats one, the node does not go on with a wrong result: see [`UsageError`].
+/// If the loop skips or duplicates a step, the node stops instead of producing incorrect results: see
+/// [`UsageError`].
 ///
 /// # Writing and applying on other threads
 ///
-/// [`advance`](Self::advance) reports that everything in a `Ready` is done. A program that does not wait for
-/// its disk calls [`advance_append_async`](Self::advance_append_async) instead, and passes the work on. It
-/// executes the writes in the order of the `Ready`s, and so the restores and committed entries. It reports
-/// its progress with [`on_persist_ready`](Self::on_persist_ready) and
-/// [`advance_apply_to`](Self::advance_apply_to). Only work needs a report: a write with
-/// [`must_sync`](Ready::must_sync), a restore, and a command.
+/// [`advance`](Self::advance) reports that all work in a `Ready` is complete. To avoid blocking on the disk,
+/// call [`advance_append_async`](Self::advance_append_async) instead, and offload the work. Execute writes in
+/// `Ready` order, and likewise restores and committed entries. Report progress with
+/// [`on_persist_ready`](Self::on_persist_ready) and [`advance_apply_to`](Self::advance_apply_to). Only writes
+/// with [`must_sync`](Ready::must_sync), restores and commands need to be reported.
 ///
 /// # Determinism
 ///
 /// The same calls in the same order, with the same storage and seed, give the same results, byte for byte.
-// `repr(C)` keeps the fields in this order in memory. Those that every commit touches come first, as in
-// `Raft`.
+// `repr(C)` fixes the field order. As in `Raft`, the fields touched by every commit come first.
 #[repr(C)]
 pub struct RawNode {
     /// Set by every call that may have produced work for the next `Ready`. This makes
     /// [`has_ready`](Self::has_ready) cheap when nothing has happened.
     may_have_ready: bool,
-    /// Once this is set, the node hands out nothing more.
+    /// Once set, the node produces no more `Ready`s.
     usage_error: Option<Box<UsageError>>,
-    /// The memory of the last `Ready`, for the next one.
+    /// The previous `Ready`, kept to reuse its allocations.
     spare: Option<Box<Ready>>,
-    /// The number of the last `Ready` that was given back.
+    /// The number of the last advanced `Ready`.
     advanced: u64,
     /// The number of the last `Ready` with `must_sync`. The writes after it need no report.
     last_sync: u64,
-    /// The writes that change the term or the vote, with their numbers, until they are reported.
+    /// Pending writes that change the term or vote, with their write numbers.
     unverified_votes: VecDeque<(u64, HardState)>,
-    /// The hard state that the last `Ready` has reported.
+    /// The hard state as of the last `Ready`.
     hard_state: HardState,
     pub(super) raft: Raft,
-    /// The leadership that the last `Ready` has reported.
+    /// The leadership as of the last `Ready`.
     leadership: Leadership,
-    /// Always empty in release builds.
+    /// Always empty in release builds without the `tracer` feature.
     pub(super) tracers: Vec<Box<dyn Tracer>>,
 }
 
@@ -156,25 +155,24 @@ impl fmt::Debug for RawNode {
 }
 
 impl RawNode {
-    /// Creates a node from what `storage` holds. It starts as a follower, in the term in which it has
-    /// stopped.
+    /// Creates a node from `storage`. The node starts as a follower in its persisted term.
     ///
-    /// Begin with an empty state machine. The first `Ready`s bring it up to date, with the snapshot and the
-    /// committed entries in `storage`. Only a state machine that has kept its state needs
-    /// [`Config::applied`].
+    /// Start with an empty state machine: the first `Ready`s replay the stored snapshot and committed
+    /// entries. Only an on-disk state machine needs to set [`Config::applied`].
     ///
-    /// For a new cluster, put the same voters into the storage of every node, for example with
-    /// `MemStorage::with_voters`. A node that joins later begins without members, and learns them from the
-    /// log. It may also be given those first voters, and it needs them if a leader of raft-rs adds it. Never
-    /// give it other voters: they could elect a leader of their own ([`UsageError::OtherCluster`]).
+    /// To bootstrap a cluster, initialize every node's storage with the same voters, for example with
+    /// `MemStorage::with_voters`. A node that joins later starts with an empty membership, and learns it from
+    /// the log. It may instead be given the cluster's initial voters, which is required if a raft-rs leader
+    /// adds it. Never give it any other voters: they could elect their own leader
+    /// ([`UsageError::OtherCluster`]).
     ///
     /// # Errors
     /// [`NewError`] if the configuration is not valid, or if the storage is inconsistent in a way that no
     /// crash explains.
     pub fn new(config: Config, storage: impl Storage + 'static, logger: Logger) -> Result<Self, NewError> {
         let initial = storage.initial_state()?;
-        // The first `Ready` writes commits that only the state machine knows, because the next start may be
-        // without it.
+        // The state machine may be ahead of the stored commit index. Make the first `Ready` persist the
+        // higher index, in case the next start is without that state machine.
         let commit = initial.hard_state.commit.max(initial.snapshot_index);
         let raft = Raft::new(config, Box::new(storage), initial, logger)?;
         if cfg!(debug_assertions) {
@@ -198,7 +196,7 @@ impl RawNode {
     ///
     /// # Errors
     /// [`StepError`] if no correct node could have sent the message, or if storage cannot be read. It is safe
-    /// to log the error and to go on.
+    /// to log the error and continue.
     pub fn step(&mut self, envelope: Envelope) -> Result<(), StepError> {
         self.may_have_ready = true;
         let copy = if self.is_traced() { Some(envelope.clone()) } else { None };
@@ -212,7 +210,7 @@ impl RawNode {
     /// Proposes a command. A leader appends it to its log, and a follower forwards it to the leader.
     ///
     /// # Errors
-    /// [`ProposeError`]. The command is then in no log, and never will be.
+    /// [`ProposeError`] if the command is rejected, in which case it is never appended to any log.
     pub fn propose(&mut self, data: impl Into<Bytes>) -> Result<Proposed, ProposeError> {
         let proposal = Proposal::command(data.into());
         self.call(|raft| raft.propose(proposal))
@@ -221,31 +219,30 @@ impl RawNode {
     /// Advances the node's clock by one tick. All timeouts in [`Config`] are counted in ticks.
     pub fn tick(&mut self) {
         self.call(Raft::tick);
-        // A program may have thousands of idle nodes, which should not keep the room of empty queues.
+        // A process may host thousands of idle nodes, so release unused queue capacity.
         self.unverified_votes.shrink_to_fit();
         self.raft.outbox.held.shrink_to_fit();
     }
 
-    /// Whether [`ready`](Self::ready) has work, or a mistake to report. A `Ready` that was dropped shows
+    /// Whether [`ready`](Self::ready) has work or a usage error to report. A dropped `Ready` is detected
     /// after the next input.
     #[must_use]
     #[inline]
     pub fn has_ready(&self) -> bool {
         debug_assert!(
             self.may_have_ready || !self.has_work(),
-            "a call has made work without `may_have_ready`"
+            "a call produced work without setting `may_have_ready`"
         );
         let has_news = self.may_have_ready && (self.has_work() || self.awaits_advance());
         has_news || self.raft.outbox.has_persisted()
     }
 
-    /// Returns the work that has come up since the last `Ready`. It is boxed because it is large and is
-    /// passed between functions and threads.
+    /// Returns the work accumulated since the last `Ready`. The result is boxed because it is large and moves
+    /// between functions and threads.
     ///
     /// # Errors
-    /// [`ReadyError`] if the log cannot be read, or if the calls so far were [not valid](UsageError). Stop
-    /// the node then. An error of storage loses nothing: if `ready` is called again all the same, it returns
-    /// everything.
+    /// [`ReadyError`] if the log cannot be read or the API was [misused](UsageError). Stop the node in that
+    /// case. A storage error loses no work: if `ready` is called again anyway, it returns everything.
     pub fn ready(&mut self) -> Result<Box<Ready>, ReadyError> {
         if self.awaits_advance() {
             self.fail(UsageError::NotAdvanced { number: self.advanced + 1 });
@@ -271,9 +268,9 @@ impl RawNode {
         } else if self.raft.outbox.waits_for(ready.number) {
             self.raft.outbox.drop_repeated(ready.number);
         }
-        // This Ready contains everything except committed entries beyond `max_committed_bytes_per_ready`,
-        // reads that needed its entries, and what follows from the membership of a restored snapshot. If any
-        // are left, another Ready follows.
+        // Work can be left for another `Ready` in three cases: committed entries beyond
+        // `max_committed_bytes_per_ready`, reads unblocked by this `Ready`'s entries, and the effects of a
+        // restored snapshot's membership.
         let has_released_reads = self.raft.reads.release(self.raft.log.applying());
         self.may_have_ready = has_released_reads || self.raft.log.has_applicable() || ready.restore.is_some();
         if has_conf_change {
@@ -282,9 +279,8 @@ impl RawNode {
         Ok(ready)
     }
 
-    /// Reports that everything in `ready` is done, and in all earlier ones: the write is durable, the state
-    /// machine is restored, and the entries are applied. A mistake is reported by the next call of
-    /// [`ready`](Self::ready).
+    /// Reports that all work in `ready` and earlier `Ready`s is complete: writes are durable, snapshots
+    /// restored and entries applied. Misuse is reported by the next call to [`ready`](Self::ready).
     #[inline]
     pub fn advance(&mut self, mut ready: Box<Ready>) {
         self.take_back(&ready);
@@ -297,16 +293,16 @@ impl RawNode {
     }
 }
 
-/// For a program that writes and applies on other threads.
+/// Methods for applications that persist and apply entries on other threads.
 impl RawNode {
-    /// Reports that the work of `ready` was passed on, and will be done later. Take [`Ready::restore`] first.
+    /// Reports that the work in `ready` will complete asynchronously. Take [`Ready::restore`] first.
     ///
     /// Report the write with [`on_persist_ready`](Self::on_persist_ready) when it is durable, and the entries
     /// with [`advance_apply_to`](Self::advance_apply_to) when they are applied.
     #[inline]
     pub fn advance_append_async(&mut self, ready: &Ready) {
         self.take_back(ready);
-        // The earlier reports also cover this `Ready`, as far as it has no work.
+        // If this `Ready` has nothing to sync or apply, the earlier reports already cover it.
         self.on_persist_ready(self.raft.outbox.persisted);
         let applied = self.raft.log.applied();
         if self.raft.log.applied_with(applied) > applied {
@@ -314,12 +310,11 @@ impl RawNode {
         }
     }
 
-    /// Reports that the write of the `Ready` with this number is durable, and so are all earlier ones. A
-    /// `Ready` without [`must_sync`](Ready::must_sync) needs no report, and may be reported as soon as the
-    /// earlier ones are.
+    /// Reports that the writes of all `Ready`s up to `number` are durable. A `Ready` without
+    /// [`must_sync`](Ready::must_sync) need not be reported, but may be as soon as all earlier ones are.
     ///
-    /// Numbers may be left out, or be repeated. A late report does no harm, because entries that were
-    /// overwritten in the meantime do not count as durable.
+    /// Numbers may be skipped or reported twice. A stale report is harmless, because entries that have since
+    /// been overwritten are not marked durable.
     #[inline]
     pub fn on_persist_ready(&mut self, number: u64) {
         // The `Ready`s after the last one with `must_sync` have nothing to wait for.
@@ -338,11 +333,11 @@ impl RawNode {
         self.notify_tracers(&Call::Written(number));
     }
 
-    /// Takes the messages that have waited for a write which is [reported](Self::on_persist_ready) now:
-    /// votes, and acknowledgements of entries.
+    /// Takes the votes and append acknowledgments whose writes have been [reported
+    /// durable](Self::on_persist_ready).
     ///
-    /// This is optional. Messages that are not taken here are among the [`messages`](Ready::messages) of the
-    /// next `Ready`.
+    /// Calling this is optional. Messages not taken here appear in the next `Ready`'s
+    /// [`messages`](Ready::messages).
     pub fn persisted_messages(&mut self) -> impl Iterator<Item = Envelope> {
         core::iter::from_fn(|| {
             let envelope = self.raft.outbox.take_persisted()?;
@@ -352,8 +347,8 @@ impl RawNode {
     }
 
     /// Reports that the state machine has applied all entries up to `index`, or was restored from a snapshot
-    /// up to there. Indexes may be left out, or be repeated. No-ops and changes of membership need no report,
-    /// but **each restore does**: the entries after it wait for that.
+    /// at `index`. Indexes may be skipped or reported twice. No-ops and membership changes need not be
+    /// reported, but **every restore must be**: later entries are held back until then.
     #[inline]
     pub fn advance_apply_to(&mut self, index: LogIndex) {
         let dispatched = self.raft.log.applying();
@@ -371,8 +366,8 @@ impl RawNode {
 
 /// Other proposals, membership, leadership, reads, reports and snapshots.
 impl RawNode {
-    /// Appends a command with a context, which all nodes find in [`Entry::context`]. Only a leader can do
-    /// this. It is for clusters with nodes of raft-rs, whose programs often expect a context in each entry.
+    /// Appends a command with a context, which every node can read through [`Entry::context`]. Leader only.
+    /// Intended for mixed clusters, since raft-rs applications often expect a context in every entry.
     ///
     /// # Errors
     /// As for [`propose`](Self::propose), and [`ProposeError::NotLeader`] on a follower.
@@ -385,29 +380,28 @@ impl RawNode {
         self.call(|raft| raft.propose_on_leader(proposal))
     }
 
-    /// Proposes several commands at once, in this order. Returns the result for the first one, or `None` if
-    /// there are no commands. The ids of the others follow that of the first: see [`Proposed::nth`].
+    /// Proposes a batch of commands, in order. Returns the result for the first command, or `None` if the
+    /// batch is empty. The other commands have consecutive IDs: see [`Proposed::nth`].
     ///
-    /// A leader appends all of them, one after the other, or none. They count together against
-    /// [`Config::max_uncommitted_bytes`](super::Config::max_uncommitted_bytes). A follower forwards them in
-    /// one message, which must fit into [`Config::max_entry_bytes`] or [`Config::max_message_bytes`].
+    /// The leader appends either the whole batch contiguously, or none of it. The batch counts as a unit
+    /// against [`Config::max_uncommitted_bytes`](super::Config::max_uncommitted_bytes). A follower forwards
+    /// it in one message, which must fit in [`Config::max_entry_bytes`] or [`Config::max_message_bytes`].
     ///
     /// # Errors
-    /// As for [`propose`](Self::propose), if one of them is refused. Then none was accepted.
+    /// As for [`propose`](Self::propose). If any command is rejected, the whole batch is.
     pub fn propose_all(&mut self, commands: Vec<Bytes>) -> Result<Option<Proposed>, ProposeError> {
         self.call(|raft| raft.propose_all(commands))
     }
 
-    /// Appends a command only if this node leads `term`. It is never passed on to another leader.
+    /// Appends a command only if this node is the leader in `term`. The command is never forwarded.
     ///
-    /// Use this for a command that was computed from the state while this node led `term`. If another node
-    /// has led since then, the state may have changed, and the command could undo what the clients of that
-    /// node have done. This node may even have been elected again in the meantime, which
-    /// [`propose`](Self::propose) would not notice.
+    /// Use this for a command computed from state that was read while leading `term`. If another node has
+    /// been leader since, that state may be stale, and the command could overwrite newer updates.
+    /// [`propose`](Self::propose) would not detect this, even if this node was deposed and then reelected.
     ///
     /// # Errors
-    /// [`ProposeError::NotLeaderInTerm`], or the reason for which [`propose`](Self::propose) would refuse the
-    /// command. The command is then in no log, and never will be.
+    /// [`ProposeError::NotLeaderInTerm`], or any error from [`propose`](Self::propose). A rejected command is
+    /// never appended to any log.
     pub fn propose_in_term(&mut self, term: Term, data: impl Into<Bytes>) -> Result<Proposed, ProposeError> {
         if !self.raft.is_leader() || term != self.raft.term {
             return Err(ProposeError::NotLeaderInTerm { term });
@@ -415,20 +409,20 @@ impl RawNode {
         self.propose(data)
     }
 
-    /// Proposes a change of membership. Only a leader can do this.
+    /// Proposes a membership change. Leader only.
     ///
-    /// Each node puts the change in effect when it hands out the committed entry, and says so in
-    /// [`Ready::conf_changes`]. The change is done when it is [settled](Self::settled). A leader that has
-    /// lost its vote refuses commands until then, and hands over.
+    /// The change takes effect on each node when a `Ready` returns the committed entry, and is reported in
+    /// [`Ready::conf_changes`]. It is complete once it is [settled](Self::settled). A leader that is no
+    /// longer a voter rejects commands until then, and then transfers leadership.
     ///
     /// # Errors
-    /// [`ConfChangeError`] says why the change was refused. Nothing is appended then.
+    /// [`ConfChangeError`] if the change is rejected, in which case nothing is appended.
     pub fn propose_conf_change(&mut self, change: &ConfChange) -> Result<EntryId, ConfChangeError> {
         self.propose_conf_change_with_context(Bytes::new(), change)
     }
 
-    /// Proposes a change in an entry with a [context](Self::propose_with_context). That is the context of the
-    /// entry, and not [`ConfChange::context`].
+    /// Proposes a membership change with an entry [context](Self::propose_with_context), which is distinct
+    /// from [`ConfChange::context`].
     ///
     /// # Errors
     /// As for [`propose_conf_change`](Self::propose_conf_change).
@@ -440,20 +434,20 @@ impl RawNode {
         self.call(|raft| raft.propose_conf_change(Context::new(context.into()), change))
     }
 
-    /// Checks that this node leads, and that no change of membership is in progress. If a quorum then
-    /// [confirms](Self::verify_leader) this leader, its [membership](Self::membership) was the latest one.
+    /// Checks that this node is the leader and that no membership change is in progress. If a quorum then
+    /// [confirms](Self::verify_leader) this leader, its [membership](Self::membership) was up to date.
     ///
     /// # Errors
-    /// The [`ConfChangeError`] with which any change would be refused now.
+    /// The [`ConfChangeError`] that proposing any change would currently return.
     pub fn check_conf_change(&self) -> Result<(), ConfChangeError> {
         self.raft.check_conf_change()
     }
 
-    /// Transfers leadership to `to` (thesis §3.10). A later [`Ready::transfers`] reports the result, after an
-    /// election timeout at most. A follower can ask its leader to transfer leadership to this follower. It
-    /// learns of its success by becoming the leader.
+    /// Transfers leadership to `to` (thesis §3.10). The result appears in [`Ready::transfers`] within an
+    /// election timeout, or about two if this node steps down and learns of no new leader. A follower may
+    /// pass its own ID to request leadership; its only sign of success is becoming the leader.
     ///
-    /// A new target replaces the previous one. A leader cancels a transfer by naming itself.
+    /// A new target replaces the previous one. Pass the leader's own ID to cancel a transfer.
     ///
     /// # Errors
     /// [`TransferError`] if the transfer cannot start.
@@ -466,19 +460,17 @@ impl RawNode {
         self.call(Raft::step_down);
     }
 
-    /// Stops following the current leader, but stays in the term. From then on, this node does not refuse its
-    /// vote because it has heard its leader a moment ago. [`report_down`](Self::report_down) also starts an
-    /// election.
+    /// Forgets the current leader without changing the term, so that recent leader contact no longer prevents
+    /// this node from voting. To start an election as well, use [`report_down`](Self::report_down).
     ///
-    /// If the leader is alive after all, the node follows it again at its next message. With
-    /// [`Config::lease_reads`] this does nothing, because the leader's lease relies on the followers to
-    /// refuse their votes.
+    /// If the leader is still alive, the node follows it again on its next message. Does nothing if
+    /// [`Config::lease_reads`] is set, because the lease depends on followers denying votes.
     pub fn forget_leader(&mut self) {
         self.call(Raft::forget_leader);
     }
 
-    /// Starts a linearizable read (thesis §6.4). A later [`Ready::reads`] says that the state machine may
-    /// answer it, or that the read was lost. Nothing is written to the log.
+    /// Starts a linearizable read (thesis §6.4) without writing to the log. A later [`Ready::reads`] reports
+    /// that the read can be served, or that it failed.
     ///
     /// # Errors
     /// [`ReadError`] if no leader is known, or if too many reads are waiting.
@@ -486,28 +478,29 @@ impl RawNode {
         self.call(Raft::read_index)
     }
 
-    /// Starts a read that a leader answers at once while it has a lease. Without a lease, and on a follower,
-    /// this is the same as [`read_index`](Self::read_index).
+    /// Starts a read that is confirmed immediately if this node holds the leader lease. Otherwise, equivalent
+    /// to [`read_index`](Self::read_index).
     ///
-    /// The read is linearizable only under the assumption about clocks that [`Config::lease_reads`] states.
+    /// The read is linearizable only under the clock assumptions described at [`Config::lease_reads`].
     ///
     /// # Errors
-    /// [`ReadError`] if leases are switched off, if no leader is known, or if too many reads are waiting.
+    /// [`ReadError`] if lease reads are disabled, no leader is known, or too many reads are pending.
     pub fn read_lease(&mut self) -> Result<ReadId, ReadError> {
         self.call(Raft::read_lease)
     }
 
-    /// Asks a quorum whether this node still leads. A later [`Ready::verifications`] has the answer. Unlike a
-    /// [read](Self::read_index), this does not wait for a state machine that is behind.
+    /// Confirms with a quorum that this node is still the leader. The result appears in a later
+    /// [`Ready::verifications`]. Unlike a [read](Self::read_index), this does not wait for the state machine
+    /// to catch up.
     ///
     /// # Errors
-    /// [`ReadError::NoLeader`] if this node does not lead, or [`ReadError::Busy`].
+    /// [`ReadError::NoLeader`] if this node is not the leader, or [`ReadError::Busy`].
     pub fn verify_leader(&mut self) -> Result<ReadId, ReadError> {
         self.call(Raft::verify_leader)
     }
 
-    /// Ends the lease of a leader. Call this when time has passed without ticks, for example because the
-    /// process was suspended. Another leader may have been elected meanwhile.
+    /// Expires the leader lease. Call this when time has passed without ticks, for example because the
+    /// process was suspended: another leader may have been elected in the meantime.
     pub fn expire_lease(&mut self) {
         self.call(Raft::expire_lease);
     }
@@ -515,47 +508,48 @@ impl RawNode {
     /// Starts an election now, without waiting for the election timeout.
     ///
     /// # Errors
-    /// [`CampaignError`] if this node leads already, has no vote, or still has to catch up.
+    /// [`CampaignError`] if this node is already the leader, is not a voter, or still has to catch up.
     pub fn campaign(&mut self) -> Result<(), CampaignError> {
         self.call(Raft::campaign)
     }
 
-    /// Reports that the transport could not deliver a message to `node`. A leader then sends it one append at
-    /// a time until it answers. This is only a hint.
+    /// Reports that the transport could not deliver a message to `node`. The leader then sends it one append
+    /// at a time until it responds. This is only a hint.
     pub fn report_unreachable(&mut self, node: NodeId) {
         self.call(|raft| raft.report_unreachable(node));
     }
 
-    /// Reports the progress of a snapshot that the transport delivers to `node`. If nothing is reported for
-    /// ten election timeouts, a leader assumes that the snapshot was lost.
+    /// Reports the status of a snapshot transfer to `node`. After ten election timeouts without a report, the
+    /// leader assumes that the transfer failed.
     pub fn report_snapshot(&mut self, node: NodeId, status: SnapshotStatus) {
         self.call(|raft| raft.report_snapshot(node, status));
     }
 
-    /// Reports that the storage now has entries for which it has returned
-    /// [`StorageError::LogTemporarilyUnavailable`]. The next `Ready` asks for them again.
+    /// Reports that storage has fetched the entries for which it returned
+    /// [`StorageError::LogTemporarilyUnavailable`]. The next `Ready` retries the read.
     pub fn on_entries_fetched(&mut self) {
         self.call(Raft::retry_storage);
     }
 
     /// Tells the node whether its storage is full.
     ///
-    /// While it is full, a leader refuses proposals ([`ProposeError::StorageFull`]), but not changes of
-    /// membership, and other nodes with the same log are preferred as leaders. Everything else goes on.
+    /// While storage is full, a leader rejects proposals ([`ProposeError::StorageFull`]) but still accepts
+    /// membership changes, and elections prefer other nodes with equally up-to-date logs. Nothing else is
+    /// affected.
     pub fn set_storage_full(&mut self, is_full: bool) {
         self.call(|raft| raft.is_storage_full = is_full);
     }
 
-    /// Returns a snapshot for [`StorageWriter::compact`](crate::StorageWriter::compact) (§7). `data` is the
-    /// state after the entry at `index`, and the node adds the term and the membership as of that entry.
+    /// Creates a snapshot for [`StorageWriter::compact`](crate::StorageWriter::compact) (§7). `data` is the
+    /// serialized state machine as of `index`. The node adds the term and membership at that index.
     ///
-    /// Take the index together with the state. Later entries may be applied while that is being encoded.
+    /// Capture the index together with the state, since later entries may be applied during serialization.
     ///
-    /// Returns `None` if a stored snapshot, or one from the leader, contains the entry already, or if this
-    /// node has joined later, and does not know the members as of that entry.
+    /// Returns `None` if a stored or incoming snapshot already covers `index`, or if this node joined later
+    /// and does not know the membership at that index.
     ///
     /// # Errors
-    /// [`UsageError::NotDispatched`] if no `Ready` has handed out the entry, or the error of the storage.
+    /// [`UsageError::NotDispatched`] if no `Ready` has returned the entry as committed, or a storage error.
     pub fn create_snapshot(
         &self,
         index: LogIndex,
@@ -577,8 +571,9 @@ impl RawNode {
         Ok(Some(Snapshot { last: EntryId { term, index }, membership, data: data.into() }))
     }
 
-    /// Whether a follower of raft-rs has called `request_snapshot`, and the stored snapshot is too old for
-    /// it. [Create](Self::create_snapshot) one at [`applied`](Self::applied). The follower waits until then.
+    /// Whether a raft-rs follower called `request_snapshot` and needs a newer snapshot than the stored one.
+    /// If so, [create](Self::create_snapshot) one at [`applied`](Self::applied); the follower is blocked
+    /// until then.
     #[must_use]
     pub fn is_snapshot_wanted(&self) -> bool {
         self.raft.is_snapshot_wanted()
@@ -592,9 +587,9 @@ impl RawNode {
     }
 }
 
-// The attributes for inlining keep rare work out of the path of each entry.
+// The inlining attributes keep rare work off the per-entry hot path.
 impl RawNode {
-    /// Makes a call that may produce work for the next `Ready`.
+    /// Runs an operation that may produce work for the next `Ready`.
     pub(crate) fn call<T>(&mut self, call: impl FnOnce(&mut Raft) -> T) -> T {
         self.may_have_ready = true;
         let result = self.checked(call);
@@ -602,7 +597,7 @@ impl RawNode {
         result
     }
 
-    /// Makes a call. In debug builds, also checks the invariants around it.
+    /// Runs an operation, checking the invariants in debug builds.
     #[inline(always)]
     fn checked<T>(&mut self, call: impl FnOnce(&mut Raft) -> T) -> T {
         let before = if cfg!(debug_assertions) { Some(StateBeforeCall::capture(&self.raft)) } else { None };
@@ -628,7 +623,7 @@ impl RawNode {
             || self.usage_error.is_some()
     }
 
-    /// Whether the last `Ready` has not been given back yet.
+    /// Whether the last `Ready` still has to be advanced.
     fn awaits_advance(&self) -> bool {
         self.advanced + 1 != self.raft.log.next_write()
     }
@@ -648,7 +643,8 @@ impl RawNode {
                 self.leadership = leadership;
                 ready.leadership = Some(leadership);
             }
-            // Only the commit index can be learned again from other nodes.
+            // Only the commit index can be recovered from other nodes; the rest of the hard state must be
+            // synced.
             votes_changed = self.raft.term != self.hard_state.term
                 || self.raft.vote != self.hard_state.vote
                 || self.raft.has_lost_entries() != self.hard_state.has_lost_entries;
@@ -656,9 +652,8 @@ impl RawNode {
                 self.unverified_votes.push_back((ready.number, self.raft.hard_state()));
             }
         }
-        // If a change of membership is among the committed entries, the commit index must be durable too.
-        // Otherwise, after a crash, this node would not know that the change is in effect, and would ask
-        // removed members for their votes.
+        // Committing a membership change also requires a durable commit index. Otherwise, after a crash, this
+        // node would not know that the change is in effect, and would request votes from removed members.
         ready.must_sync =
             votes_changed || has_conf_change || !ready.entries.is_empty() || ready.snapshot.is_some();
         if votes_changed || self.raft.log.committed() != self.hard_state.commit {
@@ -667,13 +662,13 @@ impl RawNode {
         }
         debug_assert!(
             !self.has_state_changed(),
-            "a change is missing in the Ready: {:?}",
+            "Ready is missing a state change: {:?}",
             self.raft.leadership()
         );
     }
 
-    /// Adds the messages that the driver has not taken by itself. They are older than the others, so they
-    /// come first.
+    /// Prepends the messages that the driver did not take through `persisted_messages`, since they are older
+    /// than the rest.
     #[inline(never)]
     fn add_persisted_messages(&mut self, ready: &mut Ready) {
         let later = ready.messages.len();
@@ -681,8 +676,8 @@ impl RawNode {
         ready.messages.rotate_left(later);
     }
 
-    /// Puts the changes of membership among the committed entries in effect. What follows from them is in the
-    /// next `Ready`.
+    /// Applies the membership changes among the committed entries. Any resulting work goes into the next
+    /// `Ready`.
     #[cold]
     fn apply_conf_changes(&mut self, ready: &mut Ready) -> Result<(), UsageError> {
         self.may_have_ready = true;
@@ -694,7 +689,7 @@ impl RawNode {
         Ok(())
     }
 
-    /// Checks that `ready` is the one that is due, and that its snapshot was taken.
+    /// Checks that `ready` is the outstanding `Ready`, and that its `restore` snapshot was taken.
     #[inline]
     fn take_back(&mut self, ready: &Ready) {
         let is_expected =
@@ -709,8 +704,7 @@ impl RawNode {
 
     #[inline(never)]
     fn verify_and_count_write(&mut self, number: u64) {
-        // The node is about to make promises about this write. So look whether the driver has really executed
-        // it.
+        // Verify that the driver actually performed the write before acknowledging it to other nodes.
         let mut is_missing = self.raft.log.storage_lacks_entries(number);
         while let Some(&(write, hard_state)) = self.unverified_votes.front()
             && write <= number
@@ -733,7 +727,7 @@ impl RawNode {
         if self.usage_error.is_none() {
             error!(
                 self.raft.logger,
-                "the program that drives this node has made a mistake, so the node stops: {error}"
+                "stopping this node because the application misused the API: {error}"
             );
             self.usage_error = Some(Box::new(error));
             self.may_have_ready = true;
@@ -745,11 +739,10 @@ impl RawNode {
 fn take_work(raft: &mut Raft, ready: &mut Ready) -> Result<(), StorageError> {
     let is_leader = raft.is_leader();
     if is_leader && raft.outbox.immediate.is_empty() {
-        // Collect the messages that are created below in the memory of the Ready, so that they need not be
-        // moved there.
+        // Build the messages directly in the `Ready`'s buffer to avoid moving them later.
         swap(&mut raft.outbox.immediate, &mut ready.messages);
     }
-    // Do first what can fail. If it fails, nothing has been taken yet that the next Ready would lack.
+    // Run the fallible steps first, so that an error leaves all work in place for the next `Ready`.
     if raft.forwards.are_awaited() || raft.forwards.can_send() {
         raft.advance_forwards()?;
     }
@@ -774,7 +767,7 @@ fn take_work(raft: &mut Raft, ready: &mut Ready) -> Result<(), StorageError> {
 }
 
 /// Moves the outcomes of reads, forwards and transfers into the `Ready`. Most `Ready`s have none, so this is
-/// kept out of the usual path.
+/// kept off the hot path.
 fn take_outcomes(raft: &mut Raft, ready: &mut Ready) {
     raft.reads.take_ended(ready);
     raft.forwards.take_ended(&mut ready.forwards);

@@ -12,79 +12,80 @@ use super::{
     types::{EntryId, LogIndex, NodeId, Term},
 };
 
-/// Everything that has to be done for a node:
+/// A batch of work that the driver must perform for a node:
 ///
 /// - Send [`messages`](Self::messages).
-/// - Write [`snapshot`](Self::snapshot), [`entries`](Self::entries) and [`hard_state`](Self::hard_state) as
-///   one unit, and if [`must_sync`](Self::must_sync) is set, wait until they are durable.
-///   [`StorageWriter::write`] does that.
+/// - Write [`snapshot`](Self::snapshot), [`entries`](Self::entries) and [`hard_state`](Self::hard_state)
+///   atomically. If [`must_sync`](Self::must_sync) is set, wait until they are durable.
+///   [`StorageWriter::write`] does both.
 /// - Take [`restore`](Self::restore), and apply the [`commands`](Self::commands).
-/// - Answer [`reads`](Self::reads), [`forwards`](Self::forwards) and [`transfers`](Self::transfers).
+/// - Handle the outcomes in [`reads`](Self::reads), [`forwards`](Self::forwards) and
+///   [`transfers`](Self::transfers).
 ///
-/// Then give the `Ready` back with [`RawNode::advance`].
+/// Then pass the `Ready` to [`RawNode::advance`].
 ///
-/// **Any order is safe**, and the one above is the fastest. Work that depends on other work is never in the
-/// same `Ready`: the node holds it back until you have reported the first as done. `docs/design.md` explains
-/// what waits for what.
+/// **Any order is safe**, and the one above is the fastest. Items in the same `Ready` never depend on each
+/// other: the node holds back dependent work until its prerequisite is reported complete. `docs/design.md`
+/// lists the dependencies.
 ///
 /// [`StorageWriter::write`]: crate::StorageWriter::write
 /// [`RawNode::advance`]: crate::RawNode::advance
 #[derive(Debug, Default)]
 pub struct Ready {
-    /// The number of this `Ready`, for [`RawNode::on_persist_ready`](crate::RawNode::on_persist_ready). It
-    /// counts up from 1.
+    /// The sequence number to pass to [`RawNode::on_persist_ready`](crate::RawNode::on_persist_ready). Starts
+    /// at 1.
     pub number: u64,
 
-    /// The [seed](crate::Config::seed) of the node, by which it recognizes its own `Ready`s.
+    /// The node's [seed](crate::Config::seed), used to detect a `Ready` returned to the wrong node.
     pub seed: u64,
 
     /// The leader and the role of this node, if either has changed since the last `Ready`.
     pub leadership: Option<Leadership>,
 
-    /// Messages to send. None of them depends on the write of this `Ready`. A leader's appends are among
-    /// them, so that the followers write while the leader writes (thesis §10.2.1).
+    /// Messages to send. None depends on this `Ready`'s write. They include the leader's appends, so that
+    /// followers write in parallel with the leader (thesis §10.2.1).
     pub messages: Vec<Envelope>,
 
-    /// A snapshot from the leader, to be written. It replaces the whole log. When it is durable, a later
-    /// `Ready` has it in [`restore`](Self::restore).
+    /// A snapshot from the leader to persist. It replaces the whole log. Once it is durable, a later `Ready`
+    /// returns it in [`restore`](Self::restore).
     pub snapshot: Option<Box<Snapshot>>,
 
-    /// Entries to append, in runs. They replace whatever the log holds from the index of the first one on.
+    /// Runs of entries to append. They overwrite any existing entries at or after their first index.
     pub entries: Vec<Entries>,
 
     /// The hard state, if it has changed.
     pub hard_state: Option<HardState>,
 
-    /// Whether this write, and all earlier ones, must be durable before it is reported. This is false if only
-    /// the commit index has changed, because other nodes can tell it again. If a change of membership is
-    /// committed, it is true: the nodes that could tell may be gone by then.
+    /// Whether this write and all earlier ones must be durable before it is reported. False if only the
+    /// commit index changed, since that can be recovered from other nodes. Committing a membership change is
+    /// an exception, because those nodes may be gone by then.
     pub must_sync: bool,
 
-    /// A snapshot that replaces the state of the state machine: one from the leader, or the one in storage if
-    /// that has replaced entries which are not applied, as after a start. If there is one, this `Ready` has
-    /// no committed entries.
+    /// A snapshot to restore the state machine from. It comes from the leader, or from storage if unapplied
+    /// entries were compacted, as after a restart. If set, this `Ready` has no committed entries.
     ///
-    /// **[Take](Option::take) it.** If it is still here when the `Ready` is given back, the node concludes
-    /// that it was forgotten, and stops with [`UsageError::NotRestored`](crate::UsageError::NotRestored).
+    /// **You must [take](Option::take) the snapshot.** If it is still here when the `Ready` is advanced, the
+    /// node assumes that the restore was skipped, and stops with
+    /// [`UsageError::NotRestored`](crate::UsageError::NotRestored).
     pub restore: Option<Box<Snapshot>>,
 
-    /// The next entries of the log that are committed, and durable on this node, in runs. The state machine
-    /// needs only the [`commands`](Self::commands) among them.
+    /// The next runs of entries that are committed and locally durable. The state machine only needs the
+    /// [`commands`](Self::commands) among them.
     pub committed_entries: Vec<Entries>,
 
-    /// The changes of membership among the committed entries. The node has put them in effect already. Use
-    /// them to connect to new members, for example.
+    /// The membership changes among the committed entries, which the node has already applied. Use them to
+    /// connect to new members, for example.
     pub conf_changes: Vec<AppliedConfChange>,
 
-    /// Reads that can be answered now, or that were lost.
+    /// Reads that can now be served, or that failed.
     #[doc(alias = "read_states")]
     pub reads: Vec<Read>,
 
     /// The outcomes of [`RawNode::verify_leader`](crate::RawNode::verify_leader).
     pub verifications: Vec<Verification>,
 
-    /// The outcomes of proposals that this node has forwarded to the leader. The entry of such a proposal is
-    /// never among the committed entries of the same `Ready`, or of an earlier one.
+    /// The outcomes of proposals forwarded to the leader. A proposal's outcome always arrives in an earlier
+    /// `Ready` than its committed entry.
     pub forwards: Vec<Forward>,
 
     /// The outcomes of attempts to transfer leadership.
@@ -92,13 +93,13 @@ pub struct Ready {
 }
 
 impl Ready {
-    /// The committed entries that the state machine has to apply, in their order: all but no-ops and changes
-    /// of membership.
+    /// The committed entries that the state machine must apply, in log order. Skips no-ops and membership
+    /// changes.
     pub fn commands(&self) -> impl Iterator<Item = &Entry> {
         self.committed_entries.iter().flatten().filter(|entry| entry.kind() == EntryKind::Normal)
     }
 
-    /// Empties it, and keeps the memory of the vectors for the next `Ready`.
+    /// Clears the `Ready`, keeping its allocations for reuse.
     #[inline]
     pub(super) fn clear(&mut self) {
         self.leadership = None;
@@ -118,11 +119,10 @@ impl Ready {
     }
 }
 
-/// A committed change of membership, and its result. All nodes come to the same result.
+/// A committed membership change and its result, which is the same on all nodes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AppliedConfChange {
-    /// The entry of the change, as [`RawNode::propose_conf_change`](crate::RawNode::propose_conf_change) has
-    /// returned it.
+    /// The entry ID returned by [`RawNode::propose_conf_change`](crate::RawNode::propose_conf_change).
     pub id: EntryId,
     /// The change, with the context that its proposer gave it.
     pub change: ConfChange,
@@ -142,86 +142,88 @@ pub struct Leadership {
     pub leader: Option<NodeId>,
 }
 
-/// Identifies a read, from [`RawNode::read_index`](super::RawNode::read_index) to the [`Read`] that ends it.
+/// Correlates a call to [`RawNode::read_index`](super::RawNode::read_index) with the resulting [`Read`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct ReadId(pub(super) u64);
 
-/// How a read ended.
+/// A completed read request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Read {
-    /// Which read.
+    /// The read's ID.
     pub id: ReadId,
-    /// What became of it.
+    /// The read's outcome.
     pub outcome: ReadOutcome,
 }
 
-/// What became of a read.
+/// The outcome of a read request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ReadOutcome {
-    /// The state machine may answer: it needs the entries up to this index (thesis §6.4), and earlier
-    /// `Ready`s have handed them out. If another thread applies them, queue the read behind them.
+    /// The read can be served once the state machine has applied this index (thesis §6.4). Earlier `Ready`s
+    /// have returned all entries up to it. If another thread applies them, queue the read behind them.
     At(LogIndex),
-    /// The leader has changed, or did not answer. A read changes nothing, so it is safe to start it again.
+    /// The leader changed or did not respond. Reads have no side effects, so it is safe to retry.
     Lost,
 }
 
-/// The answer to [`RawNode::verify_leader`](super::RawNode::verify_leader).
+/// The result of [`RawNode::verify_leader`](super::RawNode::verify_leader).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Verification {
-    /// The id that the call has returned.
+    /// The ID returned by `verify_leader`.
     pub id: ReadId,
-    /// Whether a quorum has confirmed that this node led when it asked. If not, the node has stepped down, or
-    /// no quorum has answered in time.
+    /// Whether a quorum confirmed that this node was the leader at the time of the call. False if the node
+    /// stepped down or the check timed out.
     pub is_confirmed: bool,
 }
 
-/// What became of a proposal that was passed on to the leader.
+/// A forwarded proposal and its outcome.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Forward {
-    /// Which proposal.
+    /// The proposal's ID.
     pub id: ForwardId,
-    /// What became of it.
+    /// The proposal's outcome.
     pub outcome: ForwardOutcome,
 }
 
-/// What became of a proposal that was passed on to the leader.
+/// The outcome of a proposal forwarded to the leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ForwardOutcome {
-    /// The leader has appended it as this entry. Whether it is committed shows when an entry at that index is
-    /// committed: it is either this one, or another one that has replaced it.
+    /// The leader appended the proposal as this entry. It may still be overwritten, so compare this ID with
+    /// the entry that is eventually committed at its index.
     Appended(EntryId),
-    /// It will never be committed: the leader has refused it, or a later leader has continued without it.
+    /// The proposal will never be committed: the leader rejected it, or a later leader's log does not include
+    /// it.
     Rejected,
-    /// The leader has refused it because its storage is full: see
+    /// The leader rejected the proposal because its storage is full: see
     /// [`ProposeError::StorageFull`](super::ProposeError::StorageFull).
     StorageFull,
-    /// The leader has not answered in time, or a snapshot hides the answer. It may be committed, or not.
+    /// The proposal may or may not be committed: the leader did not respond in time, or a snapshot replaced
+    /// the entries that would show the outcome.
     Unknown,
 }
 
-/// How an attempt to hand leadership over has ended.
+/// A finished leadership transfer attempt.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Transfer {
-    /// The node that was to become the leader.
+    /// The transfer target.
     pub to: NodeId,
-    /// What became of it.
+    /// The transfer's outcome.
     pub outcome: TransferOutcome,
 }
 
-/// How an attempt to hand leadership over has ended.
+/// The outcome of a leadership transfer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TransferOutcome {
-    /// The target leads.
+    /// The target is now the leader.
     Done,
-    /// The target was not elected within an election timeout. This node goes on leading, unless another node
-    /// was elected meanwhile.
+    /// The target was not elected within an election timeout. This node remains the leader, unless it has
+    /// stepped down in the meantime.
     TimedOut,
-    /// A change of membership has taken the target's vote away. This node goes on leading.
+    /// A membership change removed the target from the voters. This node remains the leader.
     NotVoter,
     /// Another node was elected first.
     OtherLeader(NodeId),
-    /// The transfer was cancelled, or another target has replaced this one. The target may still be elected
-    /// if it was already told to start an election.
+    /// The transfer was canceled, or superseded by one to another target. The target may still be elected if
+    /// it was already told to start an election.
     Cancelled,
 }
 
@@ -231,8 +233,8 @@ impl core::fmt::Display for TransferOutcome {
             Self::Done => f.write_str("done"),
             Self::TimedOut => f.write_str("the target was not elected in time"),
             Self::NotVoter => f.write_str("the target is no longer a voter"),
-            Self::OtherLeader(leader) => write!(f, "{leader} leads instead"),
-            Self::Cancelled => f.write_str("it was cancelled"),
+            Self::OtherLeader(leader) => write!(f, "{leader} was elected instead"),
+            Self::Cancelled => f.write_str("the transfer was canceled"),
         }
     }
 }
@@ -240,17 +242,16 @@ impl core::fmt::Display for TransferOutcome {
 /// The immediate result of a proposal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Proposed {
-    /// This node leads, and has appended the proposal as this entry. It is committed when the entry with this
-    /// id is among [`Ready::committed_entries`]. It is lost if a greater [id](EntryId) comes first, such as
-    /// the no-op of a new leader. After a [restore](Ready::restore), its outcome is unknown.
+    /// This node is the leader, and appended the proposal as this entry. The proposal is committed once this
+    /// ID appears in [`Ready::committed_entries`]. It is lost if a higher [ID](EntryId), such as a new
+    /// leader's no-op, appears first. After a [restore](Ready::restore), its outcome is unknown.
     Appended(EntryId),
-    /// Another node leads, and the proposal is on its way there. A later [`Forward`] reports the outcome.
+    /// The proposal is being forwarded to the leader. A later [`Forward`] reports the outcome.
     Forwarded(ForwardId),
 }
 
 impl Proposed {
-    /// The result for the command that was `n` places after this one, where commands were [proposed
-    /// together](super::RawNode::propose_all).
+    /// The result for the command `n` positions later in the same [batch](super::RawNode::propose_all).
     #[must_use]
     pub const fn nth(self, n: usize) -> Self {
         match self {

@@ -11,24 +11,24 @@ use super::{
     types::{LogIndex, NodeId},
 };
 
-/// The status of a node at one moment, for people and for tests.
+/// A point-in-time view of a node, for diagnostics and tests.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Status {
-    /// The id of the node.
+    /// The node's ID.
     pub id: NodeId,
-    /// Its term, its vote, and its commit index.
+    /// The node's term, vote and commit index.
     pub hard_state: HardState,
-    /// Its role.
+    /// The node's role.
     pub role: StateRole,
-    /// The leader of its term, if it knows the leader.
+    /// The current leader, if known.
     pub leader: Option<NodeId>,
     /// The membership of the cluster.
     pub membership: Membership,
-    /// The last entry in its log.
+    /// The index of the last log entry.
     pub last_index: LogIndex,
     /// The last entry that is durable on this node.
     pub durable: LogIndex,
-    /// The last entry that its state machine has applied.
+    /// The state machine's applied index.
     pub applied: LogIndex,
     /// On a leader, the progress of each other member. Otherwise this is empty.
     pub progress: Vec<(NodeId, Progress)>,
@@ -36,34 +36,34 @@ pub struct Status {
     pub uncommitted_bytes: usize,
     /// The number of reads that are in progress. On a leader, this includes those of followers.
     pub pending_reads: usize,
-    /// The number of messages that were ignored because they came too late, since the node has started.
+    /// The number of stale messages ignored since startup.
     pub ignored: u64,
-    /// The elections in which this node was a candidate, since it has started.
+    /// This node's election counters since startup.
     pub elections: Elections,
 }
 
-/// A follower, as its leader sees it (Figure 2, `matchIndex` and `nextIndex`).
+/// The leader's view of one follower (Figure 2, `matchIndex` and `nextIndex`).
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Progress {
-    /// Up to this index, the follower's log is equal to the leader's, and durable.
+    /// The match index: the follower's log is durable and matches the leader's up to here.
     pub matched: LogIndex,
     /// The first entry of the next append.
     pub next: LogIndex,
-    /// How the leader sends appends to this follower at the moment.
+    /// The current replication mode.
     pub state: ProgressState,
-    /// Whether the leader waits for an answer before it sends more.
+    /// Whether the leader is waiting for a response before sending more.
     pub paused: bool,
-    /// While the leader replicates, the number of appends that are not acknowledged yet.
+    /// The number of unacknowledged appends in the `Replicate` state.
     pub inflight_messages: usize,
-    /// The size of their entries, in bytes.
+    /// The total size of the in-flight entries, in bytes.
     pub inflight_bytes: usize,
-    /// The snapshot that was sent last, until appends continue after it. Do not compact the log beyond it
-    /// meanwhile, or the follower will need another one.
+    /// The most recently sent snapshot, retained until replication resumes. Do not compact the log past it in
+    /// the meantime, or the follower will need another one.
     pub snapshot: Option<Arc<Snapshot>>,
-    /// How often a snapshot was sent since the follower has last accepted appends.
+    /// The number of snapshots sent since the follower last accepted appends.
     pub snapshot_attempts: u32,
-    /// Whether the follower has answered since the last check for a quorum.
+    /// Whether the follower has responded since the last quorum check.
     pub recent_active: bool,
 }
 
@@ -71,11 +71,11 @@ pub struct Progress {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "lowercase"))]
 pub enum ProgressState {
-    /// The leader does not know up to where the logs are equal. It sends one append at a time to find out.
+    /// The leader does not know how far the logs match, and sends one append at a time to find out.
     Probe,
-    /// The leader sends appends without waiting for the answers, within a window.
+    /// The leader pipelines appends within a flow control window.
     Replicate,
-    /// The leader has sent a snapshot, and sends no appends meanwhile.
+    /// A snapshot is in flight, and appends are paused.
     Snapshot,
 }
 
@@ -112,28 +112,28 @@ impl Progress {
     }
 }
 
-/// The elections in which a node was a candidate, since it has started.
+/// Counts a node's own election attempts since startup.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Elections {
-    /// How often it has asked for pre-votes.
+    /// The number of pre-vote rounds started.
     pub pre_votes: u64,
-    /// How often it has started an election.
-    pub begun: u64,
-    /// How often it was elected.
+    /// The number of elections started.
+    pub started: u64,
+    /// The number of elections won.
     pub won: u64,
 }
 
 impl Elections {
-    /// How often it was not elected. `role` is its current role: if that is candidate, the latest election is
-    /// still open.
+    /// The number of elections lost. If the node's current `role` is candidate, its latest election is
+    /// undecided and not counted.
     #[must_use]
     pub fn lost(&self, role: StateRole) -> u64 {
-        self.begun - self.won - u64::from(role == StateRole::Candidate)
+        self.started - self.won - u64::from(role == StateRole::Candidate)
     }
 }
 
 impl RawNode {
-    /// The id of this node.
+    /// This node's ID.
     #[must_use]
     pub fn id(&self) -> NodeId {
         self.raft.id
@@ -164,7 +164,7 @@ impl RawNode {
         self.raft.hard_state()
     }
 
-    /// The last entry that counts as applied. After [`advance`](Self::advance), the state machine is there.
+    /// The applied index. Matches the state machine after [`advance`](Self::advance).
     #[must_use]
     pub fn applied(&self) -> LogIndex {
         self.raft.log.applied()
@@ -178,35 +178,35 @@ impl RawNode {
 
     /// Whether this node is idle, so that its driver may stop ticking it until something happens.
     ///
-    /// A follower is idle if it knows its leader, and its whole log is committed and applied. A leader is
-    /// idle if, as far as it knows, this is also true of its followers. Followers that `is_silent` names are
-    /// left out, but the others must be a quorum together with the leader. In both cases nothing else may be
-    /// in progress, such as a read or a transfer.
+    /// A follower is idle if it knows its leader and its whole log is committed and applied. A leader is idle
+    /// if, as far as it knows, the same also holds for its followers. Followers for which `is_silent` returns
+    /// true are ignored, provided that the rest form a quorum with the leader. In either role, no other
+    /// operation, such as a read or a transfer, may be in progress.
     ///
-    /// Before a driver stops ticking a leader, it must call [`expire_lease`](Self::expire_lease). While it
-    /// does not tick a follower, it has to find out in another way whether the leader still runs.
+    /// The driver must call [`expire_lease`](Self::expire_lease) before it stops ticking a leader. While it
+    /// is not ticking a follower, it must detect leader failure by other means.
     #[must_use]
     pub fn can_quiesce(&self, is_silent: impl Fn(NodeId) -> bool) -> bool {
         !self.has_ready() && self.raft.can_quiesce(is_silent)
     }
 
-    /// The index up to which all changes of membership are settled. Once a change is settled, any majority of
-    /// the new voters can elect a leader, and servers that were removed may be switched off.
+    /// The index up to which all membership changes are settled. Once a change is settled, any majority of
+    /// the new voters can elect a leader, and removed servers may be shut down.
     ///
-    /// Compare it with the index of a change that was among
-    /// [`Ready::conf_changes`](crate::Ready::conf_changes). The index of a change that was only proposed is
-    /// not enough, because the leader of a later term may put another entry there.
+    /// Compare this with the index of a change reported in
+    /// [`Ready::conf_changes`](crate::Ready::conf_changes). The index of a merely proposed change is not
+    /// enough, because a later leader may overwrite that entry.
     ///
-    /// A change is settled soon after the leader has [put it in effect](crate::Ready::conf_changes). Tell an
-    /// operator only then that it is done. A node that loses leadership before that does not learn of it. In
-    /// that case, look at the membership on the new leader, and propose the change again if it is missing
-    /// there.
+    /// A change settles soon after the leader [applies](crate::Ready::conf_changes) it. Only then should it
+    /// be reported to an operator as complete. A node that loses leadership first never learns that the
+    /// change settled. In that case, check the membership on the new leader, and propose the change again if
+    /// it is missing.
     #[must_use]
     pub fn settled(&self) -> LogIndex {
         self.raft.settled()
     }
 
-    /// Everything about this node, for people and for tests.
+    /// Returns this node's full status, for diagnostics and tests.
     #[must_use]
     pub fn status(&self) -> Status {
         let raft = &self.raft;
@@ -236,9 +236,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_election_is_lost_when_it_is_over_and_was_not_won() {
-        let elections = Elections { pre_votes: 9, begun: 5, won: 2 };
-        assert_eq!(elections.lost(StateRole::Candidate), 2, "the fifth is still open");
+    fn undecided_election_is_not_counted_as_lost() {
+        let elections = Elections { pre_votes: 9, started: 5, won: 2 };
+        assert_eq!(elections.lost(StateRole::Candidate), 2, "the fifth election is undecided");
         assert_eq!(elections.lost(StateRole::Follower), 3);
     }
 }

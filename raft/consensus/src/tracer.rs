@@ -10,38 +10,37 @@ use super::{
     types::{EntryId, LogIndex},
 };
 
-/// Without this, tracers cost nothing in production.
+/// When false, tracing is compiled out, so it costs nothing in production.
 const IS_ENABLED: bool = cfg!(any(debug_assertions, feature = "tracer"));
 
 /// Observes every call to a [`RawNode`]. This works only in debug builds, or with the feature `tracer`.
 pub trait Tracer: Send {
-    /// Is called after each call. `node` is the node after the call, and `last` is the last entry of its log.
+    /// Invoked after each call, with the updated `node` and its `last` log entry.
     fn after(&mut self, call: &Call<'_>, node: &RawNode, last: EntryId);
 }
 
 /// A call to a [`RawNode`].
 #[derive(Debug)]
 pub enum Call<'a> {
-    /// The tracer was added. This is the first call that it gets.
+    /// The tracer was added. This is always the first event.
     Added,
     /// [`RawNode::step`] has processed this message.
     Step {
         /// The message.
         envelope: &'a Envelope,
-        /// Whether the call returned no error.
+        /// Whether the call succeeded.
         is_valid: bool,
     },
-    /// [`RawNode::ready`] returns this.
+    /// [`RawNode::ready`] is returning a `Ready`.
     Ready {
-        /// The `Ready`, still without the messages that have waited for earlier writes.
+        /// The `Ready`, before messages released by earlier writes are added.
         ready: &'a Ready,
-        /// The messages that wait for its write.
+        /// The messages held until this `Ready`'s write is durable.
         held: &'a [Envelope],
     },
-    /// [`RawNode::ready`] has put this change in effect, which is among the committed entries of the last
-    /// `Ready`.
+    /// [`RawNode::ready`] applied this membership change from the last `Ready`'s committed entries.
     Change(&'a AppliedConfChange),
-    /// This message has waited for a write, and is handed out now.
+    /// This held message was released because its write is durable.
     Released(&'a Envelope),
     /// [`RawNode::on_persist_ready`] was called with this number.
     Written(u64),
@@ -51,7 +50,7 @@ pub enum Call<'a> {
     Other,
 }
 
-/// Adds a tracer to `node`. A build without tracers ignores it.
+/// Adds a tracer to `node`. Does nothing if tracing is compiled out.
 pub fn add_tracer(node: &mut RawNode, mut tracer: Box<dyn Tracer>) {
     if IS_ENABLED {
         tracer.after(&Call::Added, node, node.raft.log.last_id());
@@ -73,7 +72,7 @@ impl RawNode {
         }
     }
 
-    /// Passes a call that has just ended to the tracers.
+    /// Notifies the tracers of a completed call.
     #[inline]
     pub(super) fn notify_tracers(&mut self, call: &Call<'_>) {
         if self.is_traced() {
@@ -106,9 +105,9 @@ mod tests {
         RawNode::new(Config::new(NodeId(1), 0), MemStorage::with_voters([NodeId(1)]), logger).unwrap()
     }
 
-    /// Otherwise the checks that are built on tracers would pass without having seen anything.
+    /// Guards against tracer-based checks passing vacuously.
     #[test]
-    fn a_tracer_sees_the_calls_after_it_was_added() {
+    fn tracer_observes_calls_once_added() {
         let mut node = node();
         let (tracer, calls) = channel();
         add_tracer(&mut node, Box::new(tracer));

@@ -1,10 +1,10 @@
-//! Ids and positions: nodes, terms, log indexes and entries.
+//! Newtypes for node IDs, terms, log indexes and entry IDs.
 
 use core::{fmt, ops::Add};
 
-/// The id of a node. It is unique in the cluster, and is never used again after the node was removed.
+/// A node ID. Unique within the cluster, and never reused after the node is removed.
 ///
-/// 0 is not a valid id, because the wire format uses it for "none". [`Config`](super::Config) refuses it.
+/// 0 is not a valid ID, because the wire format uses it for "none". [`Config`](super::Config) rejects it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(transparent))]
 pub struct NodeId(pub u64);
@@ -21,11 +21,10 @@ pub struct Term(pub u64);
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(transparent))]
 pub struct LogIndex(pub u64);
 
-/// The id of an entry. Two entries with the same index and term are the same entry (§5.3, Log Matching).
+/// An entry ID. Two entries with the same index and term are identical (§5.3, Log Matching).
 ///
-/// Ids are ordered by term, then by index. This is what §5.4.1 calls "more up to date": a log that ends with
-/// entry `a` is at least as up to date as one that ends with entry `b` if `a >= b`. An id is printed as
-/// `index@term`.
+/// IDs are ordered by term, then by index, which matches "more up to date" in §5.4.1: a log ending in `a` is
+/// at least as up to date as one ending in `b` if `a >= b`. An ID is displayed as `index@term`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct EntryId {
@@ -38,8 +37,8 @@ pub struct EntryId {
 
 /// A point in time on a node's own clock: the number of ticks since the node was created.
 ///
-/// Everything that can time out stores the tick in which it has begun. It times out when
-/// `now >= began + limit`, so no counters have to be updated in the meantime.
+/// Every timer records its start tick, and expires when `now >= start + limit`, so no counters need updating
+/// on each tick.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(crate) struct Tick(pub(crate) u64);
 
@@ -55,15 +54,15 @@ impl Term {
     /// The term before the first election.
     pub const ZERO: Self = Self(0);
 
-    /// The last valid term. No cluster ever reaches it, so a message or a disk with a later term must be
-    /// damaged.
+    /// The maximum valid term. No cluster ever reaches it, so a higher term in a message or on disk indicates
+    /// corruption.
     pub const LAST: Self = Self(u64::MAX - 1);
 
-    /// The most by which a single message can raise the term of a node.
+    /// The maximum amount by which one message can raise a node's term.
     ///
-    /// A correct node never needs this much: it falls behind by one term for each election that it has
-    /// missed. A faulty peer that sends a million messages a second with wrong terms would still need eight
-    /// years to reach [`LAST`](Self::LAST).
+    /// A correct node never needs such a large step, since it falls behind by only one term per missed
+    /// election. A faulty peer sending a million bogus terms per second would still need eight years to reach
+    /// [`LAST`](Self::LAST).
     pub const STEP_MAX: u64 = 1 << 16;
 
     /// The term after this one.
@@ -77,7 +76,8 @@ impl LogIndex {
     /// The position before the first entry.
     pub const ZERO: Self = Self(0);
 
-    /// The last valid index. A message with a later one is refused, so that there always is a next index.
+    /// The maximum valid index. Messages with a higher index are rejected, so that incrementing an index
+    /// cannot overflow.
     pub const LAST: Self = Self(u64::MAX / 2);
 
     /// The position after this one.
@@ -86,7 +86,7 @@ impl LogIndex {
         Self(self.0.saturating_add(1))
     }
 
-    /// The position before this one. For 0, this is 0 again.
+    /// The previous index, saturating at 0.
     #[must_use]
     pub const fn previous(self) -> Self {
         Self(self.0.saturating_sub(1))
@@ -102,13 +102,13 @@ impl EntryId {
     /// The position before the first entry, in the term before the first election.
     pub const ZERO: Self = Self { term: Term::ZERO, index: LogIndex::ZERO };
 
-    /// The entry of `term` at `index`.
+    /// Creates the ID of the entry at `index` in `term`.
     #[must_use]
     pub const fn new(term: u64, index: u64) -> Self {
         Self { term: Term(term), index: LogIndex(index) }
     }
 
-    /// The id of the entry of the same term that is `n` places after this one.
+    /// The ID `n` entries later in the same term.
     #[must_use]
     pub const fn nth(self, n: usize) -> Self {
         Self { term: self.term, index: LogIndex(self.index.0.saturating_add(n as u64)) }
@@ -147,13 +147,13 @@ mod tests {
     /// candidate with a longer log won although its last entry was from an older term.
     /// <https://github.com/databendlabs/openraft/commit/a48a3282>
     #[test]
-    fn a11_a_newer_term_beats_a_longer_log() {
+    fn newer_term_beats_longer_log() {
         assert!(EntryId::new(2, 5) > EntryId::new(1, 9));
         assert!(EntryId::new(2, 6) > EntryId::new(2, 5));
     }
 
     #[test]
-    fn an_entry_id_prints_as_index_at_term() {
+    fn entry_id_prints_as_index_at_term() {
         assert_eq!(EntryId::new(2, 7).to_string(), "7@2");
     }
 }

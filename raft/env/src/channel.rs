@@ -1,9 +1,9 @@
-//! Channels between threads, like those of `crossbeam_channel`.
+//! Channels between threads, mirroring the `crossbeam_channel` API.
 //!
 //! crossbeam's blocking `send` and `recv` yield several times before they park. On a busy host each yield
 //! gives a whole time slice to another process, and a message cannot wake a thread that has not parked.
-//! `select!` would become those same calls for a single channel, so this module waits with [`Select`], which
-//! parks at once.
+//! `select!` expands to those same calls for a single channel, so this module waits with [`Select`], which
+//! parks immediately.
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,7 +20,7 @@ pub struct Sender<T>(crossbeam_channel::Sender<T>, Signal);
 #[derive(Debug)]
 pub struct Receiver<T>(crossbeam_channel::Receiver<T>, Signal);
 
-/// Wakes the simulated threads that wait at either end of a channel. It is empty in production.
+/// Wakes simulated threads blocked on either end of a channel. Holds `None` in production.
 #[derive(Clone, Debug)]
 struct Signal(Option<Arc<()>>);
 
@@ -30,7 +30,7 @@ pub fn bounded<T>(capacity: usize) -> (Sender<T>, Receiver<T>) {
     wrap(crossbeam_channel::bounded(capacity.max(usize::from(simulated().is_some()))))
 }
 
-/// Creates a channel that holds any number of messages.
+/// Creates a channel with unlimited capacity.
 #[must_use]
 pub fn unbounded<T>() -> (Sender<T>, Receiver<T>) {
     wrap(crossbeam_channel::unbounded())
@@ -58,7 +58,7 @@ impl Signal {
         result
     }
 
-    /// Returns a function that waits for a change of the channel, or `None` in production.
+    /// Returns a function that blocks until the channel changes, or `None` in production.
     fn waiter(&self) -> Option<impl Fn(Option<Duration>) -> bool> {
         let key = Arc::as_ptr(self.0.as_ref()?).addr();
         let env = simulated()?;
@@ -74,10 +74,10 @@ impl Drop for Signal {
 }
 
 impl<T> Sender<T> {
-    /// Waits until the channel has room, and sends `message`.
+    /// Sends `message`, blocking while the channel is full.
     ///
     /// # Errors
-    /// Returns the message if all receivers are gone.
+    /// Returns the message if all receivers have been dropped.
     pub fn send(&self, mut message: T) -> Result<(), SendError<T>> {
         loop {
             message = match self.try_send(message) {
@@ -94,10 +94,10 @@ impl<T> Sender<T> {
         }
     }
 
-    /// Sends `message` without waiting.
+    /// Sends `message` without blocking.
     ///
     /// # Errors
-    /// Returns the message if the channel is full, or if all receivers are gone.
+    /// Returns the message if the channel is full or all receivers have been dropped.
     pub fn try_send(&self, message: T) -> Result<(), TrySendError<T>> {
         self.1.notify_if_ok(self.0.try_send(message))
     }
@@ -107,15 +107,15 @@ impl<T> Receiver<T> {
     /// Waits for a message.
     ///
     /// # Errors
-    /// Fails if the channel is empty and all senders are gone.
+    /// Fails if the channel is empty and all senders have been dropped.
     pub fn recv(&self) -> Result<T, RecvError> {
         self.recv_timeout(Duration::MAX).map_err(|_| RecvError)
     }
 
-    /// Waits for a message, but for `timeout` at most.
+    /// Waits up to `timeout` for a message.
     ///
     /// # Errors
-    /// Fails after the timeout, or if the channel is empty and all senders are gone.
+    /// Fails on timeout, or if the channel is empty and all senders have been dropped.
     pub fn recv_timeout(&self, timeout: Duration) -> Result<T, RecvTimeoutError> {
         let Some(wait) = self.1.waiter() else { return self.recv_or_park(timeout) };
         let start = Instant::now();
@@ -140,7 +140,7 @@ impl<T> Receiver<T> {
         Ok(operation.recv(&self.0)?)
     }
 
-    /// Takes a message without waiting.
+    /// Receives a message without blocking.
     ///
     /// # Errors
     /// Fails if the channel is empty.
@@ -148,12 +148,12 @@ impl<T> Receiver<T> {
         self.1.notify_if_ok(self.0.try_recv())
     }
 
-    /// Returns the messages until all senders are gone.
+    /// Returns a blocking iterator that yields messages until all senders have been dropped.
     pub fn iter(&self) -> impl Iterator<Item = T> {
         std::iter::from_fn(|| self.recv().ok())
     }
 
-    /// Returns the messages until the channel is empty.
+    /// Returns a non-blocking iterator that yields messages until the channel is empty.
     pub fn try_iter(&self) -> impl Iterator<Item = T> {
         std::iter::from_fn(|| self.try_recv().ok())
     }
@@ -177,7 +177,7 @@ mod tests {
 
     use super::*;
 
-    /// Returns how often this thread has lost its CPU without blocking, which includes yields.
+    /// Returns this thread's number of involuntary context switches, which includes yields.
     fn involuntary_switches() -> u32 {
         let status = fs::read_to_string("/proc/thread-self/status").unwrap();
         let count = status.lines().find_map(|line| line.strip_prefix("nonvoluntary_ctxt_switches:"));
@@ -202,6 +202,6 @@ mod tests {
             assert_eq!(receiver.recv_timeout(Duration::from_millis(1)), Err(RecvTimeoutError::Timeout));
         }
         let switches = involuntary_switches() - before;
-        assert!(switches < WAITS / 2, "lost the CPU {switches} times in {WAITS} waits");
+        assert!(switches < WAITS / 2, "{switches} involuntary context switches in {WAITS} waits");
     }
 }

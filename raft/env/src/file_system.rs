@@ -10,29 +10,28 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The operations on files and directories that the log needs.
+/// The file and directory operations that the log needs.
 ///
-/// The creation, renaming and removal of a file become durable with [`sync_directory`](Self::sync_directory)
-/// on its directory. The contents of a file become durable with [`File::sync_data`] or [`File::sync_all`].
-/// Before that, a crash may undo any of these changes, in any order.
+/// Creating, renaming or removing a file is durable only after [`sync_directory`](Self::sync_directory) on
+/// its directory. File contents are durable only after [`File::sync_data`] or [`File::sync_all`]. Until then,
+/// a crash may undo any of these changes, in any order.
 pub trait FileSystem: Send + Sync + 'static {
     /// Creates a directory and its missing parents.
     ///
     /// # Errors
-    /// Returns the error of the operating system.
+    /// Returns the underlying I/O error.
     fn create_directories(&self, path: &Path) -> io::Result<()>;
 
-    /// Returns a path that means what `path` means now, even after the process has changed its working
-    /// directory. The default implementation returns `path`.
+    /// Makes `path` absolute, so that it stays valid if the working directory changes. The default
+    /// implementation returns `path` unchanged.
     fn absolute(&self, path: &Path) -> PathBuf {
         path.to_owned()
     }
 
-    /// Takes away the access of other users to an existing directory. The default implementation does
-    /// nothing.
+    /// Revokes other users' access to an existing directory. The default implementation does nothing.
     ///
     /// # Errors
-    /// Returns the error of the operating system.
+    /// Returns the underlying I/O error.
     fn make_private(&self, _directory: &Path) -> io::Result<()> {
         Ok(())
     }
@@ -41,42 +40,42 @@ pub trait FileSystem: Send + Sync + 'static {
     /// implementation always succeeds.
     ///
     /// # Errors
-    /// Returns [`io::ErrorKind::PermissionDenied`] or [`io::ErrorKind::ReadOnlyFilesystem`] if it may not, or
-    /// another error of the operating system.
+    /// Returns [`io::ErrorKind::PermissionDenied`] or [`io::ErrorKind::ReadOnlyFilesystem`] if the directory
+    /// is not writable, or any other I/O error.
     fn check_writable(&self, _directory: &Path) -> io::Result<()> {
         Ok(())
     }
 
-    /// Returns the names of the files in a directory, without the directory, in any order.
+    /// Returns the file names (not full paths) in a directory, in arbitrary order.
     ///
     /// # Errors
-    /// Returns the error of the operating system.
+    /// Returns the underlying I/O error.
     fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>>;
 
-    /// Opens a file for reading and writing, or creates an empty one.
+    /// Opens or creates a file, depending on `mode`.
     ///
     /// # Errors
-    /// Returns [`io::ErrorKind::AlreadyExists`] or [`io::ErrorKind::NotFound`], depending on `mode`, or
-    /// another error of the operating system.
+    /// Returns [`io::ErrorKind::AlreadyExists`] or [`io::ErrorKind::NotFound`], depending on `mode`, or any
+    /// other I/O error.
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn File>>;
 
     /// Renames a file within its directory. An existing file with the new name is replaced.
     ///
     /// # Errors
-    /// Returns the error of the operating system.
+    /// Returns the underlying I/O error.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
     /// Removes a file.
     ///
     /// # Errors
-    /// Returns the error of the operating system.
+    /// Returns the underlying I/O error.
     fn remove(&self, path: &Path) -> io::Result<()>;
 
-    /// Removes a directory and its contents. The default implementation supports directories that contain
-    /// only files. It removes these, and keeps the empty directory.
+    /// Removes a directory and its contents. The default implementation does not support subdirectories: it
+    /// removes the files and leaves the empty directory.
     ///
     /// # Errors
-    /// Returns the operating system's error. Some of the files may have been removed already.
+    /// Returns the underlying I/O error. Some files may already have been removed.
     fn remove_directory(&self, path: &Path) -> io::Result<()> {
         self.list(path)?.iter().try_for_each(|name| self.remove(&path.join(name)))
     }
@@ -84,32 +83,31 @@ pub trait FileSystem: Send + Sync + 'static {
     /// Makes the creation, renaming and removal of files in a directory durable.
     ///
     /// # Errors
-    /// Returns the error of the operating system.
+    /// Returns the underlying I/O error.
     fn sync_directory(&self, path: &Path) -> io::Result<()>;
 
-    /// Locks the file at `path`, and creates it if it does not exist. The lock is released when the returned
-    /// value is dropped, or when the process ends.
+    /// Locks the file at `path`, creating it if necessary. The lock is released when the returned guard is
+    /// dropped or the process exits.
     ///
     /// # Errors
-    /// Returns [`io::ErrorKind::WouldBlock`] if another process holds the lock, or another error of the
-    /// operating system.
+    /// Returns [`io::ErrorKind::WouldBlock`] if another process holds the lock, or any other I/O error.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>>;
 
     /// Returns the free space on the disk that contains `directory`, in bytes. The default implementation
     /// reports unlimited space.
     ///
     /// # Errors
-    /// Returns [`io::ErrorKind::Unsupported`] if the file system does not tell, or the error of the operating
-    /// system.
+    /// Returns [`io::ErrorKind::Unsupported`] if the file system does not report free space, or any other I/O
+    /// error.
     fn free_bytes(&self, _directory: &Path) -> io::Result<u64> {
         Ok(u64::MAX)
     }
 
     /// Returns the total size of the files in `directory`, in bytes. The default implementation returns 0,
-    /// for file systems whose size nobody monitors.
+    /// which suits file systems whose usage is not monitored.
     ///
     /// # Errors
-    /// Returns the error of the operating system.
+    /// Returns the underlying I/O error.
     fn used_bytes(&self, _directory: &Path) -> io::Result<u64> {
         Ok(0)
     }
@@ -126,27 +124,25 @@ pub enum OpenMode {
     CreateNew,
 }
 
-/// An open file. Reads and writes name their offset, so that several threads can use the file at the same
-/// time.
+/// An open file. Reads and writes take an explicit offset, so multiple threads can use the file concurrently.
 pub trait File: Send + Sync {
-    /// Reads into `buffer`, beginning at `offset`, and returns the number of bytes read. It can be less than
-    /// the size of `buffer`, at the end of the file or after an interruption.
+    /// Reads into `buffer` from `offset` and returns the number of bytes read. A short read can occur at the
+    /// end of the file or after an interruption.
     ///
     /// # Errors
-    /// Returns the error of the operating system.
+    /// Returns the underlying I/O error.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize>;
 
-    /// Writes `bytes` at `offset`, and returns the number of bytes written, which can be less than all.
+    /// Writes `bytes` at `offset` and returns the number of bytes written. Short writes are possible.
     ///
     /// # Errors
-    /// Returns the error of the operating system.
+    /// Returns the underlying I/O error.
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<usize>;
 
-    /// Reads exactly as many bytes as `buffer` has, beginning at `offset`.
+    /// Reads exactly enough bytes to fill `buffer`, starting at `offset`.
     ///
     /// # Errors
-    /// Returns [`io::ErrorKind::UnexpectedEof`] if the file is too short, or another error of the operating
-    /// system.
+    /// Returns [`io::ErrorKind::UnexpectedEof`] if the file is too short, or any other I/O error.
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         super::fs::File::at(self, offset).read_exact(buffer)
     }
@@ -154,19 +150,19 @@ pub trait File: Send + Sync {
     /// Writes all of `bytes` at `offset`.
     ///
     /// # Errors
-    /// Returns the operating system's error. After that, the contents of this part of the file are undefined.
+    /// Returns the underlying I/O error. After an error, the contents of this byte range are undefined.
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         super::fs::File::at(self, offset).write_all(bytes)
     }
 
-    /// Makes the contents durable, and the size if it has changed.
+    /// Makes the file's contents and size durable, like `fdatasync`.
     ///
     /// # Errors
-    /// Returns the operating system's error. After an error, any byte written since the last successful call
-    /// may be lost, even if a later call succeeds.
+    /// Returns the underlying I/O error. After an error, any byte written since the last successful call may
+    /// be lost, even if a later call succeeds.
     fn sync_data(&self) -> io::Result<()>;
 
-    /// Makes the contents and the attributes durable.
+    /// Makes the file's contents and metadata durable, like `fsync`.
     ///
     /// # Errors
     /// Returns the same errors as [`sync_data`](Self::sync_data).
@@ -175,29 +171,29 @@ pub trait File: Send + Sync {
     /// Returns the size in bytes.
     ///
     /// # Errors
-    /// Returns the error of the operating system.
+    /// Returns the underlying I/O error.
     fn size(&self) -> io::Result<u64>;
 
     /// Truncates the file, or extends it with zeros.
     ///
     /// # Errors
-    /// Returns the error of the operating system.
+    /// Returns the underlying I/O error.
     fn set_size(&self, size: u64) -> io::Result<()>;
 
-    /// Asks that the next read of `length` bytes at `offset` goes to the disk, and not to a cache. By
-    /// default, this does nothing.
+    /// Hints that `length` bytes at `offset` should be evicted from the cache, so that the next read goes to
+    /// the disk. The default implementation does nothing.
     fn evict(&self, _offset: u64, _length: u64) {}
 
-    /// Returns whether `path` certainly no longer names this file, because the file or a directory above it
-    /// was deleted, moved or replaced. Writes to such a file succeed, but a restart does not find them. The
+    /// Returns whether `path` definitely no longer refers to this file, because the file or an ancestor
+    /// directory was deleted, moved or replaced. Writes to such a file succeed but are lost on restart. The
     /// default implementation returns `false`.
     fn is_gone_from(&self, _path: &Path) -> bool {
         false
     }
 }
 
-/// Flushes all parents of a directory, so that the directory itself is durable. If this fails, returns the
-/// parent that could not be flushed.
+/// Fsyncs all ancestors of a directory, so that the directory itself is durable. On failure, returns the
+/// ancestor that could not be fsynced.
 ///
 /// This is also necessary if the directory already existed. An earlier process may have created it, and
 /// crashed before it was durable.
@@ -206,9 +202,9 @@ pub fn sync_directories_above(files: &dyn FileSystem, directory: &Path) -> Resul
     for above in directory.ancestors().skip(1) {
         let above = if above.as_os_str().is_empty() { Path::new(".") } else { above };
         match files.sync_directory(above) {
-            // If this process has no permission to read a directory, it cannot have created anything in it.
-            // Or the directory is a volume, which is mounted in a read-only file system. Some of those do not
-            // support syncs.
+            // This process cannot have created anything in a directory it has no permission to read. The same
+            // holds for a read-only file system that the data volume is mounted in, which may not even
+            // support fsync.
             Err(error) if matches!(error.kind(), PermissionDenied | ReadOnlyFilesystem | InvalidInput) => {
                 break;
             }
@@ -225,9 +221,10 @@ pub fn is_out_of_descriptors(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(23 | 24))
 }
 
-/// The file system of the operating system. It creates files with the mode 600, and directories with 700.
+/// The operating system's file system. Files are created with mode 600 and directories with mode 700.
 ///
-/// It works only on Unix systems, because the log relies on their guarantees. Elsewhere, each call fails.
+/// Only Unix is supported, because the log relies on Unix file system guarantees. On other platforms, every
+/// call fails.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct LocalFileSystem;
 

@@ -1,4 +1,4 @@
-//! The ids of Raft groups, and of their replicas on the servers of a cluster.
+//! IDs of Raft groups and their replicas.
 
 use std::fmt;
 
@@ -6,44 +6,42 @@ use serde::{Deserialize, Serialize};
 
 use crate::consensus::NodeId;
 
-/// The id of a Raft group in a cluster. Ids are never reused, not even for a new group with the same name.
+/// The ID of a Raft group in a cluster. IDs are never reused, even for a new group with the same name.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
 pub struct GroupId(pub u32);
 
 impl GroupId {
-    /// The group of a program that runs its own nodes, and has only one.
+    /// The group ID for applications that run their own nodes with a single group.
     pub const DEFAULT: Self = Self(0);
 
-    /// The group in which the servers of a cluster replicate the list of servers and groups. It runs no code
-    /// of the user.
+    /// The group that replicates the cluster's list of servers and groups. It runs no application code.
     pub const METADATA: Self = Self::DEFAULT;
 
-    /// The group with the state that is passed to `start`. It has a replica on every server.
+    /// The group that runs the state machine passed to `start`. It has a replica on every server.
     pub const MAIN: Self = Self(1);
 
-    /// Returns whether this is neither the metadata nor the main group of a server.
+    /// Returns whether this is neither the metadata group nor the main group.
     pub const fn is_named(self) -> bool {
         self.0 > Self::MAIN.0
     }
 
-    /// Returns the server on which a node of this group runs. In group 0, nodes and servers have the same
-    /// ids.
+    /// Returns the server that hosts a node of this group. In group 0, node IDs equal server IDs.
     pub const fn server_of(self, node: NodeId) -> NodeId {
         if self.0 == Self::DEFAULT.0 { node } else { server_of(node) }
     }
 }
 
-/// The name of the main group, whose state is passed to `start`.
+/// The name of the main group, whose state machine is passed to `start`.
 pub const MAIN_NAME: &str = "main";
 
-/// The name of the group [`GroupId::METADATA`] in statuses and messages.
+/// The name of [`GroupId::METADATA`] in status output and messages.
 pub const METADATA_NAME: &str = "(metadata)";
 
-/// Names the group with this name for an operator.
+/// Formats a group name for operator-facing messages.
 pub fn describe_group(name: &str) -> String {
     match name {
         MAIN_NAME => "the main group".to_owned(),
-        METADATA_NAME => "the group of the metadata".to_owned(),
+        METADATA_NAME => "the metadata group".to_owned(),
         name => format!("the group {name}"),
     }
 }
@@ -54,13 +52,14 @@ impl fmt::Display for GroupId {
     }
 }
 
-/// The number of low bits in a replica's node id that contain the id of its server.
+/// The number of low bits in a replica's node ID that hold its server ID.
 const SERVER_BITS: u32 = 32;
 
-/// Returns the node id of a group's replica on `server`, if the group had `earlier` replicas there before.
+/// Returns the node ID of a group's replica on `server`. `earlier` is the number of replicas the group
+/// previously had on that server.
 ///
-/// A replica that is removed from a server and later created there again is a new node. It has lost its vote
-/// and its log, so it must not use the old id. The first replica on a server has the id of the server.
+/// A replica that is removed from a server and later recreated there is a new node. It has lost its vote and
+/// its log, so it must not reuse the old ID. The first replica on a server uses the server's ID.
 pub const fn replica_on(server: NodeId, earlier: u32) -> NodeId {
     NodeId(server.0 | (earlier as u64) << SERVER_BITS)
 }

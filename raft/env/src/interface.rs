@@ -1,4 +1,4 @@
-//! The calls that a simulated operating system has to provide.
+//! The interface that a simulated operating system implements.
 
 use std::{
     any::Any,
@@ -11,39 +11,38 @@ use std::{
 use super::{FileSystem, net::Event};
 use crate::consensus::RawNode;
 
-/// A value of which each simulated thread has its own.
+/// A thread-local value of a simulated thread.
 pub type Local = std::rc::Rc<dyn Any>;
 
-/// A simulated operating system. Each call acts for the simulated thread that is running, and for its
-/// process.
+/// A simulated operating system. Each call acts on behalf of the current simulated thread and its process.
 ///
 /// A `timeout` of `None` means no limit. A `key` is an address, which must only be compared for equality.
 pub trait Env {
     /// Returns the monotonic time of the machine.
     fn now(&self) -> Duration;
 
-    /// Returns the wall clock of the machine, in milliseconds since 1970.
+    /// Returns the machine's wall-clock time, in milliseconds since the Unix epoch.
     fn unix_millis(&self) -> u64;
 
     /// Returns a random number.
     fn random_u64(&self) -> u64;
 
-    /// Returns the number of processors of the machine.
+    /// Returns the machine's CPU count.
     fn processors(&self) -> usize;
 
-    /// Returns the files of the machine.
+    /// Returns the machine's file system.
     fn file_system(&self) -> Arc<dyn FileSystem>;
 
     /// Returns the network.
     fn network(&self) -> &dyn Network;
 
-    /// Starts a thread, and returns its id.
+    /// Spawns a thread and returns its ID.
     ///
     /// # Errors
     /// Fails if the process cannot start threads.
     fn spawn(&self, name: String, body: Box<dyn FnOnce() + Send>) -> io::Result<u64>;
 
-    /// Returns the id of the running thread.
+    /// Returns the current thread's ID.
     fn current_thread(&self) -> u64;
 
     /// Returns whether the running thread is unwinding.
@@ -58,29 +57,27 @@ pub trait Env {
     /// Wakes a thread like [`std::thread::Thread::unpark`].
     fn unpark(&self, thread: u64);
 
-    /// Blocks until another thread [wakes](Self::wake) `key`. Returns false if the timeout has passed
-    /// instead.
+    /// Blocks until another thread [wakes](Self::wake) `key`. Returns `false` on timeout.
     fn wait(&self, key: usize, timeout: Option<Duration>) -> bool;
 
-    /// Wakes up to `count` threads that wait for `key`.
+    /// Wakes up to `count` threads waiting on `key`.
     fn wake(&self, key: usize, count: usize);
 
-    /// Blocks until `is_free` returns true. Releasing a lock does not call the environment, so that it costs
-    /// nothing in production. The environment has to ask again after other threads have run.
+    /// Blocks until `is_free` returns `true`. To avoid overhead in production, unlocking does not notify the
+    /// environment, so the environment must poll `is_free` after other threads have run.
     fn wait_for_lock(&self, is_free: &dyn Fn() -> bool);
 
-    /// Returns the thread's value for `key`, which `create` makes at the first call.
+    /// Returns the thread-local value for `key`, initializing it with `create` on first use.
     fn thread_local(&self, key: usize, create: &dyn Fn() -> Local) -> Local;
 
-    /// Returns the process's value for `key`, which `create` makes at the first call.
+    /// Returns the process-wide value for `key`, initializing it with `create` on first use.
     fn process_local(
         &self,
         key: usize,
         create: fn() -> Arc<dyn Any + Send + Sync>,
     ) -> Arc<dyn Any + Send + Sync>;
 
-    /// Is called when the process starts a node of the group with this id. The simulator adds its tracer
-    /// then.
+    /// Called when the process starts a node in `group`, so that the simulator can attach its tracer.
     fn observe(&self, group: u32, node: &mut RawNode);
 }
 
@@ -103,13 +100,13 @@ pub trait Network {
     /// Connects to `address`.
     fn connect(&self, address: SocketAddr, timeout: Duration) -> io::Result<Descriptor>;
 
-    /// Reads some bytes, or none at the end of the stream.
+    /// Reads into `buffer` and returns the number of bytes read, or 0 at the end of the stream.
     fn read(&self, socket: Descriptor, buffer: &mut [u8], timeout: Option<Duration>) -> io::Result<usize>;
 
-    /// Writes some bytes.
+    /// Writes a prefix of `bytes` and returns its length.
     fn write(&self, socket: Descriptor, bytes: &[u8], timeout: Option<Duration>) -> io::Result<usize>;
 
-    /// Ends one direction of a connection, or both.
+    /// Shuts down one or both directions of a connection.
     fn shutdown(&self, socket: Descriptor, how: Shutdown) -> io::Result<()>;
 
     /// Returns the address of a listener, or of this end of a connection.
@@ -124,12 +121,12 @@ pub trait Network {
     /// Creates a poller.
     fn create_poller(&self) -> Descriptor;
 
-    /// Makes `poller` report the current state of `socket`, and every change of it.
+    /// Registers `socket` with `poller`, which reports its current readiness and every later change.
     fn register(&self, poller: Descriptor, socket: Descriptor, token: usize) -> io::Result<()>;
 
     /// Waits for events or for [`wake_poller`](Self::wake_poller), and appends the events.
     fn poll(&self, poller: Descriptor, events: &mut Vec<Event>, timeout: Option<Duration>) -> io::Result<()>;
 
-    /// Ends the current or the next call of [`poll`](Self::poll).
+    /// Makes the current or next call to [`poll`](Self::poll) return.
     fn wake_poller(&self, poller: Descriptor);
 }

@@ -1,24 +1,24 @@
-//! **This crate is internal to Quorate, and may change in every version.** It has what the other crates
-//! share: logging, conditions, the ids of groups, and small tools.
+//! **This crate is internal to Quorate and may change in any release.** It contains code shared by the other
+//! crates: logging, health conditions, group IDs and small utilities.
 //!
-//! It is also the library's only access to the operating system: clocks, random numbers, threads, blocking,
-//! sockets and files.
+//! The library accesses the operating system only through this crate: clocks, random numbers, threads,
+//! blocking, sockets and files.
 //!
-//! The types here have the names and methods of those in `std`, `parking_lot` and `crossbeam_channel`. In
-//! production, they call those directly. The simulator [installs](install) an [`Env`] on its thread, and the
-//! same calls then go to a simulated operating system. So the rest of the library is the same code in both,
-//! and passes no environment around.
+//! The types here mirror their counterparts in `std`, `parking_lot` and `crossbeam_channel`, and delegate to
+//! them in production. The simulator [installs](install) an [`Env`] on its thread, which redirects the same
+//! calls to a simulated operating system. The rest of the library therefore runs the same code in both cases,
+//! without passing an environment around.
 //!
-//! Simulated threads share one real thread, and take turns only where one of them blocks. Code outside this
-//! crate must therefore never block in another way, for example in the initializer of a `OnceLock`. It also
-//! must not depend on the order of a `HashMap` or on addresses, because a seed would no longer repeat a run.
+//! Simulated threads share one OS thread and switch only when one of them blocks. Code outside this crate
+//! must therefore never block by other means, for example in a `OnceLock` initializer. It also must not
+//! depend on `HashMap` iteration order or on memory addresses, or runs would not be reproducible from a seed.
 
 #![allow(
     missing_docs,
     clippy::len_without_is_empty,
     clippy::new_without_default,
     clippy::should_implement_trait,
-    reason = "this crate is internal, and all its items are public only for the other crates of Quorate"
+    reason = "this crate is internal; its items are public only for the other Quorate crates"
 )]
 
 pub mod channel;
@@ -37,7 +37,7 @@ mod unix;
 #[cfg(not(unix))]
 mod unsupported;
 
-// These use the modules above, like the other crates.
+// Like the other crates, these modules access the OS only through the modules above.
 pub mod group;
 #[cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 pub mod health;
@@ -69,7 +69,7 @@ thread_local! {
     static SIMULATED: Cell<Option<&'static dyn Env>> = const { Cell::new(None) };
 }
 
-/// Sends all calls of this real thread to `env`, or to the real operating system again if it is `None`.
+/// Redirects all calls on this OS thread to `env`, or back to the real operating system if it is `None`.
 pub fn install(env: Option<&'static dyn Env>) {
     SIMULATED.set(env);
 }
@@ -80,13 +80,12 @@ pub fn simulated() -> Option<&'static dyn Env> {
     SIMULATED.get()
 }
 
-/// Returns a random number that another process is very unlikely to draw too.
+/// Returns a random number that is very unlikely to collide with another process's.
 #[must_use]
 pub fn random_u64() -> u64 {
     match simulated() {
         Some(env) => env.random_u64(),
-        // The standard library takes the keys of its hasher from the operating system. After a fork, the time
-        // still differs.
+        // `RandomState` is seeded by the OS. Hashing the time keeps results distinct after a fork.
         None => RandomState::new().hash_one(std::time::SystemTime::now()),
     }
 }
@@ -100,11 +99,11 @@ pub fn file_system() -> Arc<dyn FileSystem> {
     }
 }
 
-/// Returns a number that identifies the executable of this process, or a random one if that cannot be read.
-/// The first call must come early, because an update replaces the file.
+/// Returns a fingerprint of this process's executable, or a random number if it cannot be read. Call this
+/// early, before an upgrade can replace the file.
 pub fn executable_id() -> u64 {
     static ID: OnceLock<u64> = OnceLock::new();
-    // The beginning contains the id of the build, or at least the addresses of all sections.
+    // The start of the file contains the build ID, or at least the addresses of all sections.
     let read = || -> io::Result<u64> {
         let file = std::fs::File::open(std::env::current_exe()?)?;
         let mut beginning = Vec::new();
@@ -117,14 +116,14 @@ pub fn executable_id() -> u64 {
     }
 }
 
-/// Shows the simulator a node that is starting.
+/// Notifies the simulator that a node is starting.
 pub fn observe(group: u32, node: &mut consensus::RawNode) {
     if let Some(env) = simulated() {
         env.observe(group, node);
     }
 }
 
-/// Returns the limit of open file descriptors of this process (`ulimit -n`), or `None` if there is none.
+/// Returns this process's file descriptor limit (`ulimit -n`), or `None` if it is unlimited.
 #[cfg(unix)]
 pub fn max_descriptors() -> Option<u64> {
     match simulated() {

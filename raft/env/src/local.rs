@@ -1,5 +1,5 @@
-//! Values of which each process or each thread has its own. A plain `static` or `thread_local!` would be
-//! shared by all simulated processes and threads.
+//! Per-process and per-thread values. A plain `static` or `thread_local!` would be shared by all simulated
+//! processes and threads.
 
 use std::{
     cell::Cell,
@@ -10,11 +10,12 @@ use std::{
 
 use super::simulated;
 
-/// A `static` of which each process has its own. It begins with the default value, also in the child of a
-/// `fork`, which has none of the threads that the value of its parent relies on.
+/// A per-process `static`, initialized to the default value. A forked child gets a fresh value, because it
+/// lacks the threads that its parent's value relies on.
 pub struct PerProcess<T>(OnceLock<Box<ProcessValue<T>>>);
 
-/// A child adds its value to a list, because replacing one needs a lock that may be held during the `fork`.
+/// A node in a linked list of per-process values. A forked child appends its value, because replacing the
+/// parent's would need a lock that might be held during the `fork`.
 struct ProcessValue<T> {
     process: u32,
     value: Arc<T>,
@@ -41,7 +42,7 @@ impl<T: Default + Send + Sync + 'static> PerProcess<T> {
     }
 }
 
-/// A `static` of which each thread has its own. [`per_thread`](crate::per_thread) declares it.
+/// A per-thread `static`, declared with [`per_thread`](crate::per_thread).
 pub struct PerThread<T: 'static> {
     pub real: LocalKey<T>,
     pub create: fn() -> T,
@@ -88,7 +89,7 @@ impl<T: Copy> PerThread<Cell<T>> {
 mod tests {
     use super::*;
 
-    /// A real `fork` would need unsafe code.
+    /// Uses fake process IDs, because a real `fork` would need unsafe code.
     #[test]
     fn forked_process_begins_with_the_default_value() {
         static VALUE: PerProcess<OnceLock<u32>> = PerProcess::new();

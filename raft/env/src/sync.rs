@@ -1,7 +1,7 @@
-//! Locks and condition variables, like those of `parking_lot`.
+//! Locks and condition variables, mirroring the `parking_lot` API.
 //!
-//! `tests/models/threads/` compiles some files of the library again, with its own version of this module.
-//! That version tries every order in which the threads can run.
+//! `tests/models/threads/` recompiles parts of the library against its own version of this module, which
+//! explores every thread interleaving.
 
 use std::time::Duration;
 
@@ -13,11 +13,11 @@ use super::{Instant, simulated, thread};
 #[derive(Default, Debug)]
 pub struct Mutex<T: ?Sized>(parking_lot::Mutex<T>);
 
-/// A lock for many readers or one writer. Readers wait behind a waiting writer, so never read twice at once.
+/// A reader-writer lock. Readers queue behind a waiting writer, so recursive read locking can deadlock.
 #[derive(Default, Debug)]
 pub struct RwLock<T: ?Sized> {
-    /// Held by a writer that waits. A simulated thread does not wait in `inner`, which would let readers
-    /// pass.
+    /// Held by a waiting writer. Simulated threads never block in `inner`, so without this lock readers could
+    /// overtake the writer.
     queue: Mutex<()>,
     inner: parking_lot::RwLock<T>,
 }
@@ -26,8 +26,8 @@ pub struct RwLock<T: ?Sized> {
 #[derive(Default, Debug)]
 pub struct Condvar(parking_lot::Condvar);
 
-/// On a simulated thread, waits until a lock is free, so that taking it does not block the real thread. No
-/// other thread can take it first, because simulated threads take turns only where they block.
+/// On a simulated thread, waits until a lock is free, so that acquiring it does not block the OS thread. No
+/// other thread can acquire it first, because simulated threads switch only when they block.
 #[cold]
 fn wait_if_simulated(is_free: &dyn Fn() -> bool) {
     if let Some(env) = simulated()
@@ -38,14 +38,14 @@ fn wait_if_simulated(is_free: &dyn Fn() -> bool) {
 }
 
 impl<T> Mutex<T> {
-    /// Creates a lock that is free.
+    /// Creates an unlocked mutex.
     pub const fn new(value: T) -> Self {
         Self(parking_lot::Mutex::new(value))
     }
 }
 
 impl<T: ?Sized> Mutex<T> {
-    /// Waits for the lock, and takes it.
+    /// Acquires the lock, blocking until it is available.
     #[inline]
     pub fn lock(&self) -> MutexGuard<'_, T> {
         if let Some(guard) = self.0.try_lock() {
@@ -55,7 +55,7 @@ impl<T: ?Sized> Mutex<T> {
         self.0.lock()
     }
 
-    /// Takes the lock if it is free.
+    /// Attempts to acquire the lock without blocking.
     #[inline]
     pub fn try_lock(&self) -> Option<MutexGuard<'_, T>> {
         self.0.try_lock()
@@ -70,7 +70,7 @@ impl<T: ?Sized> Mutex<T> {
 /// Releases the lock while `body` runs. Use this instead of `MutexGuard::unlocked`, which can block the real
 /// thread.
 pub fn unlocked<T: ?Sized, R>(guard: &mut MutexGuard<'_, T>, body: impl FnOnce() -> R) -> R {
-    /// Waits when it is dropped, because the lock is also taken again if `body` unwinds.
+    /// Waits for the lock on drop, because it is reacquired even if `body` unwinds.
     struct Relock<'a>(&'a dyn Fn() -> bool);
 
     impl Drop for Relock<'_> {
@@ -87,14 +87,14 @@ pub fn unlocked<T: ?Sized, R>(guard: &mut MutexGuard<'_, T>, body: impl FnOnce()
 }
 
 impl<T> RwLock<T> {
-    /// Creates a lock that is free.
+    /// Creates an unlocked reader-writer lock.
     pub const fn new(value: T) -> Self {
         Self { queue: Mutex::new(()), inner: parking_lot::RwLock::new(value) }
     }
 }
 
 impl<T: ?Sized> RwLock<T> {
-    /// Waits until there is no writer, and takes the lock for reading.
+    /// Acquires a read lock, blocking until there is no writer.
     #[inline]
     pub fn read(&self) -> RwLockReadGuard<'_, T> {
         if !self.queue.0.is_locked()
@@ -106,7 +106,7 @@ impl<T: ?Sized> RwLock<T> {
         self.inner.read()
     }
 
-    /// Waits until the lock is free, and takes it for writing.
+    /// Acquires the write lock, blocking until it is available.
     #[inline]
     pub fn write(&self) -> RwLockWriteGuard<'_, T> {
         if let Some(guard) = self.inner.try_write() {
@@ -119,7 +119,7 @@ impl<T: ?Sized> RwLock<T> {
 }
 
 impl Condvar {
-    /// Creates a condition variable for which nobody waits.
+    /// Creates a condition variable.
     #[must_use]
     pub const fn new() -> Self {
         Self(parking_lot::Condvar::new())
@@ -151,7 +151,7 @@ impl Condvar {
         }
     }
 
-    /// Releases the lock until this thread is notified.
+    /// Releases the lock and blocks until notified, then reacquires it.
     pub fn wait<T: ?Sized>(&self, guard: &mut MutexGuard<'_, T>) {
         match simulated() {
             Some(env) => {
@@ -161,8 +161,7 @@ impl Condvar {
         }
     }
 
-    /// Releases the lock until this thread is notified, or for `timeout`.
-    /// Returns whether the time has run out.
+    /// Releases the lock until notified or until `timeout` elapses. Returns whether the wait timed out.
     pub fn wait_for<T: ?Sized>(&self, guard: &mut MutexGuard<'_, T>, timeout: Duration) -> bool {
         match simulated() {
             Some(env) => !unlocked(guard, || env.wait(self.key(), Some(timeout))),
@@ -170,8 +169,7 @@ impl Condvar {
         }
     }
 
-    /// Waits while `condition` holds, but for `timeout` at most.
-    /// Returns whether the time has run out.
+    /// Blocks while `condition` holds, for up to `timeout`. Returns whether the wait timed out.
     pub fn wait_while_for<T: ?Sized>(
         &self,
         guard: &mut MutexGuard<'_, T>,
@@ -188,7 +186,7 @@ impl Condvar {
     }
 }
 
-/// A condition variable for idle threads, which may outlive the last handle of the program for a moment.
+/// A condition variable for idle threads, which may briefly outlive the application's last handle.
 ///
 /// A [`Condvar`] links its waiting threads into a global table. The child of a `fork` would inherit these
 /// links without the threads, and its own threads could then miss their wakeups.
@@ -203,7 +201,7 @@ impl IdleThreads {
         }
     }
 
-    /// Releases the lock while `condition` holds, but for `timeout` at most.
+    /// Releases the lock and blocks while `condition` holds, for up to `timeout`.
     pub fn wait_while_for<T>(
         &self,
         guard: &mut MutexGuard<'_, T>,

@@ -16,14 +16,14 @@ use super::{
     simulated,
 };
 
-/// Waits for the end of a thread. Dropping it detaches the thread.
+/// A handle for joining a thread. Dropping it detaches the thread.
 #[derive(Debug)]
 pub struct JoinHandle<T> {
     thread: Thread,
     end: End<T>,
 }
 
-/// Waits for the end of a thread when it is dropped, as the end of a [`std::thread::scope`] does.
+/// Joins a thread on drop, like the end of a [`std::thread::scope`].
 #[derive(Debug)]
 pub struct JoinGuard<T>(Option<JoinHandle<T>>);
 
@@ -33,7 +33,7 @@ enum End<T> {
     Simulated(Receiver<Result<T>>),
 }
 
-/// A handle with which a thread can be woken.
+/// A handle for unparking a thread.
 #[derive(Clone, Debug)]
 pub struct Thread(RealOrSimulated<real::Thread>);
 
@@ -47,15 +47,15 @@ enum RealOrSimulated<T> {
     Simulated(u64),
 }
 
-/// Starts a thread. Debuggers and the messages of panics show its name.
+/// Spawns a thread. Its name appears in debuggers and panic messages.
 ///
 /// # Errors
-/// Returns the error of the operating system.
+/// Fails if the operating system cannot create the thread.
 pub fn spawn<T: Send + 'static>(
     name: impl Into<String>,
     body: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<JoinHandle<T>> {
-    // Boxed, so that the code below is compiled once for each type of result, and not for each closure.
+    // Box the closure, so that `spawn_boxed` is monomorphized per result type rather than per closure.
     spawn_boxed(name.into(), Box::new(body))
 }
 
@@ -76,10 +76,10 @@ fn spawn_boxed<T: Send + 'static>(
 }
 
 impl<T> JoinHandle<T> {
-    /// Waits for the end of the thread, and returns its result.
+    /// Waits for the thread to finish and returns its result.
     ///
     /// # Errors
-    /// Returns the payload of the thread's panic.
+    /// Returns the panic payload if the thread panicked.
     pub fn join(self) -> Result<T> {
         match self.end {
             End::Real(handle) => handle.join(),
@@ -99,7 +99,7 @@ impl<T> JoinGuard<T> {
         Self(Some(handle))
     }
 
-    /// Waits for the end of the thread, and returns its result, or `None` if it has panicked.
+    /// Waits for the thread to finish and returns its result, or `None` if it panicked.
     pub fn join(mut self) -> Option<T> {
         self.0.take()?.join().ok()
     }
@@ -112,7 +112,7 @@ impl<T> Drop for JoinGuard<T> {
 }
 
 impl Thread {
-    /// Returns the id of the thread.
+    /// Returns the thread's ID.
     #[must_use]
     pub fn id(&self) -> ThreadId {
         ThreadId(match &self.0 {
@@ -121,7 +121,7 @@ impl Thread {
         })
     }
 
-    /// Ends the thread's current or next call of [`park_timeout`].
+    /// Makes the thread's current or next call to [`park_timeout`] return.
     pub fn unpark(&self) {
         match (&self.0, simulated()) {
             (RealOrSimulated::Real(thread), _) => thread.unpark(),
@@ -131,7 +131,7 @@ impl Thread {
     }
 }
 
-/// Returns the running thread.
+/// Returns the current thread.
 #[must_use]
 pub fn current() -> Thread {
     Thread(match simulated() {
@@ -148,7 +148,7 @@ pub fn sleep(duration: Duration) {
     }
 }
 
-/// Blocks until the thread is [unparked](Thread::unpark), or for `timeout`. It may also return earlier.
+/// Blocks until the thread is [unparked](Thread::unpark) or `timeout` elapses. Spurious wakeups are possible.
 pub fn park_timeout(timeout: Duration) {
     match simulated() {
         Some(env) => env.park(Some(timeout)),
@@ -162,10 +162,10 @@ pub fn panicking() -> bool {
     real::panicking() && simulated().is_none_or(|env| env.panicking())
 }
 
-/// Returns the number of processors that this process can use.
+/// Returns the number of CPUs available to this process.
 ///
 /// # Errors
-/// Fails if the operating system does not tell.
+/// Fails if the operating system does not report the CPU count.
 pub fn available_parallelism() -> io::Result<NonZeroUsize> {
     match simulated() {
         Some(env) => Ok(NonZeroUsize::new(env.processors()).unwrap_or(NonZeroUsize::MIN)),

@@ -1,11 +1,11 @@
-//! Finds waits that could never end, because the thread that waits is the one that must answer.
+//! Detects self-deadlocks, where a thread waits for a result that only it can produce.
 
 use std::cell::Cell;
 
 use crate::per_thread;
 
-/// What a thread does for the runtime. The user's code runs on these threads too, and must not wait there for
-/// something that only the same thread can do.
+/// A thread's role in the runtime. Application code also runs on these threads, and must not block on work
+/// that only the same thread can do.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub enum ThreadRole {
     #[default]
@@ -13,7 +13,7 @@ pub enum ThreadRole {
     None,
     /// A main loop.
     Loop,
-    /// With the address of the applier's `Activity`, which identifies it.
+    /// An applier, identified by the address of its `Activity`.
     Applier(usize),
 }
 
@@ -25,8 +25,8 @@ impl ThreadRole {
         own == Self::Loop || (own == self && own != Self::None)
     }
 
-    /// Returns whether this thread works for any node. It must not wait for something that needs several
-    /// groups then.
+    /// Returns whether this thread is a main loop or applier of any node. Such a thread must not block on an
+    /// operation that involves multiple groups.
     pub fn is_any() -> bool {
         THREAD_ROLE.get() != Self::None
     }

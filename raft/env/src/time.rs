@@ -8,15 +8,15 @@ use std::{
 
 use super::simulated;
 
-/// Longer timeouts are cut to this, because an [`Instant`] cannot be arbitrarily late.
+/// Timeouts are capped at this value, so that adding them to an [`Instant`] cannot overflow.
 pub const WAIT_MAX: Duration = Duration::from_secs(100 * 365 * 86_400);
 
 /// A reading of the monotonic clock, like [`std::time::Instant`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Instant(pub(super) time::Instant);
 
-/// The instant at which simulated clocks and [`monotonic_time`] show zero. Its value has no effect, because only
-/// differences can be observed.
+/// The zero point of simulated clocks and [`monotonic_time`]. Its value is irrelevant, because only
+/// differences are observable.
 static ORIGIN: LazyLock<time::Instant> = LazyLock::new(time::Instant::now);
 
 impl Instant {
@@ -52,7 +52,7 @@ impl Add<Duration> for Instant {
     }
 }
 
-/// Returns zero if `earlier` is later.
+/// Saturates at zero if `earlier` is later than `self`.
 impl Sub for Instant {
     type Output = Duration;
 
@@ -68,7 +68,7 @@ pub fn monotonic_time() -> Duration {
     Instant(*ORIGIN).elapsed()
 }
 
-/// Returns the wall clock in milliseconds since 1970, or 0 if it shows an earlier time.
+/// Returns the wall-clock time in milliseconds since the Unix epoch, or 0 if the clock is set before it.
 #[must_use]
 pub fn unix_millis() -> u64 {
     if let Some(env) = simulated() {

@@ -1,5 +1,5 @@
-//! Lists every entry of a log with its place, so that the simulator can aim its damage, and knows which
-//! copies are left.
+//! Lists the location of every log entry, so that the simulator can inject targeted corruption and track
+//! which copies remain intact.
 
 use std::{
     collections::BTreeMap,
@@ -18,12 +18,12 @@ use crate::{
     options::OnCorruption,
 };
 
-/// What a server would find in its log if it started now.
+/// The log contents that a server would recover if it started now.
 #[derive(Clone, Debug)]
 pub struct LogContents {
-    /// The groups.
+    /// The contents of each group.
     pub groups: BTreeMap<GroupId, GroupContents>,
-    /// Whether a copy of a header or of a record is lost.
+    /// Whether one copy of a header or record is lost.
     pub has_lost_copies: bool,
     /// The last segment, and the end of its last write in the index zone and in the data zone.
     pub end: (PathBuf, [u64; 2]),
@@ -32,7 +32,7 @@ pub struct LogContents {
 /// One group in [`LogContents`].
 #[derive(Clone, Debug)]
 pub struct GroupContents {
-    /// What an inspection shows.
+    /// The group's inspection report.
     pub report: GroupReport,
     /// The entries, in order.
     pub entries: Vec<StoredEntry>,
@@ -41,9 +41,9 @@ pub struct GroupContents {
 /// One entry in [`GroupContents`].
 #[derive(Clone, Debug)]
 pub struct StoredEntry {
-    /// Its index and its term.
+    /// The entry's index and term.
     pub id: EntryId,
-    /// Its segment and its bytes there, or `None` if it is damaged.
+    /// The entry's segment file and byte range, or `None` if the entry is corrupt.
     pub place: Option<(PathBuf, Range<u64>)>,
 }
 
@@ -51,7 +51,7 @@ impl LogContents {
     /// Reads the log in `directory` without changing it.
     ///
     /// # Errors
-    /// Returns the error with which a server would fail to open the log.
+    /// Returns the error that a server would get when opening the log.
     pub fn read(files: &dyn FileSystem, directory: &Path) -> Result<Self, OpenError> {
         let listing = Listing::read(files, directory)?;
         let mut found = Replay::read(files, &listing, ReadOptions::READ_ONLY, &mut |_, _| {})?;

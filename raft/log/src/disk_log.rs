@@ -1,4 +1,4 @@
-//! The log of a server, with methods to create, open and remove its groups.
+//! A server's log, with methods to create, open and remove groups.
 
 use std::{fmt, sync::Arc};
 
@@ -15,8 +15,8 @@ use crate::{
     group::GroupId,
 };
 
-/// The log of a server, which all its groups share. It needs a directory of its own. See the [module](super)
-/// for how it works.
+/// A server's log, shared by all its groups. It needs a dedicated directory. See the [crate
+/// documentation](super) for how it works.
 ///
 /// Clones refer to the same log. The log is closed when all clones, and the [`DiskStorage`]s of all groups,
 /// have been dropped.
@@ -47,23 +47,23 @@ impl fmt::Debug for DiskLog {
 /// The size of a log, and the free space on its disk.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct DiskUsage {
-    /// The size of the entries and snapshots.
+    /// The total size of the entries and snapshots.
     pub used_bytes: u64,
-    /// The size of the files, which are created with their full size in advance.
+    /// The total size of the files, including preallocated space.
     pub allocated_bytes: u64,
-    /// The free space on its disk, if the file system tells it.
+    /// The free disk space, if the file system reports it.
     pub free_bytes: Option<u64>,
 }
 
 impl DiskLog {
-    /// Returns the id of this log, a random number that was chosen when the log was created. If a server's
-    /// log has a different id than before, the server has lost its disk.
+    /// Returns the log's ID, a random number chosen when the log was created. A changed ID means that the
+    /// server lost its disk.
     #[must_use]
     pub fn incarnation(&self) -> u64 {
         self.open.shared.log
     }
 
-    /// Measures the log and its disk, and warns if that is almost full. A disk that hangs blocks this.
+    /// Returns the log's disk usage, and warns if the disk is almost full. Blocks if the disk hangs.
     pub fn disk_usage(&self) -> Option<DiskUsage> {
         let (unused_bytes, segment_bytes) = {
             let writer = self.open.writer().ok()?;
@@ -76,11 +76,11 @@ impl DiskLog {
         Some(DiskUsage { used_bytes, allocated_bytes, free_bytes })
     }
 
-    /// Checks that the log has not failed, and that a restart would find its segments. Waits for the write
-    /// that is in progress.
+    /// Checks that the log has not failed and that its segment files are still in place. Waits for any write
+    /// in progress.
     ///
     /// # Errors
-    /// [`StorageError::Io`] if not. The log then takes no more writes.
+    /// Returns [`StorageError::Io`] if the check fails. The log then rejects all writes.
     pub fn check(&self) -> Result<(), StorageError> {
         let writer = self.open.writer()?;
         Ok(writer
@@ -90,29 +90,28 @@ impl DiskLog {
             .map_err(|error| self.open.shared.fail(error))?)
     }
 
-    /// Returns the ids of all groups in the log, in ascending order.
+    /// Returns the IDs of all groups in the log, in ascending order.
     ///
     /// # Errors
-    /// Returns a [`StorageError`] if an earlier write has failed.
+    /// Returns a [`StorageError`] if an earlier write failed.
     pub fn groups(&self) -> Result<Vec<GroupId>, StorageError> {
         Ok(self.open.writer()?.groups.iter().map(|log| log.id).collect())
     }
 
-    /// Returns the id of the replica that the log has of `group`, if any.
+    /// Returns the ID of the replica stored for `group`, if any.
     ///
     /// # Errors
-    /// Returns a [`StorageError`] if an earlier write has failed.
+    /// Returns a [`StorageError`] if an earlier write failed.
     pub fn replica(&self, group: GroupId) -> Result<Option<NodeId>, StorageError> {
         Ok(held_replica(&*self.open.writer()?, group))
     }
 
-    /// Opens a group, or creates it if it is not in the log. `replica` is the id of the group's node on this
-    /// server. A program with only one group uses [`GroupId::DEFAULT`].
+    /// Opens a group, creating it if it is not in the log. `replica` is the ID of the group's node on this
+    /// server. Single-group applications use [`GroupId::DEFAULT`].
     ///
-    /// `initial` is the membership with which the group was created, and all of these first members must be
-    /// given the same one. A node that joins later passes `Membership::default()`, and [learns the members
-    /// from the log](crate::consensus::RawNode::new). If the log already contains the group, `initial` is
-    /// ignored.
+    /// `initial` is the group's initial membership, and must be identical on all initial members. A node that
+    /// joins later passes `Membership::default()` and [learns the membership from the
+    /// log](crate::consensus::RawNode::new). If the log already contains the group, `initial` is ignored.
     ///
     /// A new group becomes durable with its first write. This never deletes anything: to replace a replica,
     /// [remove](Self::remove_group) it first.
@@ -122,7 +121,7 @@ impl DiskLog {
     ///
     /// - [`OpenError::GroupRemoved`] if this replica, or a later one, was [removed](Self::remove_group) from
     ///   this log. It must not vote again, because it no longer knows its earlier votes.
-    /// - [`OpenError::OtherReplica`] if the log has the group under another id.
+    /// - [`OpenError::OtherReplica`] if the log contains the group with a different replica ID.
     /// - [`OpenError::GroupInUse`] if the group is already open.
     /// - [`OpenError::Io`] if the log cannot be written.
     pub fn group(
@@ -148,14 +147,14 @@ impl DiskLog {
                 return Err(Corruption::new(
                     &self.open.shared.directory,
                     0,
-                    format!("{group} is not repaired yet"),
+                    format!("{group} has not been repaired yet"),
                 )
                 .into());
             }
             Some(log) => {
                 if writer.staged.has(group) {
-                    // An earlier `DiskStorage` of this group has staged data that is not written yet. The new
-                    // one must start after it.
+                    // A previous `DiskStorage` for this group left staged data. Persist it first, so that the
+                    // new one continues from there.
                     writer.flush().map_err(failed)?;
                 }
                 log
@@ -170,26 +169,26 @@ impl DiskLog {
         Ok(DiskStorage::new(Arc::clone(&self.open), log))
     }
 
-    /// Removes a replica with its entries and snapshots, and leaves a permanent record of that. It cannot be
-    /// created again, because it would not remember its votes. The group's next replica needs a greater id.
+    /// Removes a replica with its entries and snapshots, and writes a permanent tombstone. The replica cannot
+    /// be recreated, because it would have forgotten its votes. The group's next replica needs a higher ID.
     ///
     /// Does nothing if the replica was already removed.
     ///
     /// # Errors
-    /// Returns [`StorageError::Full`] if the disk is full, so try again later. Returns [`StorageError::Io`]
-    /// if the log has another replica, or if the group is in use, so drop its [`DiskStorage`] first.
-    /// [`GroupId::DEFAULT`] cannot be removed. To remove it, delete the log's directory.
+    /// Returns [`StorageError::Full`] if the disk is full; retry later. Returns [`StorageError::Io`] if the
+    /// log holds a different replica, or if the group's [`DiskStorage`] has not been dropped yet.
+    /// [`GroupId::DEFAULT`] can only be removed by deleting the log directory.
     pub fn remove_group(&self, group: GroupId, replica: NodeId) -> Result<(), StorageError> {
         let mut writer = self.open.writer()?;
         let held = writer.groups.get(group).map(Arc::clone);
-        let rejection = "group 0 cannot be removed separately: remove the log's directory instead";
+        let rejection = "group 0 cannot be removed individually; delete the log directory instead";
         require(group != GroupId::DEFAULT, rejection)?;
-        let rejection = "this group is in use: stop its node before you remove it";
+        let rejection = "cannot remove a group that is in use; stop its node first";
         require(held.as_ref().is_none_or(|log| !log.is_open()), rejection)?;
         if writer.groups.removed(group) >= Some(replica) {
             return Ok(());
         }
-        let rejection = "the log has another replica of this group: start each server with its own directory";
+        let rejection = "the log holds a different replica of this group; start each server with its own directory";
         require(held_replica(&writer, group).is_none_or(|held| held == replica), rejection)?;
         writer.write_alone(|writer| writer.stage_frame(Frame::Remove(group, replica), std::iter::empty()))?;
         if let Some(log) = held {

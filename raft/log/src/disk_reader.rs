@@ -1,4 +1,4 @@
-//! Reads entries from the segments, and verifies the checksum of each.
+//! Reads entries from segments and verifies their checksums.
 
 use std::{
     fmt, io,
@@ -40,7 +40,7 @@ impl fmt::Debug for DiskReader {
     }
 }
 
-/// Entries of one segment that lie close together, so that one system call can read all of them.
+/// Entries that are close enough together in one segment to be read with a single system call.
 struct ReadRange {
     segment: Arc<Segment>,
     entries: Vec<(EntryId, Position)>,
@@ -53,24 +53,23 @@ impl DiskReader {
         self.group.state.read().hard_state
     }
 
-    /// Returns whether the group is open, so that a node may be running with it.
+    /// Returns whether the group is open, meaning that a node may be using it.
     pub fn is_open(&self) -> bool {
         self.group.is_open()
     }
 
-    /// Finds out whether the entry at `index` can be read now.
+    /// Rereads the entry at `index` and updates its corruption status.
     pub(super) fn read_again(&self, index: LogIndex) {
         let state = self.group.state.read();
         if let (Some((segment, position)), Ok(term)) = (state.place(index), state.term(index)) {
             let segment = Arc::clone(segment);
             drop(state);
-            // After a shortage, the entry counts as it did before.
+            // On resource exhaustion, the entry keeps its previous status.
             let _read = self.read_single(&segment, EntryId { term, index }, position);
         }
     }
 
-    /// Reads the ranges, of which the first begins with the entry `first`. If the log is repaired, stops
-    /// before a damaged entry.
+    /// Reads `ranges`, which start at index `first`. In repair mode, stops before the first corrupt entry.
     fn read(&self, first: LogIndex, ranges: &[ReadRange]) -> Result<Entries, StorageError> {
         let mut entries = Vec::new();
         for range in ranges {
@@ -88,7 +87,7 @@ impl DiskReader {
                 entries.push(entry);
             }
             if entries.len() < before + range.entries.len() {
-                // A bad page damages several entries. Find all of them, so that they are repaired together.
+                // A bad page corrupts several entries. Find them all, so that they are repaired together.
                 rest.find(|read| !matches!(read, Ok(None)));
                 break;
             }
@@ -99,8 +98,8 @@ impl DiskReader {
         Entries::try_from(entries).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error).into())
     }
 
-    /// Reads one entry, and records whether it is damaged. Fails only because of a shortage, which says
-    /// nothing about that.
+    /// Reads one entry and records whether it is corrupt. Fails only on resource exhaustion, which says
+    /// nothing about the entry.
     pub(super) fn read_single(
         &self,
         segment: &Arc<Segment>,
@@ -130,8 +129,8 @@ impl Storage for DiskReader {
 
     fn entries(&self, first: LogIndex, last: LogIndex, max_bytes: usize) -> Result<Entries, StorageError> {
         let read_ranges = read_ranges(&self.group.state.read(), first, last, max_bytes)?;
-        // The files are read without holding the lock. This is safe, because a segment that a `ReadRange`
-        // refers to may be deleted, but is not reused for new data.
+        // The files are read without holding the lock. This is safe because a segment referenced by a
+        // `ReadRange` may be deleted but is never recycled.
         self.read(first, &read_ranges)
     }
 
@@ -158,8 +157,8 @@ impl Storage for DiskReader {
     }
 }
 
-/// Returns where to read the entries from `first` to `last`. Stops before a damaged entry, and before the
-/// total size exceeds `max_bytes`, unless that is the first entry.
+/// Returns the file ranges holding entries `first` to `last`. Stops before a corrupt entry, or before the
+/// total size would exceed `max_bytes`. The first entry is exempt from the size limit.
 fn read_ranges(
     state: &LogState,
     first: LogIndex,
@@ -199,13 +198,13 @@ impl ReadRange {
     /// than reading the data in between.
     const GAP_BYTES_MAX: u64 = 4 << 10;
 
-    /// Returns whether the entry at this place follows the range closely enough.
+    /// Returns whether the entry at `position` is close enough to be appended to this range.
     fn reaches(&self, segment: &Arc<Segment>, position: Position) -> bool {
         let gap = self.extent().and_then(|(_, end)| position.offset().checked_sub(end));
         Arc::ptr_eq(&self.segment, segment) && gap.is_some_and(|gap| gap <= Self::GAP_BYTES_MAX)
     }
 
-    /// Returns the offsets of the beginning and the end.
+    /// Returns the range's start and end offsets.
     fn extent(&self) -> Option<(u64, u64)> {
         Some((self.entries.first()?.1.offset(), self.entries.last()?.1.end()))
     }
@@ -233,7 +232,7 @@ impl ReadRange {
     }
 }
 
-/// What a repair needs to know about one group's log.
+/// Read access to a group's log for corruption repair.
 pub trait ReaderRepair {
     /// Returns the snapshot before the current one, if its file can be opened.
     fn previous_snapshot(&self) -> Option<Snapshot>;
@@ -241,11 +240,11 @@ pub trait ReaderRepair {
     /// Returns the terms and the corrupt entries of the log.
     fn summary(&self) -> LogSummary;
 
-    /// Reads the damaged entries again, in case the error was temporary.
+    /// Rereads the corrupt entries, in case the error was transient.
     fn reread_corrupt(&self);
 
-    /// Like [`snapshot`](crate::consensus::Storage::snapshot), but from the disk, and not from the cache of
-    /// the operating system.
+    /// Like [`snapshot`](crate::consensus::Storage::snapshot), but reads from the disk rather than the page
+    /// cache.
     fn uncached_snapshot(&self) -> Result<Option<Snapshot>, StorageError>;
 }
 

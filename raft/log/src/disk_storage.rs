@@ -1,5 +1,4 @@
-//! Writes the data of one group. It checks each `Ready` and stages it in the buffer that all groups of the
-//! log share.
+//! The write path of one group: validates each `Ready` and stages it in the buffer shared by all groups.
 
 use std::{fmt, io, sync::Arc};
 
@@ -16,13 +15,13 @@ use crate::consensus::{
     StorageWriter,
 };
 
-/// The size of the pieces in which a snapshot is copied.
+/// The buffer size for copying a snapshot.
 const COPY_BYTES: usize = 256 << 10;
 
 /// The durable storage of one group in a [`DiskLog`](super::DiskLog): its hard state, entries and snapshots.
-/// See the [module](super) for how it works.
+/// See the [crate documentation](super) for how it works.
 ///
-/// Dropping it closes the group. Data that was synced is durable. Data that was only staged may be lost.
+/// Dropping the storage closes the group. Synced data is durable, but data that was only staged may be lost.
 pub struct DiskStorage {
     pub(super) log: Arc<OpenLog>,
     pub(super) group: Arc<GroupLog>,
@@ -30,7 +29,7 @@ pub struct DiskStorage {
     hard_state: HardState,
     /// Whether `hard_state` still has to be staged.
     is_hard_state_dirty: bool,
-    /// The id of the last entry, whether it is durable or only staged.
+    /// The ID of the last entry, whether durable or only staged.
     last: EntryId,
 }
 
@@ -51,8 +50,8 @@ impl DiskStorage {
         Self { log, group, hard_state, is_hard_state_dirty: false, last }
     }
 
-    /// Returns the id of the log, a random number that was chosen when the log was created. If a server's log
-    /// has a different id than before, the server has lost its disk.
+    /// Returns the log's ID, a random number chosen when the log was created. A changed ID means that the
+    /// server lost its disk.
     #[must_use]
     pub fn incarnation(&self) -> u64 {
         self.log.shared.log
@@ -72,7 +71,7 @@ impl DiskStorage {
         self.reader().open_snapshot(last)
     }
 
-    /// Returns the id of the entry before `first`.
+    /// Returns the ID of the entry before `first`.
     fn predecessor(&self, first: EntryId) -> Result<EntryId, StorageError> {
         let index = first.index.previous();
         if first.index <= self.hard_state.commit.min(self.last.index) {
@@ -128,7 +127,7 @@ impl DiskStorage {
         Ok(())
     }
 
-    /// Returns the start of a log that has this snapshot, and begins after `base`.
+    /// Returns the [`LogStart`] for a log with `snapshot` whose first entry follows `base`.
     fn start(&self, snapshot: &Snapshot, base: EntryId) -> LogStart {
         let replica = self.group.state.read().start.replica;
         LogStart { snapshot: snapshot.last, base, replica, membership: snapshot.membership.clone() }
@@ -145,8 +144,8 @@ impl DiskStorage {
         saved.map_err(OpenError::into_retryable)
     }
 
-    /// Returns where the log begins after a compaction to `snapshot` that keeps the `keep` entries before the
-    /// snapshot's end.
+    /// Returns the log's base after compacting to `snapshot` while retaining the last `keep` entries it
+    /// covers.
     fn new_base(&self, snapshot: EntryId, keep: u64) -> Result<EntryId, StorageError> {
         let state = self.group.state.read();
         if snapshot.index <= state.start.snapshot.index {
@@ -167,8 +166,8 @@ impl StorageWriter for DiskStorage {
         DiskReader { shared: Arc::clone(&self.log.shared), group: Arc::clone(&self.group) }
     }
 
-    /// After [`StorageError::Full`], votes can still be written, as long as the reserve at the end of the
-    /// segment lasts.
+    /// After [`StorageError::Full`], votes can still be persisted until the reserved space at the end of the
+    /// segment runs out.
     fn stage(&mut self, ready: &Ready) -> Result<(), StorageError> {
         self.log.shared.check()?;
         let hard_state = ready.hard_state.unwrap_or(self.hard_state);
@@ -176,7 +175,7 @@ impl StorageWriter for DiskStorage {
         let last = last_entry.or(ready.snapshot.as_ref().map(|snapshot| snapshot.last));
         let commit = hard_state.commit;
         let end = last.unwrap_or(self.last);
-        // A log that lacks a committed entry could not be opened again.
+        // A log that is missing a committed entry could not be reopened.
         if commit > end.index {
             return Err(invalid(format!("entry {commit} is committed, but the log ends at {end}")));
         }
@@ -193,7 +192,7 @@ impl StorageWriter for DiskStorage {
         }
         // If a vote were staged only by `sync`, each group would need its own fsync in a failover.
         match self.stage_hard_state() {
-            // `sync` retries, and reports it.
+            // `sync` retries and reports the error.
             Err(StorageError::Full(_)) => Ok(()),
             staged => staged,
         }
@@ -208,19 +207,19 @@ impl StorageWriter for DiskStorage {
         debug_assert_eq!(
             self.group.state.read().last_id().index,
             self.last.index,
-            "a sync publishes all staged entries"
+            "sync must publish all staged entries"
         );
         debug_assert_eq!(
             self.group.state.read().hard_state,
             self.hard_state,
-            "a sync publishes the staged hard state"
+            "sync must publish the staged hard state"
         );
         Ok(())
     }
 
-    /// When a segment is half full, its successor should be ready. If none can be made, this returns an
-    /// error, while the second half of the segment is still free. That half is for commands that were already
-    /// accepted, for elections, and for the record of a snapshot that frees old segments.
+    /// Fails if the current segment is half full and the next one cannot be preallocated. The remaining half
+    /// is left for commands that were already accepted, for elections, and for the snapshot record that frees
+    /// old segments.
     fn check_space(&self) -> Result<(), StorageError> {
         let writer = self.log.writer()?;
         if !writer.staged.is_half_full() {
@@ -268,11 +267,11 @@ impl StorageWriter for DiskStorage {
 impl Drop for DiskStorage {
     fn drop(&mut self) {
         let usage = std::mem::take(&mut *self.group.usage.lock());
-        debug_assert!(usage.is_open, "a group is open while it has a storage");
+        debug_assert!(usage.is_open, "a group must be marked open while its `DiskStorage` exists");
     }
 }
 
-/// Checks that the runs follow each other and begin after `base`. No run has a gap in itself.
+/// Checks that `runs` are contiguous and start right after `base`. Each run is already contiguous internally.
 fn check_contiguous(runs: &[Entries], base: EntryId) -> Result<(), StorageError> {
     let mut previous = base;
     for (first, last) in runs.iter().filter_map(|run| run.first_id().zip(run.last_id())) {

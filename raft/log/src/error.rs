@@ -1,4 +1,4 @@
-//! The errors of opening, reading and writing a log.
+//! Errors from opening, reading and writing a log.
 
 use std::{
     io,
@@ -11,82 +11,82 @@ use crate::{
     util::resource_errors::{is_corruption, is_exhausted, lacks_descriptor},
 };
 
-/// Why a log on disk could not be opened. Opening has changed nothing on disk, unless the error came from a
-/// write.
+/// An error opening an on-disk log. Nothing on disk was modified, unless the error came from a write.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
     /// Another process, or another [`DiskLog`](super::DiskLog) in this process, has opened the log.
-    #[error("{} is in use: stop the other process, or use another directory for this node", .0.display())]
+    #[error("{} is already in use; stop the other process first", .0.display())]
     InUse(PathBuf),
     /// The group is already open in this process.
-    #[error("{0} is already open in this process: stop its other node first")]
+    #[error("group {0} is already open in this process; stop the node that is using it first")]
     GroupInUse(GroupId),
-    /// This replica of the group was removed from the log, or one with a greater id was.
+    /// This replica, or one with a higher ID, was removed from the log.
     #[error(
-        "{replica} was removed from {group} on this server, and its data was deleted: add the server to the \
-         group again, which gives the replica a new id"
+        "replica {replica} of group {group} was removed from this server and its data deleted; add the \
+         server to the group again to create a replica with a new ID"
     )]
     GroupRemoved {
-        /// The group.
+        /// The group being opened.
         group: GroupId,
-        /// The replica that was to be opened.
+        /// The requested replica.
         replica: NodeId,
     },
-    /// The log has another replica of the group. Usually the directory is another server's, or a copy of it.
+    /// The log holds a different replica of the group. Usually the directory belongs to, or was copied from,
+    /// another server.
     #[error(
-        "this log contains {group} as {held}, and not as {replica}: start each server with its own directory"
+        "this log holds replica {held} of group {group}, not {replica}; start each server with its own \
+         directory"
     )]
     OtherReplica {
-        /// The group.
+        /// The group being opened.
         group: GroupId,
         /// The replica that the log holds.
         held: NodeId,
-        /// The replica that was to be opened.
+        /// The requested replica.
         replica: NodeId,
     },
     /// [`DiskOptions::segment_bytes`](super::DiskOptions::segment_bytes) is too small or too large.
-    #[error("segment_bytes is {0}: it must be from 16 KiB to 32 GiB")]
+    #[error("segment_bytes must be between 16 KiB and 32 GiB, but is {0}")]
     SegmentSize(u64),
-    /// This file disappeared while the log was open.
+    /// A file disappeared while the log was open. If the data directory was moved, move it back. If it is
+    /// lost, start the server with an empty directory as its own replacement.
     #[error(
-        "{} was deleted, moved or replaced while the server was running, so a restart would not find what it \
-         writes. If the data directory was moved, put it back. If it is lost, start the server with an empty \
-         one, as a replacement of itself",
+        "{} was deleted, moved or replaced while in use, so further writes would be lost on restart",
         .0.display()
     )]
     Gone(PathBuf),
-    /// An operation on a file failed.
+    /// A file operation failed.
     #[error("cannot {action} {}: {cause}", path.display())]
     Io {
-        /// The operation.
+        /// The operation that failed.
         action: &'static str,
         /// The file or directory.
         path: PathBuf,
-        /// The error of the operating system.
+        /// The underlying I/O error.
         cause: io::Error,
     },
-    /// The file has a format that this version of the library does not know.
+    /// The file's format is not supported by this version of the library.
     #[error(
-        "{} has format {found}, but this program only supports format {known}: use the version that wrote it",
+        "{} has format version {found}, but only version {known} is supported; use the release that wrote it",
         path.display()
     )]
     Version {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// The version of the file's format.
+        /// The file's format version.
         found: u32,
-        /// The version that this program knows.
+        /// The supported format version.
         known: u32,
     },
-    /// The log is damaged: data that was durable is missing or has changed. The node must not start with the
-    /// rest, because it may have lost votes or entries that it has acknowledged.
+    /// The log is corrupt: durable data is missing or has changed. The node must not start with the remaining
+    /// data, because it may have lost votes or acknowledged entries.
     ///
-    /// A `Server` repairs damaged entries and snapshots. It gets this error only if the log does not
-    /// know what the damaged place held, for example because a segment is missing.
+    /// A `Server` repairs corrupt entries and snapshots. It gets this error only if the log cannot tell what
+    /// was lost, for example because a segment is missing.
     #[error(
-        "{0}; check the disk. If the other nodes can do without this one, remove it from the cluster, and \
-         add it again with an empty directory and a new id"
+        "{0}; if the other nodes can operate without this one, remove it from the cluster and re-add it \
+         with a new ID and an empty directory on a healthy disk"
     )]
     Corrupt(Corruption),
 }
@@ -102,7 +102,7 @@ impl From<Corruption> for OpenError {
 }
 
 impl OpenError {
-    /// Converts the error of a write to the log in `directory`.
+    /// Wraps an error from writing to the log in `directory`.
     pub(super) fn from_storage(directory: &Path, error: StorageError) -> Self {
         let cause = if let StorageError::Full(cause) | StorageError::Io(cause) = error {
             cause
@@ -118,8 +118,9 @@ impl OpenError {
         matches!(self, Self::Io { cause, .. } if is_exhausted(cause))
     }
 
-    /// Returns whether this error of a read shows that the data are bad or gone, so that another copy would
-    /// help. The segments have the version of this program, so a snapshot with another one is damaged too.
+    /// Returns whether this read error means that the data is corrupt or missing, so that another copy would
+    /// help. A snapshot with an unsupported format version counts as corrupt, since the log's segments have
+    /// the supported version.
     pub fn is_corruption(&self) -> bool {
         if let Self::Io { cause, .. } = self {
             is_corruption(cause)
@@ -128,20 +129,20 @@ impl OpenError {
         }
     }
 
-    /// Converts the error of a call that has changed nothing in the log. After a shortage, the result is
-    /// [`StorageError::Full`], which tells the caller that it may try again.
+    /// Converts an error from a call that left the log unchanged. Resource exhaustion becomes
+    /// [`StorageError::Full`], which tells the caller that it may retry.
     pub(super) fn into_retryable(self) -> StorageError {
         if self.is_exhausted() { StorageError::Full(self.into_io()) } else { self.into() }
     }
 
-    /// Returns the cause if it is a lack of file descriptors. No [`io::ErrorKind`] stands for that, so
-    /// callers would not recognize it inside another error.
+    /// Returns the raw OS error if it is file descriptor exhaustion. That has no [`io::ErrorKind`], so
+    /// callers would not recognize it once wrapped.
     pub(super) fn descriptor_error(&self) -> Option<io::Error> {
         let Self::Io { cause, .. } = self else { return None };
         cause.raw_os_error().map(io::Error::from_raw_os_error).filter(lacks_descriptor)
     }
 
-    /// Converts to an [`io::Error`] with a fitting kind.
+    /// Converts to an [`io::Error`] of the appropriate kind.
     pub(super) fn into_io(self) -> io::Error {
         if let Some(error) = self.descriptor_error() {
             return error;
@@ -159,15 +160,15 @@ impl OpenError {
     }
 }
 
-/// A damaged place in a log: data that was durable is not what was written.
+/// A location in a log where durable data differs from what was written.
 #[derive(Clone, PartialEq, Eq, serde::Serialize, thiserror::Error)]
-#[error("{} is damaged at offset {offset}: {what}", path.display())]
+#[error("{} is corrupt at offset {offset}: {what}", path.display())]
 pub struct Corruption {
-    /// The file.
+    /// The corrupt file.
     pub path: PathBuf,
-    /// The position in the file, in bytes.
+    /// The byte offset in the file.
     pub offset: u64,
-    /// A description of the damage.
+    /// A description of the corruption.
     pub what: String,
 }
 

@@ -1,7 +1,7 @@
 //! The durable state of all groups in a log.
 //!
-//! Recovery replays a write with the same function, [`Groups::apply`], with which the writer publishes it
-//! after its flush.
+//! [`Groups::apply`] is used both by the writer, to publish a write after its fsync, and by recovery, to
+//! replay it.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -19,22 +19,22 @@ use crate::{
 /// One group's part of the log. The group's storage and its readers share it.
 pub(super) struct GroupLog {
     pub(super) id: GroupId,
-    /// The durable state. It changes only after a flush.
+    /// The durable state, which changes only after an fsync.
     pub(super) state: RwLock<LogState>,
-    /// The snapshots of which there are files, including those that are not current.
+    /// All snapshots that exist on disk, not just the current one.
     snapshots: Mutex<Vec<EntryId>>,
     pub(super) usage: Mutex<Usage>,
 }
 
-/// What the `DiskStorage` of a group has told the log. It is reset when the storage is dropped.
+/// Settings registered by a group's `DiskStorage`. They are reset when it is dropped.
 #[derive(Default)]
 pub(super) struct Usage {
     /// Whether a `DiskStorage` of this group is open.
     pub(super) is_open: bool,
-    /// Called to ask for a snapshot, when that would free much disk space.
+    /// Called to request a snapshot when that would free significant disk space.
     pub(super) on_compaction_needed: Option<Box<dyn Fn() + Send + Sync>>,
-    /// How much the log may grow beyond its usual size, so that the entries before this group's snapshot can
-    /// stay.
+    /// How many bytes the log may grow beyond its normal size to retain entries covered by this group's
+    /// snapshot.
     pub(super) retention_bytes: u64,
 }
 
@@ -75,7 +75,7 @@ impl GroupLog {
         self.snapshots.lock().extract_if(.., |last| last.index < index && Some(*last) != kept).collect()
     }
 
-    /// Removes all snapshots from the list and returns them, because the group was removed.
+    /// Removes and returns all snapshots in the list. Called when the group is removed.
     pub(super) fn take_snapshots(&self) -> Vec<EntryId> {
         std::mem::take(&mut *self.snapshots.lock())
     }
@@ -85,11 +85,11 @@ impl GroupLog {
 #[derive(Default)]
 pub(super) struct Groups {
     logs: BTreeMap<GroupId, Arc<GroupLog>>,
-    /// The latest removed replica of each group that has lost one.
+    /// Tombstones: the most recently removed replica of each group, if any.
     removed: BTreeMap<GroupId, NodeId>,
-    /// The oldest segment that records a removal which no later frame repeats.
+    /// The oldest segment with a tombstone that has not been rewritten to a later one.
     removed_in: Option<u64>,
-    /// For each segment, the number of groups for which it is the oldest segment that they need.
+    /// Maps each segment to the number of groups whose oldest live data is in it.
     needs: BTreeMap<u64, usize>,
 }
 
@@ -98,7 +98,7 @@ impl Groups {
         self.logs.get(&group)
     }
 
-    /// Returns the groups, ordered by id.
+    /// Returns the groups, ordered by ID.
     pub(super) fn iter(&self) -> impl Iterator<Item = &Arc<GroupLog>> {
         self.logs.values()
     }
@@ -108,22 +108,23 @@ impl Groups {
         self.removed.get(&group).copied()
     }
 
-    /// Returns the latest removed replica of each group that has lost one.
+    /// Returns all tombstones: the most recently removed replica of each group.
     pub(super) fn all_removed(&self) -> Vec<(GroupId, NodeId)> {
         self.removed.iter().map(|(group, replica)| (*group, *replica)).collect()
     }
 
-    /// Returns whether a segment before this one records a removal that no later segment repeats.
+    /// Returns whether a segment before `segment` holds a tombstone that has not been rewritten to a later
+    /// one.
     pub(super) fn has_removals_before(&self, segment: u64) -> bool {
         self.removed_in.is_some_and(|removed| removed < segment)
     }
 
-    /// Returns the oldest segment that the log needs, if `current` is being written.
+    /// Returns the oldest segment that the log needs, given that `current` is the active segment.
     pub(super) fn first_needed(&self, current: u64) -> u64 {
         self.needs.keys().next().copied().into_iter().chain(self.removed_in).fold(current, u64::min)
     }
 
-    /// Returns whether an entry of any group is damaged.
+    /// Returns whether any group has a corrupt entry.
     pub(super) fn has_corrupt_entries(&self) -> bool {
         self.iter().any(|log| !log.state.read().corrupt.is_empty())
     }
@@ -132,7 +133,7 @@ impl Groups {
     pub(super) fn insert(&mut self, group: GroupId, state: LogState) -> Arc<GroupLog> {
         let log = GroupLog::new(group, state);
         let replaced = self.logs.insert(group, Arc::clone(&log));
-        debug_assert!(replaced.is_none(), "a group is removed before it is created again");
+        debug_assert!(replaced.is_none(), "a group must be removed before it is recreated");
         log
     }
 
@@ -146,7 +147,7 @@ impl Groups {
         }
         if let Some(before) = before {
             let count = self.needs.entry(before).or_default();
-            debug_assert!(*count > 0, "every segment that a group needs is counted");
+            debug_assert!(*count > 0, "segment reference count underflow");
             *count = count.saturating_sub(1);
             if *count == 0 {
                 self.needs.remove(&before);
@@ -154,10 +155,10 @@ impl Groups {
         }
     }
 
-    /// Applies a durable write, whose entries begin at `offset` in `segment`.
+    /// Applies a durable write whose entries start at `offset` in `segment`.
     ///
     /// # Errors
-    /// [`Inconsistency`] if the write does not fit the current state.
+    /// [`Inconsistency`] if the write conflicts with the current state.
     pub(super) fn apply(
         &mut self,
         record: &Record,

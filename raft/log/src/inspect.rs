@@ -1,4 +1,4 @@
-//! Inspects a log without changing it, even if it is damaged or in use.
+//! Read-only inspection of a log, even one that is corrupt or in use.
 
 use std::{
     collections::BTreeMap,
@@ -32,20 +32,19 @@ pub struct Inspection {
     pub segments: Vec<SegmentReport>,
     /// The snapshots, oldest first.
     pub snapshots: Vec<SnapshotReport>,
-    /// Spare files, and files that were not finished.
+    /// Spare files and incomplete temporary files.
     pub others: Vec<PathBuf>,
-    /// The damaged places in the segments. Entries that are no longer in the log are not repaired, so they
-    /// are listed until their segment is removed.
+    /// The corruption found in the segments. Entries that are no longer part of the log are not repaired, so
+    /// they stay listed until their segment is removed.
     pub corruption: Vec<Corruption>,
-    /// The result that opening the log would have for a `Server`, which repairs damaged entries and
-    /// snapshots.
+    /// The outcome of opening the log as a `Server` would, which can repair corrupt entries and snapshots.
     #[serde(serialize_with = "value_or_error")]
     pub log: Result<LogReport, OpenError>,
     has_lost_copies: bool,
 }
 
 impl Inspection {
-    /// Returns whether the log cannot be opened, or has damage that is not repaired yet.
+    /// Returns whether the log cannot be opened or has unrepaired corruption.
     #[must_use]
     pub fn is_corrupt(&self) -> bool {
         let is_intact = |group: &GroupReport| group.corrupt.is_empty() && !group.is_snapshot_corrupt;
@@ -53,26 +52,26 @@ impl Inspection {
     }
 }
 
-/// A log that can be opened.
+/// The inspection report for a log that can be opened.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 #[non_exhaustive]
 pub struct LogReport {
-    /// The id of the log. It is serialized as text, because many programs round such large numbers in JSON.
+    /// The log's ID. Serialized as a string, because many JSON parsers round large integers.
     #[serde(serialize_with = "hexadecimal::serialize")]
     pub incarnation: u64,
     /// Whether the log was closed cleanly.
     pub is_closed: bool,
-    /// The groups, ordered by id.
+    /// The groups, ordered by ID.
     pub groups: Vec<GroupReport>,
 }
 
-/// One group of a log that can be opened.
+/// The inspection report for one group.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 #[non_exhaustive]
 pub struct GroupReport {
-    /// The id of the group.
+    /// The group ID.
     pub group: GroupId,
-    /// The id of the group's replica on this server.
+    /// The ID of the group's replica on this server.
     pub replica: Option<NodeId>,
     /// The term, the vote and the commit index.
     pub hard_state: HardState,
@@ -82,23 +81,23 @@ pub struct GroupReport {
     pub last: EntryId,
     /// The last entry of the current snapshot.
     pub snapshot: Option<EntryId>,
-    /// The membership in that snapshot or, without one, when the group was created.
+    /// The current snapshot's membership, or the initial membership if there is no snapshot.
     pub membership: Membership,
-    /// The entries that cannot be read and are not repaired yet, in ascending order.
+    /// The unreadable entries that have not been repaired yet, in ascending order.
     pub corrupt: Vec<CorruptEntries>,
-    /// Whether the current snapshot cannot be read.
+    /// Whether the current snapshot is unreadable.
     pub is_snapshot_corrupt: bool,
 }
 
-/// One segment.
+/// The inspection report for one segment.
 #[derive(Debug, Serialize)]
 #[non_exhaustive]
 pub struct SegmentReport {
-    /// The file.
+    /// The path of the segment file.
     pub path: PathBuf,
     /// The number of valid frames.
     pub frames: u64,
-    /// The end of the last write, in bytes from the beginning of the file.
+    /// The file offset at which the last write ends.
     pub end: u64,
     /// The state of the segment.
     pub condition: SegmentCondition,
@@ -111,28 +110,28 @@ pub struct SegmentReport {
 pub enum SegmentCondition {
     /// The log continues in the next segment.
     Sealed,
-    /// The log was closed here.
+    /// The log was closed cleanly in this segment.
     Closed,
     /// The segment ends with a valid frame. It is in use, or the server crashed between two writes.
     Open,
-    /// The segment ends with an incomplete write that nothing has confirmed. Usually a crash has cut it off,
-    /// and nothing of it was acknowledged.
+    /// The segment ends with an incomplete, unconfirmed write. Usually it was torn by a crash and never
+    /// acknowledged.
     Torn,
-    /// The file cannot be read, or acknowledged data is missing and no record says what it was.
+    /// The file is unreadable, or acknowledged data is missing along with the records that describe it.
     Corrupt(String),
 }
 
-/// One snapshot.
+/// The inspection report for one snapshot.
 #[derive(Debug, Serialize)]
 #[non_exhaustive]
 pub struct SnapshotReport {
-    /// The file.
+    /// The path of the snapshot file.
     pub path: PathBuf,
-    /// The group of the snapshot.
+    /// The group that the snapshot belongs to.
     pub group: GroupId,
     /// The last entry that the snapshot contains, according to the file's name.
     pub last: EntryId,
-    /// The size of the state machine's data, or the error with which the file could not be read.
+    /// The size of the state machine data, or the error from reading the file.
     #[serde(serialize_with = "value_or_error")]
     pub bytes: Result<u64, OpenError>,
 }
@@ -140,19 +139,19 @@ pub struct SnapshotReport {
 /// Inspects the log in `directory`. This only reads files, takes no lock, and needs little memory.
 ///
 /// # Errors
-/// Returns [`OpenError::Io`] if the directory cannot be listed. Problems of the log itself are part of the
-/// returned [`Inspection`].
+/// Returns [`OpenError::Io`] if the directory cannot be listed. Problems with the log itself are reported in
+/// the [`Inspection`].
 pub fn inspect(directory: &Path) -> Result<Inspection, OpenError> {
     inspect_in(&*file_system(), directory)
 }
 
-/// Does the same as [`inspect`], in the given file system.
+/// Like [`inspect`], but uses the given file system.
 ///
 /// # Errors
 /// Returns the same errors as [`inspect`].
 pub fn inspect_in(files: &dyn FileSystem, directory: &Path) -> Result<Inspection, OpenError> {
-    // If a server writes to the log at the same time, the log can look damaged, because some files are read
-    // before a write and others after it. Real damage is still there at the next attempt.
+    // A concurrent writer can make the log look corrupt, because some files are read before a write and
+    // others after it. Real corruption persists across retries.
     const ATTEMPTS: usize = 5;
     let mut inspection = inspect_once(files, directory)?;
     for _ in 1..ATTEMPTS {
@@ -260,8 +259,8 @@ impl fmt::Display for SegmentCondition {
             Self::Sealed => f.write_str("sealed"),
             Self::Closed => f.write_str("closed"),
             Self::Open => f.write_str("open"),
-            Self::Torn => f.write_str("ends with a write that was cut off"),
-            Self::Corrupt(error) => write!(f, "DAMAGED: {error}"),
+            Self::Torn => f.write_str("ends with a torn write"),
+            Self::Corrupt(error) => write!(f, "CORRUPT: {error}"),
         }
     }
 }

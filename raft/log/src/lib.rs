@@ -1,4 +1,4 @@
-//! The Raft log on disk. Start with [`DiskLog`].
+//! The on-disk Raft log. Start with [`DiskLog`].
 //!
 #![doc = include_str!("../README.md")]
 //!
@@ -11,91 +11,91 @@
 //! # Layout
 //!
 //! ```text
-//! lock                          held by the process that works on the log
-//! segment-0000000000000007      sealed: it ends where the next one's header says
+//! lock                          held by the process that has the log open
+//! segment-0000000000000007      sealed: the next segment's header records where it ends
 //! segment-0000000000000008      index zone: record record …  │  data zone: record entries record entries …
 //! spare-0000000000000003        ready to be the next segment
 //! snapshot-<group>-<entry>      the state machine as of that entry
 //! ```
 //!
-//! A segment has a fixed size, and all its blocks are written once before the segment is used. Later writes
-//! therefore change neither the file's size nor its block map, and need only **one** flush of the device to
-//! become durable. Writes that make a file grow need two.
+//! Segments have a fixed size and are fully written once before use. Later writes therefore change neither
+//! the file size nor the block map, and need only **one** device flush to become durable. Writes that extend
+//! a file need two.
 //!
 //! # How a write becomes durable
 //!
-//! 1. [`stage`](crate::consensus::StorageWriter::stage) checks a `Ready` and appends its entries to a buffer.
-//!    A **frame** describes the rest: the hard state, the ids and sizes of the entries, and a reference to a
-//!    snapshot if there is one. If the segment is full, the writer first moves on to the next one (see
-//!    below). A snapshot from the leader is saved to its own file first.
-//! 2. [`sync`](crate::consensus::StorageWriter::sync) puts all staged frames into one **record**. It writes
-//!    the record and the entries to the segment's data zone, writes the record again to its index zone, and
-//!    flushes the file once. Readers see the staged data only after the flush.
-//! 3. If the flush fails, the log **fails for good**: every later call returns an error until the log is
-//!    opened again. A retry would not be safe, because the kernel may drop the pages that it could not write,
-//!    and report success the next time. When the log is opened again, recovery rewrites the data that may not
-//!    have reached the disk. The same applies to a write that fails for any reason other than a full disk
-//!    (see below).
+//! 1. [`stage`](crate::consensus::StorageWriter::stage) validates a `Ready` and appends its entries to a
+//!    buffer. A **frame** describes the rest: the hard state, the entry IDs and sizes, and a reference to a
+//!    snapshot if there is one. If the segment is full, the writer first rotates to the next one (see below).
+//!    A snapshot from the leader is saved to its own file first.
+//! 2. [`sync`](crate::consensus::StorageWriter::sync) combines all staged frames into one **record**. It
+//!    writes the record and the entries to the segment's data zone, writes a copy of the record to the index
+//!    zone, and fsyncs the file once. Readers see the staged data only after the fsync.
+//! 3. If the fsync fails, the log enters a **failed state**: every later call returns an error until the log
+//!    is reopened. Retrying would be unsafe, because the kernel may drop the pages it could not write and
+//!    report success the next time. On reopening, recovery rewrites the data that may not have reached the
+//!    disk. The same applies to a write that fails for any reason other than a full disk (see below).
 //!
 //! # Many groups
 //!
-//! All groups of a server write into the same segments, so that they share writes and flushes. The first
-//! [`sync`](crate::consensus::StorageWriter::sync) makes durable what all groups have staged, and the others
-//! find nothing left to do. If a flush fails, it fails for all groups. Each frame names its group, and
-//! everything else on this page applies to each group separately.
+//! All groups on a server write to the same segments, so they share writes and fsyncs. The first
+//! [`sync`](crate::consensus::StorageWriter::sync) persists the staged data of all groups, leaving nothing
+//! for the others to do. A failed fsync affects all groups. Each frame carries its group ID, and everything
+//! else on this page applies to each group separately.
 //!
 //! Groups can be created and [removed](DiskLog::remove_group) while others are being written. The log keeps a
-//! permanent record of every removed replica. That replica has voted and acknowledged entries, so it would be
-//! unsafe to start it again with an empty log.
+//! permanent tombstone for every removed replica. That replica has voted and acknowledged entries, so
+//! restarting it with an empty log would be unsafe.
 //!
-//! # Changing to the next segment
+//! # Segment rotation
 //!
-//! The writer changes to the next segment in this order, so that a crash at any point is safe:
+//! The writer rotates segments in the following order, so that a crash at any point is safe:
 //!
-//! 1. It flushes the old segment.
-//! 2. It writes the header of the spare file, which records where the old segment ends.
-//! 3. It renames the spare file to the name of the new segment, and flushes the directory.
-//! 4. It seals the old segment.
-//! 5. It writes to the new segment.
+//! 1. Fsync the old segment.
+//! 2. Write the spare file's header, which records where the old segment ends.
+//! 3. Rename the spare file to the new segment's name, and fsync the directory.
+//! 4. Seal the old segment.
+//! 5. Start writing to the new segment.
 //!
-//! Spare files are made by the background thread, which reuses old segments that a snapshot has made
-//! obsolete. If there is no spare file when a segment is half full, the thread creates one and fills it with
-//! zeros, which is expensive. A reused file still contains records from its earlier use. Recovery ignores
-//! them, because the checksums are seeded with the log's id and the segment's number.
+//! The background thread provides spare files by recycling segments that a snapshot has made obsolete. If
+//! there is no spare file when a segment is half full, the thread creates and zero-fills one, which is
+//! expensive. A recycled file still contains stale records. Recovery ignores them, because checksums are
+//! seeded with the log ID and the segment number.
 //!
 //! # A full disk
 //!
-//! The log survives a full disk, and a process that runs out of file descriptors. Both show first when no
-//! spare file can be made for a segment that is half full. From then on,
-//! [`check_space`](crate::consensus::StorageWriter::check_space) returns an error and the node refuses
-//! commands. The other half of the segment still has room for commands that were already accepted, and for
-//! elections. When it is full too, [`stage`](crate::consensus::StorageWriter::stage) fails with
-//! [`StorageError::Full`](crate::consensus::StorageError::Full) and leaves the log unchanged. If the disk
-//! accepts only a part of a write, the writer later writes it to the same place again.
+//! The log survives running out of disk space or file descriptors. Both are first detected when a segment is
+//! half full and no spare file can be created. From then on,
+//! [`check_space`](crate::consensus::StorageWriter::check_space) returns an error and the node rejects
+//! commands. The other half of the segment remains available for elections and for commands that were already
+//! accepted. Once that fills up, [`stage`](crate::consensus::StorageWriter::stage) fails with
+//! [`StorageError::Full`](crate::consensus::StorageError::Full) and leaves the log unchanged. A partial write
+//! is later retried at the same offset.
 //!
-//! The log warns operators earlier: when the disk has room for fewer than eight more segments.
+//! An early warning is logged when the disk has room for fewer than eight more segments.
 //!
 //! # Compaction
 //!
-//! A snapshot is saved to a temporary file, which gets its final name when it is durable. The snapshot takes
-//! effect when a frame refers to it. With the next write, the segments that are no longer needed are removed
-//! as whole files, oldest first. The previous snapshot is kept as well.
+//! A snapshot is written to a temporary file, which is renamed once it is durable. The snapshot takes effect
+//! when a frame refers to it. The next write then frees obsolete segments as whole files, oldest first. The
+//! previous snapshot is also kept.
 //!
-//! A group that has few writes, or has failed, could keep old segments alive for a single vote. When little
-//! else in the old segments is needed, `segment_gc` copies the data of such groups to the end of the log.
+//! A mostly idle or failed group could pin old segments for the sake of a single vote. When old segments hold
+//! little other live data, `segment_gc` copies such groups to the end of the log.
 //!
 //! # Recovery
 //!
-//! Opening a log replays its records. One copy of each is enough, and the two are far apart. So whichever
-//! pages are lost in one zone, the log still knows its votes, and the index and the term of each entry. If it
-//! may have lost both copies of a record, it refuses to open.
+//! Opening a log replays its records. Each record has two copies, stored far apart, and either is sufficient.
+//! No matter which pages are lost in one zone, the log therefore still has its votes and every entry's index
+//! and term. If both copies of a record may have been lost, opening fails.
 //!
-//! A `Server` fetches damaged entries from the others. Without a server, opening a log with damaged entries
-//! fails, with the file and the offset, because other nodes rely on its copies. The exception is the last
-//! write, which a power failure may have torn: it is discarded. An idle log confirms its last write within
-//! half a second by writing another record, so that damage to it is not taken for that.
+//! A `Server` fetches corrupt entries from its peers. Without a server, opening a log with corrupt entries
+//! fails with an error that gives the file and offset, because other nodes rely on this node's copies. The
+//! exception is the last write, which is discarded because a power failure may have torn it. An idle log
+//! **confirms** its last write within half a second by appending another record, so that later corruption is
+//! not mistaken for a torn write.
 //!
-//! # What is not here
+//! # Limitations
 //!
 //! There is no compression and no encryption.
 
@@ -125,7 +125,7 @@ mod writer;
 
 pub use quorate_consensus as consensus;
 use quorate_env::{self as env, group, health, util};
-#[allow(clippy::disallowed_types, reason = "this is where users find it")]
+#[allow(clippy::disallowed_types, reason = "only re-exported for applications")]
 pub use quorate_env::{File, FileSystem, LocalFileSystem, OpenMode, group::GroupId, logging};
 
 pub use self::{
@@ -138,7 +138,7 @@ pub use self::{
     summary::CorruptEntries,
 };
 
-/// What only the crate `quorate` needs, to repair and to recover logs. It may change in every version.
+/// Log repair and recovery APIs for the `quorate` crate only. They may change in any release.
 #[doc(hidden)]
 pub mod internals {
     pub use crate::{

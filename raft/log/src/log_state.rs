@@ -1,7 +1,7 @@
 //! The durable state of a group, as readers see it: the hard state, the current snapshot, and the position of
 //! each entry.
 //!
-//! A damaged entry stays a part of the log, with its index and its term. Only its payload cannot be read.
+//! A corrupt entry remains in the log with its index and term. Only its payload is unreadable.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -19,17 +19,17 @@ use super::{
 };
 use crate::consensus::{EntryId, HardState, LogIndex, StorageError, Term};
 
-/// The entries of a write that cannot be read, by their offsets.
+/// The unreadable entries of a write, keyed by offset.
 pub(super) type Defects = BTreeMap<u64, Defect>;
 
-/// Why a frame does not fit the frames before it.
+/// A conflict between a frame and the frames before it.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Inconsistency {
     #[error("entry {0} replaces a committed one")]
     ReplacesCommitted(EntryId),
-    #[error("entry {id} follows entry {last}")]
+    #[error("entry {id} cannot follow entry {last}")]
     NotContiguous { id: EntryId, last: EntryId },
-    #[error("the log should begin after {base}, but ends at {last}")]
+    #[error("cannot compact up to entry {base}: the log ends at {last}")]
     BaseBeyondEnd { base: EntryId, last: EntryId },
 }
 
@@ -43,8 +43,8 @@ pub(super) struct LogState {
     /// Whether `base` is known. This is false only during a replay that starts in the middle of the group's
     /// frames, until it reaches the first entries.
     is_base_known: bool,
-    /// The oldest segment that the group needs, or `None` if no frame has set the beginning of the group's
-    /// log yet.
+    /// The oldest segment that the group needs, or `None` if no frame with a [`LogStart`] has been applied
+    /// yet.
     first_segment: Option<u64>,
     /// The first entry of each term.
     terms: VecDeque<EntryId>,
@@ -52,11 +52,11 @@ pub(super) struct LogState {
     extents: VecDeque<Extent>,
     /// The entries that cannot be read.
     pub(super) corrupt: BTreeMap<LogIndex, Defect>,
-    /// The last entry of a snapshot that cannot be read.
+    /// The last included entry of a snapshot that was found to be corrupt.
     pub(super) corrupt_snapshot: Option<EntryId>,
 }
 
-/// Consecutive entries in one segment, of which there is at least one.
+/// A non-empty run of consecutive entries in one segment.
 struct Extent {
     segment: Arc<Segment>,
     first: LogIndex,
@@ -76,10 +76,10 @@ impl LogState {
         Self { base: start.base, start, is_base_known: true, ..Self::default() }
     }
 
-    /// Applies a frame of this group, whose entries begin at `offset` in `segment`.
+    /// Applies one of this group's frames, whose entries start at `offset` in `segment`.
     ///
     /// # Errors
-    /// [`Inconsistency`] if the frame does not fit the current state.
+    /// [`Inconsistency`] if the frame conflicts with the current state.
     pub(super) fn apply(
         &mut self,
         frame: &GroupFrame,
@@ -105,7 +105,7 @@ impl LogState {
         }
         for (id, position) in frame.entries(offset) {
             let defect = defects.get(&position.offset()).copied();
-            // A copy of the log must not lose entries if a crash cuts it off.
+            // If a crash tore a copy of the group's log, fall back to the original entries.
             let original = replaced.as_ref().filter(|old| defect.is_some() && old.contains(id));
             match original.map(|old| (old.corrupt.get(&id.index), old.place(id.index))) {
                 Some((None, Some((segment, position)))) => self.push(id, segment, position, None),
@@ -161,8 +161,8 @@ impl LogState {
         Ok(())
     }
 
-    /// Sets the beginning of the log to `first`, the first entry that the replay has found. The entries
-    /// before it were in segments that have been deleted.
+    /// Starts the log at `first`, the first entry found during replay. Earlier entries were in segments that
+    /// have been deleted.
     fn begin_before(&mut self, first: LogIndex) {
         let index = first.previous();
         let is_at_start = self.start.base.index == index;
@@ -170,11 +170,11 @@ impl LogState {
         self.is_base_known = true;
     }
 
-    /// Removes the entries from `first` on, which a later frame replaces. Their bytes stay in the file.
+    /// Removes the entries from `first` onward, which a later frame replaces. Their bytes stay in the file.
     fn truncate(&mut self, first: LogIndex) {
         if first <= self.base.index {
-            // This happens only during a replay: the earlier entries were in a segment that has been deleted,
-            // and were replaced there.
+            // Only possible during replay: the entries being replaced were in a segment that has since been
+            // deleted.
             self.base = EntryId { index: first.previous(), term: Term::ZERO };
         }
         while let Some(extent) = self.extents.back_mut().filter(|extent| extent.end() > first.0) {
@@ -193,8 +193,7 @@ impl LogState {
 
     fn compact(&mut self, base: EntryId) -> Result<(), Inconsistency> {
         if !self.is_base_known || base.index < self.base.index {
-            // This happens only during a replay: the segments with these entries have been deleted, because
-            // of a later compaction.
+            // Only possible during replay: a later compaction deleted the segments that held these entries.
             return Ok(());
         }
         if base.index > self.last_id().index {
@@ -211,8 +210,8 @@ impl LogState {
         Ok(())
     }
 
-    /// Returns whether the log begins where the last [`LogStart`] says. Must be called after all frames were
-    /// replayed.
+    /// Returns whether the log starts at the base recorded in the last [`LogStart`]. Must be called after
+    /// replaying all frames.
     pub(super) fn is_complete(&mut self) -> bool {
         if !self.is_base_known {
             // There are no entries after the snapshot, and none were kept before it.
@@ -227,12 +226,12 @@ impl LogState {
         self.base
     }
 
-    /// Returns the first entry of each term. The first term may have begun before the first entry in the log.
+    /// Returns the first entry of each term. For the oldest term, that entry may already be compacted.
     pub(super) fn terms(&self) -> impl Iterator<Item = EntryId> {
         self.terms.iter().copied()
     }
 
-    /// Returns the id of the last entry.
+    /// Returns the ID of the last entry.
     pub(super) fn last_id(&self) -> EntryId {
         match (self.extents.back(), self.terms.back()) {
             (Some(extent), Some(run)) => EntryId { index: LogIndex(extent.end()).previous(), term: run.term },
@@ -260,7 +259,7 @@ impl LogState {
         id.index > self.base.index && self.term(id.index).is_ok_and(|term| term == id.term)
     }
 
-    /// Returns the positions of the entry at `index`, and of some that follow it in the same segment.
+    /// Returns the positions of a run of entries in one segment, starting at `index`.
     pub(super) fn positions(&self, index: LogIndex) -> Option<(&Arc<Segment>, &[Position])> {
         let extent = self.extents.iter().rev().find(|it| it.first <= index && self.base.index < index)?;
         let from = usize::try_from(index.0 - extent.first.0).ok()?;
@@ -268,7 +267,7 @@ impl LogState {
         Some((&extent.segment, positions))
     }
 
-    /// Returns where the entry at `index` is, even if it cannot be read there.
+    /// Returns the location of the entry at `index`, even if it is corrupt.
     pub(super) fn place(&self, index: LogIndex) -> Option<(&Arc<Segment>, Position)> {
         self.positions(index).map(|(segment, positions)| (segment, positions[0]))
     }
@@ -288,7 +287,7 @@ impl LogState {
         self.first_segment
     }
 
-    /// Returns whether an entry or the current snapshot is damaged.
+    /// Returns whether any entry or the current snapshot is corrupt.
     pub(super) fn is_corrupt(&self) -> bool {
         self.is_snapshot_corrupt() || !self.corrupt.is_empty()
     }
@@ -297,8 +296,8 @@ impl LogState {
         self.corrupt_snapshot == Some(self.start.snapshot)
     }
 
-    /// Records whether the entry at `index` could be read at this place, unless it was replaced or copied
-    /// meanwhile. Returns whether this is new damage.
+    /// Records whether the entry at `index` was readable at `place`, unless it has since been replaced or
+    /// moved. Returns whether this is newly detected corruption.
     pub(super) fn set_readable(
         &mut self,
         index: LogIndex,

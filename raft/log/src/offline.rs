@@ -1,4 +1,4 @@
-//! Reads the log of a stopped server without changing it, past any damage.
+//! Read-only access to a stopped server's log, skipping over any corruption.
 
 use std::{collections::BTreeSet, path::Path, sync::Arc};
 
@@ -23,31 +23,31 @@ use crate::{
 /// The log of a stopped server, opened for reading only.
 pub struct OfflineLog {
     shared: Arc<Shared>,
-    /// Oldest first. There is exactly one, unless the log has [gaps](super::recovery).
+    /// The replayed sections of the log, oldest first. There is exactly one unless the log has
+    /// [gaps](super::recovery).
     parts: Vec<Groups>,
     is_end_known: bool,
-    /// The files of snapshots, ordered by group.
+    /// The snapshot files, ordered by group.
     snapshots: Vec<(GroupId, EntryId)>,
     corruption: Option<OpenError>,
 }
 
 /// One group in an [`OfflineLog`].
 pub struct OfflineGroup {
-    /// The entries between the gaps of the log, oldest first.
+    /// One reader for each section of the log between gaps, oldest first.
     pub parts: Vec<DiskReader>,
-    /// Whether the last part has the last entry that the replica has written.
+    /// Whether the last part contains the last entry that the replica wrote.
     pub is_end_known: bool,
-    /// Damage that affects only this group, and that the server cannot repair. Damaged entries are in the
-    /// [summary](DiskReader::summary) of their part instead.
+    /// Unrepairable corruption that affects only this group. Corrupt entries are instead listed in their
+    /// part's [summary](DiskReader::summary).
     pub corruption: Option<OpenError>,
 }
 
 impl OfflineLog {
-    /// Reads the log in `directory`. If its files belong to different logs, reads those with the id
-    /// `expected`.
+    /// Reads the log in `directory`. If the files belong to different logs, reads the log with ID `expected`.
     ///
     /// # Errors
-    /// Returns an [`OpenError`] if nothing can be read, or if the reason is no damage.
+    /// Returns an [`OpenError`] if nothing is readable, or on any error other than corruption.
     pub fn open(
         files: Arc<dyn FileSystem>,
         directory: &Path,
@@ -68,32 +68,33 @@ impl OfflineLog {
         Ok(Self { shared, parts, is_end_known, snapshots: listing.snapshots, corruption })
     }
 
-    /// Returns the id of the log.
+    /// Returns the log's ID.
     pub fn incarnation(&self) -> u64 {
         self.shared.log
     }
 
-    /// Returns the damage because of which the server cannot open this log.
+    /// Returns the corruption that prevents a server from opening this log, if any.
     pub const fn corruption(&self) -> Option<&OpenError> {
         self.corruption.as_ref()
     }
 
-    /// Returns the ids of the groups.
+    /// Returns the IDs of all groups.
     pub fn groups(&self) -> BTreeSet<GroupId> {
         let mut groups: BTreeSet<_> = self.parts.iter().flat_map(Groups::iter).map(|log| log.id).collect();
         if self.corruption.is_some() {
-            // All frames of a group may have been in gaps.
+            // A group may have lost all its frames and be known only from its snapshots.
             groups.extend(self.snapshots.iter().map(|(group, _)| *group));
         }
         groups
     }
 
-    /// Returns what the log has of a group, which may be nothing.
+    /// Returns the data that the log holds for `group`, which may be empty.
     pub fn group(&self, group: GroupId) -> OfflineGroup {
         let mut parts = Vec::new();
         let mut corruption = None;
         for log in self.parts.iter().filter_map(|part| part.get(group)) {
-            // This also completes the replay. A part between gaps is not expected to pass.
+            // `check_group` also finalizes the replay, so call it even if the log has gaps and the check is
+            // expected to fail.
             let checked = check_group(&self.shared.directory, log);
             if self.corruption.is_none() {
                 corruption = checked.err();

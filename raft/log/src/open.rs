@@ -22,7 +22,7 @@ use super::{
     groups::Groups,
     options::{DiskOptions, OnCorruption},
     recovery::{FIRST_SEQUENCE, Listing, ReadOptions, Replay, walk::Findings},
-    segment::{Header, SpareFile, remove_if_there},
+    segment::{Header, SpareFile, remove_if_exists},
     shared::Shared,
     writer::{
         LogWriter,
@@ -79,14 +79,14 @@ impl DiskLog {
         let mut listing = Listing::read(files, directory)?;
         if listing.segments.is_empty() && listing.snapshots.is_empty() {
             sync_directories_above(files, directory).map_err(|(path, cause)| OpenError::Io {
-                action: "flush directory",
+                action: "fsync directory",
                 path,
                 cause,
             })?;
             let first = FileName::Segment(FIRST_SEQUENCE).path(directory);
             if listing.unfinished.contains(&unfinished(&first)) {
-                // A crash has interrupted `rename_again`. The log is empty, but a server may have recorded
-                // its id.
+                // A crash interrupted `rename_again`. Keep the empty log, because a server may have recorded
+                // its ID.
                 files.rename(&unfinished(&first), &first).context("rename to", &first)?;
             } else {
                 create(directory, &options)?;
@@ -108,8 +108,8 @@ impl DiskLog {
     }
 }
 
-/// Recovers an existing log: reads it, restores what a crash or damage has left of its records, and removes
-/// files that are no longer needed.
+/// Recovers an existing log: replays it, restores record copies lost to a crash or corruption, and removes
+/// obsolete files.
 fn recover(
     listing: &Listing,
     options: &DiskOptions,
@@ -139,10 +139,10 @@ fn recover(
         findings.write_patches(may_clear)?;
     }
     remove_leftovers(files, listing, &needed, &groups)?;
-    files.sync_directory(directory).context("flush directory", directory)?;
+    files.sync_directory(directory).context("fsync directory", directory)?;
     if segment.sequence() == FIRST_SEQUENCE && end == segment.zones().first_write() {
         rename_again(files, &segment.path)?;
-        files.sync_directory(directory).context("flush directory", directory)?;
+        files.sync_directory(directory).context("fsync directory", directory)?;
     }
     match groups.iter().count() {
         0 => debug!(conditions.logger(), "created a log in {}", directory.display()),
@@ -157,10 +157,11 @@ fn recover(
     Ok(LogWriter { shared, background, staged, groups, segments, segment_gc, is_confirmed, is_closed })
 }
 
-/// Plans a placeholder for each unconfirmed entry in a segment, because the next write would confirm it.
+/// Queues a placeholder for each unconfirmed entry in a segment. Otherwise the next write would make those
+/// entries look confirmed.
 fn plan_placeholders(findings: &mut Findings, groups: &Groups) {
-    // An entry that only seems to be damaged must stay. If it is taken for confirmed later, a repair is only
-    // more careful.
+    // After a read error, an entry may only appear corrupt and must not be overwritten. If it is later
+    // treated as confirmed, that only makes repair more conservative.
     if findings.end.is_some() && findings.unreadable.is_empty() {
         for log in groups.iter() {
             let state = log.state.read();
@@ -186,7 +187,7 @@ fn log_findings(conditions: &Conditions, findings: &Findings) {
     if let Some(corruption) = findings.corruption.last() {
         info!(
             logger,
-            "recovery has got past {} invalid places, and the last one is: {corruption}",
+            "log recovery skipped {} corrupt regions (last: {corruption})",
             findings.corruption.len()
         );
     }
@@ -195,13 +196,13 @@ fn log_findings(conditions: &Conditions, findings: &Findings) {
     {
         warn!(
             logger,
-            "discarding the incomplete write at offset {} of {path}, which is normal after a power failure; otherwise check the disk",
+            "discarding torn write at offset {} of {path}; check the disk unless there was a power failure",
             end.data
         );
     }
 }
 
-/// Creates a log.
+/// Creates a new log with its first segment.
 fn create(directory: &Path, options: &DiskOptions) -> Result<(), OpenError> {
     let files = &*options.file_system;
     let sequence = FIRST_SEQUENCE;
@@ -216,20 +217,19 @@ fn create(directory: &Path, options: &DiskOptions) -> Result<(), OpenError> {
     prepared.write_header(&header)?;
     prepared.sync()?;
     prepared.rename(files, directory, sequence)?;
-    files.sync_directory(directory).context("flush directory", directory)
+    files.sync_directory(directory).context("fsync directory", directory)
 }
 
-/// Renames a file and then renames it back. If an earlier process failed to make the name durable, a flush of
-/// the directory alone might report success without writing it. After the renames, the flush really has to
-/// write the name.
+/// Renames a file away and back to mark its directory entry dirty. If an earlier process failed to persist
+/// the entry, a directory fsync alone might report success without writing it.
 fn rename_again(files: &dyn FileSystem, path: &Path) -> Result<(), OpenError> {
-    // After a crash between the two renames, the next opening does the second one.
+    // After a crash between the two renames, reopening the log completes the second one.
     let other = unfinished(path);
     files.rename(path, &other).context("rename", path)?;
     files.rename(&other, path).context("rename", &other)
 }
 
-/// Removes files that nothing refers to. The last segment is one of them if the log had not begun to use it.
+/// Removes unreferenced files, including the last segment if the log never started using it.
 fn remove_leftovers(
     files: &dyn FileSystem,
     listing: &Listing,
@@ -238,10 +238,10 @@ fn remove_leftovers(
 ) -> Result<(), OpenError> {
     let directory = &*listing.directory;
     for path in &listing.unfinished {
-        remove_if_there(files, path)?;
+        remove_if_exists(files, path)?;
     }
     for &sequence in listing.segments.iter().filter(|sequence| !needed.contains(sequence)) {
-        remove_if_there(files, &FileName::Segment(sequence).path(directory))?;
+        remove_if_exists(files, &FileName::Segment(sequence).path(directory))?;
     }
     for &(group, last) in &listing.snapshots {
         let log = groups.get(group);
@@ -249,14 +249,14 @@ fn remove_leftovers(
         match log {
             Some(log) if last.index < current.index || last == current => log.add_snapshot(last),
             // This snapshot was saved but never became the current one, or its group was removed.
-            _ => remove_if_there(files, &FileName::Snapshot(group, last).path(directory))?,
+            _ => remove_if_exists(files, &FileName::Snapshot(group, last).path(directory))?,
         }
     }
     Ok(())
 }
 
-/// Returns the spare files from before that can be used, and a number that no file has. The other spare files
-/// are removed, if possible.
+/// Returns the existing spare files that can be reused, and the next unused spare number. Other spare files
+/// are removed on a best-effort basis.
 fn reusable_spares(
     files: &dyn FileSystem,
     listing: &Listing,
@@ -276,7 +276,7 @@ fn reusable_spares(
     (spares, listing.spares.last().map_or(1, |number| number.saturating_add(1)))
 }
 
-/// Like [`DiskLog::open`], for a server, which may repair corruption and shares its registry of conditions.
+/// Like [`DiskLog::open`], but lets a server enable corruption repair and share its condition registry.
 pub fn open_log(
     directory: &Path,
     options: DiskOptions,

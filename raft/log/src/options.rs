@@ -1,25 +1,25 @@
-//! The options of a log on disk.
+//! Options for the on-disk log.
 
 use std::sync::Arc;
 
 use super::format::entry::Position;
 use crate::env::{FileSystem, file_system};
 
-/// The options of a [`DiskLog`](super::DiskLog). Start with the default, and change only what you need.
+/// Options for a [`DiskLog`](super::DiskLog). Start with the defaults and change only what you need.
 #[derive(Clone, Debug)]
 pub struct DiskOptions {
-    /// The size of a segment, which is one file of the log, in bytes. Default: 64 MiB. It must be from
-    /// [`SEGMENT_BYTES_MIN`](Self::SEGMENT_BYTES_MIN) to [`SEGMENT_BYTES_MAX`](Self::SEGMENT_BYTES_MAX), and
+    /// The size of each log segment file, in bytes. Default: 64 MiB. Must be between
+    /// [`SEGMENT_BYTES_MIN`](Self::SEGMENT_BYTES_MIN) and [`SEGMENT_BYTES_MAX`](Self::SEGMENT_BYTES_MAX), and
     /// is rounded up to a multiple of 4 KiB.
     ///
-    /// The log frees space by whole segments. It keeps up to two old ones for reuse, or as many as fit into
-    /// 128 MiB, but at most eight. Reuse saves time, because a new file has to be filled with zeros first. If
-    /// segments are too small, the log changes to the next one often, which costs a few flushes each time. If
-    /// they are too large, the log uses more disk space than it needs, and preparing a segment takes long.
+    /// The log frees space in whole segments. To avoid zero-filling new files, it keeps old segments for
+    /// reuse: as many as fit in 128 MiB, with that limit clamped to between two and eight. Segments that are
+    /// too small cause frequent rotations, each costing a few fsyncs. Segments that are too large waste disk
+    /// space and are slow to preallocate.
     pub segment_bytes: u64,
 
-    /// Where the files are. Default: the local file system. Tests can use one that fails or loses power. A
-    /// `Server` keeps its identity there too.
+    /// The file system that stores the log, and a `Server`'s identity file. Default: the local file system.
+    /// Tests can substitute one that injects errors or power failures.
     pub file_system: Arc<dyn FileSystem>,
 
     #[doc(hidden)]
@@ -27,18 +27,18 @@ pub struct DiskOptions {
 }
 
 impl DiskOptions {
-    /// The minimum of [`segment_bytes`](Self::segment_bytes): 16 KiB.
+    /// The minimum [`segment_bytes`](Self::segment_bytes): 16 KiB.
     pub const SEGMENT_BYTES_MIN: u64 = 16 << 10;
-    /// The maximum of [`segment_bytes`](Self::segment_bytes): 32 GiB.
+    /// The maximum [`segment_bytes`](Self::segment_bytes): 32 GiB.
     pub const SEGMENT_BYTES_MAX: u64 = Position::OFFSET_LIMIT;
     pub(super) const SEGMENT_BYTES_DEFAULT: u64 = 64 << 20;
 }
 
-/// Settings that only tests change.
+/// Test-only settings.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Overrides {
-    /// Makes a test reproducible: the log starts no thread, and a new log gets this id. The id of a real log must be
-    /// random, because the disk's blocks may still contain an earlier log.
+    /// Makes tests deterministic: the log spawns no background thread, and a new log gets this ID. In
+    /// production the ID must be random, because disk blocks may still contain data from an earlier log.
     pub log_seed: Option<u64>,
 }
 
@@ -52,11 +52,11 @@ impl Default for DiskOptions {
     }
 }
 
-/// What a log does about damaged entries and snapshots.
+/// How a log handles corrupt entries and snapshots.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum OnCorruption {
-    /// Opening or reading it fails, because its owner cannot repair it.
+    /// Fail to open or read the log. For callers that cannot repair corruption.
     Reject,
-    /// It remembers them until they are repaired. Until then, their groups cannot be opened.
+    /// Track corrupt data until it is repaired. The affected groups cannot be opened until then.
     Repair,
 }

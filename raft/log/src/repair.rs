@@ -1,4 +1,4 @@
-//! The operations with which a server repairs its log. Each one is durable when it returns.
+//! Operations that a server uses to repair its log. Each is durable when it returns.
 
 use std::{
     collections::BTreeMap,
@@ -31,8 +31,8 @@ use crate::{
     group::GroupId,
 };
 
-/// Reads the writes that a segment had when the check began. They do not change, so the log can be written
-/// meanwhile.
+/// Scrubs the writes that were in a segment when the check started. They do not change, so the log can be
+/// appended to concurrently.
 pub struct SegmentCheck {
     segment: Arc<Segment>,
     walk: Walk,
@@ -43,12 +43,13 @@ pub struct SegmentCheck {
 }
 
 impl SegmentCheck {
-    /// Returns the number of the segment.
+    /// Returns the segment's sequence number.
     pub fn sequence(&self) -> u64 {
         self.segment.sequence()
     }
 
-    /// Reads writes until they have at least `bytes`, or the segment ends. Returns their size.
+    /// Checks at least `bytes` bytes of writes, or up to the end of the segment. Returns the number of bytes
+    /// checked.
     pub fn read(&mut self, bytes: u64) -> Result<u64, StorageError> {
         let start = self.offset;
         while self.offset - start < bytes {
@@ -67,55 +68,53 @@ impl SegmentCheck {
 
 /// Finds and repairs corruption in an open log.
 pub trait LogRepair {
-    /// Returns the segment that is being written, and the end of its last write in both zones, for tests that
-    /// damage it.
+    /// Returns the active segment and the end of its last write in both zones, for tests that inject
+    /// corruption.
     fn end(&self) -> Result<(PathBuf, [u64; 2]), StorageError>;
 
-    /// Returns the groups with damaged entries or snapshots. If there are none, this does not wait for the
-    /// disk.
+    /// Returns the groups with corrupt entries or snapshots. Does not block on the disk if there are none.
     fn corrupt_groups(&self) -> Result<Vec<GroupId>, StorageError>;
 
-    /// Returns whether the group has damaged entries or a damaged snapshot. Until they are repaired, it
-    /// cannot be opened.
+    /// Returns whether the group has corrupt entries or a corrupt snapshot, in which case it cannot be opened
+    /// until it is repaired.
     fn is_corrupt(&self, group: GroupId) -> bool;
 
     /// Returns a reader of the group, which need not be open. Returns `None` if the group is not in the log.
     fn reader(&self, group: GroupId) -> Result<Option<DiskReader>, StorageError>;
 
-    /// Returns what the log has of a group. Returns `None` if it had a replica of the group, which was
-    /// removed.
+    /// Returns a summary of the group's log, or `None` if its replica was removed.
     fn summary(&self, group: GroupId) -> Result<Option<LogSummary>, StorageError>;
 
-    /// Checks all segments in which damage was found. Afterwards, the log could be opened again.
+    /// Scrubs all segments in which corruption was detected, so that the log can be reopened afterward.
     fn check_suspect_segments(&self) -> Result<(), StorageError>;
 
-    /// Begins to check the oldest segment whose number is in `range`.
+    /// Starts checking the oldest segment whose sequence number is in `range`.
     fn begin_check_in(&self, range: RangeInclusive<u64>) -> Result<Option<SegmentCheck>, StorageError>;
 
-    /// Returns the number of the segment that is being written.
+    /// Returns the sequence number of the active segment.
     fn last_segment(&self) -> Result<u64, StorageError>;
 
-    /// Records the damaged entries that a check has found, and restores the lost copies of records. If both
-    /// copies of one are lost, or the file is cut short, moves everything to a new segment.
+    /// Records the corrupt entries found by `check` and restores lost record copies. If both copies of a
+    /// record are lost or the file is truncated, moves all live data to a new segment.
     fn finish_check(&self, check: SegmentCheck) -> Result<(), StorageError>;
 
-    /// Returns entries that were compacted, if their segments are still there. They are consecutive, and the
-    /// caller must check that they end with the right one.
+    /// Returns compacted entries if their segments still exist. The entries are consecutive, but the caller
+    /// must verify that the last one has the expected ID.
     fn compacted_entries(&self, group: &DiskReader, first: LogIndex, last: LogIndex) -> Option<Vec<Entry>>;
 
-    /// Overwrites damaged entries with intact copies. The group may be open.
+    /// Overwrites corrupt entries with intact copies. The group may be open.
     fn replace_entries(&self, group: &DiskReader, entries: &[Entry]) -> Result<(), StorageError>;
 
-    /// Removes the entries from `first` on, which must not be committed. The group must not be open.
+    /// Removes the entries from `first` onward, which must be uncommitted. The group must not be open.
     fn discard_entries(&self, group: &DiskReader, first: LogIndex) -> Result<(), StorageError>;
 
     /// Removes the entries up to `last`, which the current snapshot must contain. The group may be open.
     fn compact_entries(&self, group: &DiskReader, last: LogIndex) -> Result<(), StorageError>;
 
-    /// Makes a copy of another replica's state the current snapshot. As with a snapshot from the leader, the
-    /// later entries stay if the log has its `last` one (§7). If the copy ends before the log begins,
-    /// `entries` are those in between, up to the base. If `last` is zero, the group continues without a
-    /// snapshot. The group must not be open.
+    /// Installs a copy of another replica's state as the current snapshot. As with a snapshot from the
+    /// leader, later entries are retained if the log contains `last` (§7). If the snapshot ends before the
+    /// log starts, `entries` must fill the gap up to the base. If `last` is zero, the group continues without
+    /// a snapshot. The group must not be open.
     fn replace_snapshot(
         &self,
         group: &DiskReader,
@@ -125,7 +124,8 @@ pub trait LogRepair {
         entries: Vec<Entry>,
     ) -> Result<(), StorageError>;
 
-    /// Stops all further writes, because a file is gone without which the log cannot be used after a restart.
+    /// Fails the log and stops all further writes because `path`, which is required for a restart, has
+    /// disappeared.
     fn fail_without(&self, path: &Path) -> StorageError;
 }
 
@@ -194,7 +194,7 @@ impl LogRepair for DiskLog {
         if !writer.segments.iter().any(|needed| Arc::ptr_eq(needed, &segment)) {
             return Ok(());
         }
-        let prevents_start = has_gap || findings.cut_short.is_some();
+        let prevents_start = has_gap || findings.truncation.is_some();
         if prevents_start || findings.has_lost_copies {
             findings.report(&shared.conditions);
         }
@@ -257,7 +257,7 @@ impl LogRepair for DiskLog {
             drop(state);
             require(
                 entry.data().len() + entry.context().len() == position.payload as usize,
-                "the copy has another size",
+                "the replacement entry differs in size from the original",
             )?;
             segment.codec(group.group.id).put(entry, &mut bytes);
             let written = segment.patch(position.offset()..position.end(), &mem::take(&mut bytes), true);
@@ -278,14 +278,14 @@ impl LogRepair for DiskLog {
         }
         let is_kept =
             entries.iter().all(|entry| !group.group.state.read().corrupt.contains_key(&entry.id.index));
-        require(is_kept, "the disk has not kept the repaired entries: replace it")
+        require(is_kept, "the repaired entries are still unreadable; replace the disk")
     }
 
     fn discard_entries(&self, group: &DiskReader, first: LogIndex) -> Result<(), StorageError> {
         let log = &group.group;
         let mut writer = self.writer_of(log)?;
         let hard_state = log.state.read().hard_state;
-        require(!log.is_open() && first > hard_state.commit, "these entries are in use")?;
+        require(!log.is_open() && first > hard_state.commit, "cannot discard entries that are committed or belong to an open group")?;
         writer.write_alone(|writer| {
             writer.stage(GroupFrame::new(log.id, hard_state, Change::Truncate(first)), [].iter())
         })
@@ -299,7 +299,7 @@ impl LogRepair for DiskLog {
             let base = EntryId { index: last, term: state.term(last)? };
             (state.hard_state, LogStart { base, ..state.start.clone() })
         };
-        require(last <= start.snapshot.index, "the snapshot does not contain these entries")?;
+        require(last <= start.snapshot.index, "cannot compact entries beyond the current snapshot")?;
         writer.write_compaction(log, hard_state, start)
     }
 
@@ -317,10 +317,10 @@ impl LogRepair for DiskLog {
             (state.base(), state.last_id())
         };
         if last.index < base.index {
-            // Two logs with the same entry also have the same earlier ones (§5.3).
+            // §5.3: two logs that share an entry are identical up to that entry.
             require(
                 entries.last().is_some_and(|entry| entry.id == base),
-                "the entries do not reach the log",
+                "the supplied entries do not end where the local log starts",
             )?;
             if base != end {
                 entries.extend(group.entries(base.index.next(), end.index, usize::MAX)?.iter().cloned());
@@ -328,7 +328,7 @@ impl LogRepair for DiskLog {
             let is_next = |before: EntryId, entry: &Entry| {
                 Some(entry.id).filter(|id| id.index == before.index.next() && id.term >= before.term)
             };
-            require(entries.iter().try_fold(last, is_next) == Some(end), "an entry is missing")?;
+            require(entries.iter().try_fold(last, is_next) == Some(end), "an entry is missing between the snapshot and the end of the log")?;
         }
         if last != EntryId::ZERO {
             group.save_snapshot(last, &membership, write).map_err(OpenError::into_retryable)?;
@@ -341,7 +341,7 @@ impl LogRepair for DiskLog {
         };
         require(
             !log.is_open() && (is_contained || last.index > before.commit || last.index < base.index),
-            "the snapshot does not fit the log",
+            "cannot replace the snapshot: it conflicts with the log, or the group is open",
         )?;
         let (term, vote) =
             if last.term > before.term { (last.term, None) } else { (before.term, before.vote) };
@@ -383,14 +383,13 @@ impl DiskLog {
     fn forget_corrupt_snapshot(&self, log: &GroupLog, old: EntryId) {
         log.state.write().corrupt_snapshot = None;
         if old.index > log.state.read().start.snapshot.index {
-            // The node may make a snapshot at that entry again, and must not find the damaged file.
+            // The node may later take a snapshot at the same entry, and must not reuse the corrupt file.
             log.remove_snapshot(old);
             snapshot::remove(&self.open.shared, log.id, &[old]);
         }
     }
 
-    /// Locks the writer, and makes everything durable that is staged. So the state of `log` is its latest
-    /// one.
+    /// Locks the writer and persists all staged data, so that the state of `log` is up to date.
     fn writer_of(&self, log: &Arc<GroupLog>) -> Result<WriterGuard<'_>, StorageError> {
         let mut writer = self.open.writer()?;
         writer.flush()?;

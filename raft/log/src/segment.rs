@@ -1,10 +1,10 @@
-//! A segment, which is a file of the log with a fixed size.
+//! Segments: the fixed-size files that make up the log.
 //!
-//! Its first eighth is the **index zone**, and the rest is the **data zone**. Each zone begins with a copy of
-//! the header, and is then filled with [records](super::format::record) from the beginning to the end.
+//! The first eighth of a segment is the **index zone**, and the rest is the **data zone**. Each zone starts
+//! with a copy of the header and is filled sequentially with [records](super::format::record).
 //!
-//! All blocks of the file were written before it became a segment, with zeros or with earlier records. So a
-//! write changes neither the file's size nor its block map, and needs only one flush of the device.
+//! Every block of the file is written, with zeros or old records, before it becomes a segment. A write
+//! therefore changes neither the file size nor the block map, and needs only one device flush.
 
 use std::{
     io,
@@ -32,23 +32,23 @@ use crate::{
 
 const SEGMENT: FileType = FileType { magic: *b"QUORATE\0", version: 4 };
 
-/// The room for the header at the beginning of each zone, in bytes.
+/// The space reserved for the header at the start of each zone, in bytes.
 const HEADER_BYTES: u64 = 64;
 
-/// The header of a segment. It is durable before the file gets its name.
+/// A segment header. It is made durable before the file is renamed into place.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct Header {
-    /// The id of the log.
+    /// The log's ID.
     pub(super) log: u64,
-    /// The number of the segment. Each segment's is larger by one than that of the one before.
+    /// The segment's sequence number, one higher than its predecessor's.
     pub(super) sequence: u64,
     /// The size of the file.
     pub(super) size: u64,
-    /// The end of the previous segment. All of it was durable when this segment was created.
+    /// The end offsets of the previous segment, which was fully durable when this one was created.
     pub(super) previous_end: Offsets,
 }
 
-/// The beginnings and the ends of the two zones.
+/// The start and end offsets of a segment's two zones.
 #[derive(Clone, Copy)]
 pub(super) struct Zones {
     pub(super) start: Offsets,
@@ -62,7 +62,7 @@ impl Zones {
         Self { start: Offsets { index: 0, data }, end: Offsets { index: data, data: size } }
     }
 
-    /// Returns the place of the first write.
+    /// Returns the offsets of the first write.
     pub(super) const fn first_write(self) -> Offsets {
         Offsets { index: HEADER_BYTES, data: self.start.data + HEADER_BYTES }
     }
@@ -73,19 +73,19 @@ impl Zones {
     }
 }
 
-/// A file of the log.
+/// An open segment file.
 pub(super) struct Segment {
     pub(super) header: Header,
     pub(super) path: PathBuf,
     pub(super) file: Box<dyn File>,
-    /// The seed of the checksums in this segment. It makes everything invalid that belongs to another log, or
-    /// to an earlier use of the file.
+    /// The checksum seed for this segment. It invalidates data from another log or from before the file was
+    /// recycled.
     pub(super) seed: u32,
-    /// Whether damage was found in this segment, and its other contents were not checked since.
+    /// Whether corruption was detected in this segment and the rest of it has not been scrubbed since.
     pub(super) is_suspect: AtomicBool,
 }
 
-/// A spare file, which can become a segment.
+/// A preallocated file that can become a segment.
 pub(super) struct SpareFile {
     pub(super) path: PathBuf,
     pub(super) file: Box<dyn File>,
@@ -103,7 +103,7 @@ impl Header {
         seed(0, [self.log, self.sequence])
     }
 
-    /// Reads the header of segment `sequence`, whose file has this size. One of its copies is enough.
+    /// Reads the header of segment `sequence` from a file of `size` bytes. One intact copy is sufficient.
     pub(super) fn read(file: &dyn File, path: &Path, size: u64, sequence: u64) -> Result<Self, OpenError> {
         let read = |offset| {
             let (header, _) = SEGMENT.read_header::<Self>(file, path, offset)?;
@@ -128,7 +128,6 @@ impl Header {
 }
 
 impl Segment {
-    /// Returns the segment in `file`, which has this header.
     pub(super) fn new(path: PathBuf, file: Box<dyn File>, header: Header) -> Self {
         Self { header, path, file, seed: header.seed(), is_suspect: AtomicBool::new(false) }
     }
@@ -145,22 +144,22 @@ impl Segment {
         EntryCodec { seed: self.seed, group }
     }
 
-    /// Checks that a restart would find this file.
+    /// Checks that the file is still at its path, so that a restart would find it.
     pub(super) fn check_name(&self) -> Result<(), OpenError> {
         if self.file.is_gone_from(&self.path) { Err(OpenError::Gone(self.path.clone())) } else { Ok(()) }
     }
 
-    /// Makes the written data durable. They are not if the file has lost its name, although the flush
-    /// succeeds.
+    /// Fsyncs the segment. Fails if the file was unlinked or moved, since the data is then not durable even
+    /// though the fsync succeeds.
     pub(super) fn sync(&self) -> Result<(), OpenError> {
-        self.file.sync_data().context("flush", &self.path)?;
+        self.file.sync_data().context("fsync", &self.path)?;
         self.check_name()
     }
 
-    /// Writes all pages again that `range` touches, with `bytes` at the beginning of the range.
+    /// Rewrites every page that overlaps `range`, placing `bytes` at the start of the range.
     ///
-    /// A page that cannot be read can only be written as a whole. If `may_clear`, the rest of such a page
-    /// becomes zeros. Otherwise that is an error. Returns whether a page was cleared.
+    /// An unreadable page can only be overwritten in full. If `may_clear` is set, the rest of such a page is
+    /// zeroed; otherwise the call fails. Returns whether any page was zeroed.
     pub(super) fn patch(&self, range: Range<u64>, bytes: &[u8], may_clear: bool) -> Result<bool, OpenError> {
         let mut has_cleared = false;
         for start in (range.start / PAGE..range.end.div_ceil(PAGE)).map(|page| page * PAGE) {
@@ -183,14 +182,14 @@ impl Segment {
     }
 }
 
-/// The size of one write, and the number of bytes between two flushes. The flushes are frequent, so that a
-/// commit never has to wait for many of these bytes.
+/// Spare files are zero-filled in writes of this size and fsynced every `BYTES_PER_FLUSH`, so that a commit
+/// never waits behind a large writeback.
 const FILLING: &[u8] = &[0; 256 << 10];
 const BYTES_PER_FLUSH: u64 = 4 << 20;
 
 impl SpareFile {
-    /// Creates a file of `size` zeros. It gets its final name when it is durable. If `abandoned` becomes
-    /// true, stops early.
+    /// Creates a zero-filled file of `size` bytes, and renames it into place once it is durable. Stops early
+    /// if `abandoned` is set.
     pub(super) fn new(
         files: &dyn FileSystem,
         directory: &Path,
@@ -200,22 +199,21 @@ impl SpareFile {
     ) -> Result<Self, OpenError> {
         let path = FileName::Spare(number).path(directory);
         let temporary = unfinished(&path);
-        remove_if_there(files, &temporary)?;
+        remove_if_exists(files, &temporary)?;
         let file = files.open(&temporary, OpenMode::CreateNew).context("create", &temporary)?;
         let made = fill(&*file, size, abandoned).context("write zeros to", &temporary);
         let named = made.and_then(|()| files.rename(&temporary, &path).context("rename", &temporary));
-        // An unfinished file only uses disk space. If it cannot be removed now, the next opening of the log
-        // removes it.
+        // Best-effort cleanup: a leftover file only wastes space, and is removed when the log is reopened.
         named.inspect_err(|_| drop(files.remove(&temporary)))?;
         Ok(Self { path, file, size })
     }
 
-    // A spare file becomes a segment in four steps: write the header, flush it, rename the file, and flush
-    // the directory. So a segment never has an incomplete header, and the file's earlier contents can never
-    // be read as a segment. Before the rename, the log has not changed, because the header of a spare file
-    // has no meaning.
+    // A spare file becomes a segment in four steps: write the header, fsync it, rename the file, and fsync
+    // the directory. A segment therefore never has an incomplete header, and the file's old contents can
+    // never be read as a segment. The log is unchanged until the rename, because a spare file's header is
+    // ignored.
 
-    /// Writes the beginning of each zone of the future segment, with the header and an end marker.
+    /// Writes the segment header and an end marker at the start of each zone.
     pub(super) fn write_header(&self, header: &Header) -> Result<(), OpenError> {
         let seed = header.seed();
         let zones = Zones::of(self.size);
@@ -232,11 +230,10 @@ impl SpareFile {
 
     /// Makes the header durable.
     pub(super) fn sync(&self) -> Result<(), OpenError> {
-        self.file.sync_data().context("flush", &self.path)
+        self.file.sync_data().context("fsync", &self.path)
     }
 
-    /// Renames the file to the name of segment `sequence`. The new name is durable after the next flush of
-    /// the directory.
+    /// Renames the file to segment `sequence`. The rename is durable after the next directory fsync.
     pub(super) fn rename(
         &self,
         files: &dyn FileSystem,
@@ -266,7 +263,7 @@ fn fill(file: &dyn File, size: u64, abandoned: &AtomicBool) -> io::Result<()> {
 }
 
 /// Removes a file if it exists.
-pub(super) fn remove_if_there(files: &dyn FileSystem, path: &Path) -> Result<(), OpenError> {
+pub(super) fn remove_if_exists(files: &dyn FileSystem, path: &Path) -> Result<(), OpenError> {
     match files.remove(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error).context("remove", path),
         _ => Ok(()),

@@ -1,4 +1,4 @@
-//! The data that the writer of a log, its readers and its background thread share.
+//! State shared by a log's writer, readers and background thread.
 
 use std::{
     io,
@@ -17,21 +17,21 @@ use super::{
 };
 use crate::{consensus::StorageError, env::FileSystem, health::Conditions};
 
-/// The shared data of an open log.
+/// The shared state of an open log.
 pub(super) struct Shared {
     pub(super) files: Arc<dyn FileSystem>,
     pub(super) directory: PathBuf,
-    /// The id of the log.
+    /// The log's ID.
     pub(super) log: u64,
     pub(super) on_corruption: OnCorruption,
-    /// Set after damage was recorded in a group.
+    /// Set when corruption is recorded for any group.
     pub(super) may_be_corrupt: AtomicBool,
     pub(super) logger: Logger,
     pub(super) conditions: Conditions,
-    /// The number of snapshots that were started. It gives each temporary file its own name.
+    /// The number of snapshots started, used to generate unique temporary file names.
     pub(super) snapshots_begun: AtomicU64,
-    /// The first error of a write or a flush. After it, the log does not know which data is durable, and
-    /// allows no more writes.
+    /// The first write or fsync error. Once it is set, the log cannot tell which data is durable and rejects
+    /// all writes.
     failure: OnceLock<String>,
 }
 
@@ -61,14 +61,14 @@ impl Shared {
     /// Checks that the log can still be written.
     ///
     /// # Errors
-    /// Returns an error after a write or a flush has failed. Trying again would not be safe, because the
-    /// kernel may drop the pages that it could not write, and report success the next time.
+    /// Fails if an earlier write or fsync failed. Retrying would be unsafe, because the kernel may drop the
+    /// pages it could not write and report success the next time.
     pub(super) fn check(&self) -> Result<(), StorageError> {
         match self.failure.get() {
             None => Ok(()),
             Some(failure) => {
                 let message = format!(
-                    "the log has failed before: {failure}; restart the node after the disk is repaired"
+                    "the log is unusable after an earlier error: {failure}"
                 );
                 Err(io::Error::other(message).into())
             }
@@ -84,23 +84,23 @@ impl Shared {
     pub(super) fn fail(&self, error: OpenError) -> OpenError {
         error!(
             self.logger,
-            "the log has failed, so this server stops: {error}; check the disk, and then start the server again"
+            "stopping because the log failed: {error}; check the disk and data directory before restarting"
         );
         // If another thread has already set an error, keep that one.
         let _ = self.failure.set(error.to_string());
         error
     }
 
-    /// Handles the error of a write. After a shortage, the same bytes can be written again, so the log
-    /// remains usable. After any other error, the log has failed.
+    /// Handles a write error. After resource exhaustion the write can be retried, so the log remains usable.
+    /// Any other error fails the log.
     pub(super) fn postpone_or_fail(&self, error: OpenError) -> StorageError {
         if error.is_exhausted() { error.into_retryable() } else { self.fail(error).into() }
     }
 
-    /// Flushes the log's directory. If that fails, the log has failed, because a later flush could report
-    /// success although the names are not durable.
+    /// Fsyncs the log directory. An error fails the log, because a later fsync could report success even
+    /// though the directory entries are not durable.
     pub(super) fn sync_directory(&self) -> Result<(), OpenError> {
-        let synced = self.files.sync_directory(&self.directory).context("flush directory", &self.directory);
+        let synced = self.files.sync_directory(&self.directory).context("fsync directory", &self.directory);
         synced.map_err(|error| self.fail(error))
     }
 }

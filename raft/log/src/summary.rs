@@ -1,29 +1,29 @@
-//! Which entries a group's log has, and which of them are damaged.
+//! A summary of which entries a group's log contains and which are corrupt.
 
 use serde::{Deserialize, Serialize};
 
 use super::{format::entry::Defect, log_state::LogState};
 
-/// The log of one replica without the payloads. Servers send this to each other.
+/// A replica's log metadata, without payloads. Servers exchange these summaries.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct LogSummary {
-    /// The id of the replica, or `None` if the log has none of this group.
+    /// The replica's ID, or `None` if the log has no replica of this group.
     pub replica: Option<u64>,
-    /// The commit index that is stored.
+    /// The persisted commit index.
     pub commit: u64,
-    /// Whether it has lost entries that it may have acknowledged.
+    /// Whether the replica has lost entries that it may have acknowledged.
     pub has_lost_entries: bool,
     /// The index of the entry before the first one in the log.
     pub base: u64,
     /// The index of the last entry.
     pub last: u64,
-    /// The index and the term of the base, and of the first entry in each later term.
+    /// The `(index, term)` of the base and of the first entry in each later term.
     pub terms: Vec<(u64, u64)>,
     /// The index of the last entry in the current snapshot, or 0.
     pub snapshot: u64,
-    /// Whether the current snapshot cannot be read.
+    /// Whether the current snapshot is unreadable.
     pub is_snapshot_corrupt: bool,
-    /// In ascending order.
+    /// The corrupt entry ranges, in ascending order.
     pub corrupt: Vec<CorruptEntries>,
 }
 
@@ -34,12 +34,12 @@ pub struct CorruptEntries {
     pub first: u64,
     /// The index of the last entry.
     pub last: u64,
-    /// Whether they belong to the last write before a crash, and nothing shows that this write was finished.
-    /// If it was not, this server has never acknowledged them.
+    /// Whether the entries are from the last write before a crash, with no evidence that the write completed.
+    /// If it did not, this server never acknowledged them.
     pub is_unconfirmed: bool,
 }
 
-/// Names the entries with the indexes from `first` to `last`.
+/// Formats the index range `first..=last` for a message.
 pub fn describe_entries(first: u64, last: u64) -> String {
     if first == last { format!("entry {first}") } else { format!("entries {first} to {last}") }
 }
@@ -71,7 +71,7 @@ impl LogSummary {
         }
     }
 
-    /// Returns the term of the entry at `index`, if that is in the log or is its base.
+    /// Returns the term of the entry at `index`, if it is in the log or is the log's base.
     pub fn term(&self, index: u64) -> Option<u64> {
         let runs = self.terms.partition_point(|(first, _)| *first <= index);
         if index > self.last {
@@ -85,7 +85,7 @@ impl LogSummary {
         self.term(self.last).unwrap_or_default()
     }
 
-    /// Returns whether the log has an entry with this index and term, which may be damaged.
+    /// Returns whether the log has an entry with this index and term, even a corrupt one.
     pub fn contains(&self, index: u64, term: u64) -> bool {
         index > self.base && self.term(index) == Some(term)
     }

@@ -1,4 +1,4 @@
-//! The clock of a main loop, and the times of ticks.
+//! The main loop's clock and tick scheduling.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use crate::env::Instant;
 
 /// The clock of a main loop.
 pub(crate) trait Clock {
-    /// Returns the time since some fixed moment. It never goes back.
+    /// Returns the monotonic time since an arbitrary fixed point.
     fn now(&self) -> Duration;
 }
 
@@ -28,12 +28,11 @@ impl Clock for SystemClock {
     }
 }
 
-/// Decides when the next tick is due. Ticks are at multiples of their length, so all nodes of a process tick
-/// together.
+/// Decides when the next tick is due. Ticks are aligned to multiples of the tick interval, so all nodes in a
+/// process tick together.
 ///
-/// After a long pause, only one tick is due, and not all that were missed. With many ticks at once, the node
-/// would conclude that its leader had been silent for a long time, although the leader's messages are only
-/// waiting to be read.
+/// After a long pause, only one tick is due and the missed ones are skipped. A burst of ticks would make the
+/// node consider its leader unresponsive while the leader's messages are still waiting in the queue.
 pub(crate) struct Ticker {
     tick: Duration,
     next: Duration,
@@ -60,7 +59,7 @@ impl Ticker {
         if now < self.next {
             return false;
         }
-        // After a pause, a whole tick passes before the next one.
+        // After a pause, wait at least a full interval before the next tick.
         let is_late = self.has_missed_tick(now);
         let passed = if is_late { now + self.tick - Duration::from_nanos(1) } else { now };
         self.next = next_tick_at(self.tick, passed);
@@ -93,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_long_pause_one_tick_is_due_and_no_burst() {
+    fn ticker_skips_missed_ticks_after_pause() {
         let mut ticker = Ticker::new(PERIOD, Duration::ZERO);
         let woken = Duration::from_secs(60);
         assert!(ticker.has_missed_tick(woken));

@@ -1,4 +1,4 @@
-//! The errors of starting a node and of its state machine, and the reasons why a node has stopped.
+//! Startup errors, state machine errors, and the reasons why a node stops.
 
 use std::{
     any::Any,
@@ -15,17 +15,17 @@ use crate::{
     util::panics::panic_message,
 };
 
-/// Any error of a state machine. The operator `?` converts other errors to it.
+/// A boxed state machine error. The `?` operator converts other errors into it.
 pub type BoxError = Box<dyn Error + Send + Sync>;
 
 /// Why a node could not be started.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
-    /// An option has a value with which no node can run.
+    /// An option has an invalid value.
     #[error(transparent)]
     Options(#[from] OptionsError),
-    /// The configuration is not valid, or does not fit what is in storage.
+    /// The configuration is invalid or does not match the stored state.
     #[error(transparent)]
     Core(#[from] NewError),
     /// The storage could not be read.
@@ -34,32 +34,35 @@ pub enum StartError {
     /// The state machine could not restore the snapshot in storage.
     #[error(transparent)]
     Restore(#[from] RestoreError),
-    /// The state machine stores its state itself, and could not read it.
+    /// An on-disk state machine could not read its state.
     #[error(transparent)]
     State(#[from] StateError),
-    /// The state machine stores its state itself, and the log was compacted because the state contained its
-    /// entries. But now the state is missing, or is an older copy.
+    /// An on-disk state machine's data is missing or was replaced by an older copy, and the log entries
+    /// needed to rebuild it have been compacted.
+    ///
+    /// Restore the state machine's latest data, or reset the node so that it recovers from its peers.
     #[error(
-        "the state machine has lost data: it contains the log up to index {applied}, but the log begins only \
-         after index {log}. Restore the latest data of the state machine. Or reset this node, so that it \
-         gets its data from the others (for a server: move its directory aside, and start it with `join` and \
-         `take_over`)"
+        "the state machine has lost data: its applied index is {applied}, but the log is compacted up to \
+         index {log}; unless its latest data can be restored, rebuild this node from its peers (for a \
+         server: move its directory aside and start it with `join` and `take_over`)"
     )]
     StateLost {
-        /// The index of the last entry that the state contains.
+        /// The state machine's applied index.
         applied: LogIndex,
-        /// The index of the last entry that the state contained when the log was compacted.
+        /// The state machine's applied index at the time the log was compacted.
         log: LogIndex,
     },
-    /// The state machine stores its state itself, and this state does not belong to this log.
+    /// An on-disk state machine's data does not belong to this log.
+    ///
+    /// Restore both from the same point in time, or reset the node so that it recovers from its peers.
     #[error(
-        "the data of the state machine do not belong to this log: they contain it up to index {applied}, and \
-         the log, which ends at {log}, does not have that entry. One of them is an older copy, or belongs to \
-         another node. Restore both from the same moment. Or reset this node, so that it gets its data from \
-         the others (for a server: move its directory aside, and start it with `join` and `take_over`)"
+        "the state machine's data does not belong to this log: its last applied entry (index {applied}) is \
+         not in the log (last index {log}), so one of them is stale or from another node; unless a \
+         matching pair can be restored, rebuild this node from its peers (for a server: move its directory \
+         aside and start it with `join` and `take_over`)"
     )]
     StateOfAnotherLog {
-        /// The index of the last entry that the state contains.
+        /// The state machine's applied index.
         applied: LogIndex,
         /// The index of the last entry in the log.
         log: LogIndex,
@@ -68,47 +71,48 @@ pub enum StartError {
     /// entries](crate::transport::Transport::has_participated) before.
     #[error(
         "{node} has voted or replicated entries before, but its storage is empty, so acknowledged commands \
-         could be lost: start it with its old storage. Or remove it from the cluster, and add it under a new \
-         id"
+         could be lost; unless its old storage can be restored, remove it from the cluster and add it \
+         under a new ID"
     )]
     StorageLost {
-        /// The id of the node.
+        /// The node's ID.
         node: NodeId,
     },
-    /// The node could append entries that are too large for a message of its transport.
+    /// The node could append entries that exceed the transport's maximum message size.
     #[error(
-        "{name} is {bytes}, and the transport carries messages of {max} bytes at most: raise \
-         max_message_bytes of the transport to at least {needed} on all nodes, or lower {name}"
+        "{name} is {bytes}, but the transport limits messages to {max} bytes; raise the transport's \
+         max_message_bytes to at least {needed} on all nodes"
     )]
     MessageTooLarge {
         /// The field of [`Config`](crate::consensus::Config) that is too large.
         name: &'static str,
-        /// Its value.
+        /// The field's value.
         bytes: usize,
-        /// The maximum size of a message of the transport.
+        /// The transport's maximum message size.
         max: usize,
-        /// The maximum size that would be needed.
+        /// The message size limit that this configuration requires.
         needed: usize,
     },
     /// [`Options::request_timeout`](crate::Options::request_timeout) is less than two election timeouts.
     #[error(
-        "request_timeout is {timeout:?}, so requests would fail at every election: raise it to at least \
+        "request_timeout is {timeout:?}, so requests would fail at every election; raise it to at least \
          {needed:?}"
     )]
     RequestTimeoutTooShort {
-        /// Its value.
+        /// The configured request timeout.
         timeout: Duration,
-        /// The length of two election timeouts.
+        /// The minimum request timeout: two election timeouts.
         needed: Duration,
     },
-    /// The state is [`Typed`](crate::typed::Typed), and has this [`VERSION`](crate::Replicated::VERSION).
+    /// The [`Typed`](crate::typed::Typed) state machine declares this
+    /// [`VERSION`](crate::Replicated::VERSION), but standalone nodes do not negotiate versions. Use a
+    /// `Server`, or leave `VERSION` at 1 and migrate with a command.
     #[error(
-        "the state has the VERSION {0}, but nodes do not agree on versions: use a `Server`, or leave VERSION \
-         at 1 and migrate with a command"
+        "the state machine has VERSION {0}, but standalone nodes do not negotiate versions; use a `Server`"
     )]
     Versioned(u32),
     /// The operating system could not start a thread.
-    #[error("cannot start a thread for the node: check the limits of this process ({0})")]
+    #[error("cannot start a thread for the node ({0}); check the process's resource limits")]
     Thread(io::Error),
 }
 
@@ -121,24 +125,24 @@ quorate_consensus::debug_with_message! {
 #[derive(Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum StopReason {
-    /// The program has stopped the node.
+    /// The application stopped the node.
     #[error("stopped on request")]
     Requested,
     /// Storage failed. The node no longer knows which of its writes are durable.
-    #[error("stopped: storage failed: check the disk, then start the node again ({0})")]
+    #[error("stopped: storage failed ({0}); check the disk and data directory before restarting")]
     Storage(Arc<StorageError>),
     /// The state machine could not restore a snapshot from the leader.
     #[error("stopped: {0}")]
     Restore(Arc<RestoreError>),
-    /// The state machine has returned an error, usually because of its disk. When the node is started again,
-    /// it continues from the last state that was committed to disk.
+    /// The state machine returned an error, usually a disk error. After a restart, the node resumes from the
+    /// last state committed to disk.
     #[error("stopped: {0}")]
     State(Arc<StateError>),
-    /// The cluster has committed a command that this node's version of the state machine does not know. The
-    /// command stays in the log. It is applied when a version that knows it is started.
+    /// The cluster committed a command that this node's state machine version does not recognize. The command
+    /// stays in the log, and is applied once the node restarts with a version that recognizes it.
     #[error(
-        "stopped: the command at index {index} of the log is committed, but this version does not know it: \
-         update this server to the version that the others run, then start the node again ({error})"
+        "stopped: cannot apply the committed command at index {index}: {error}; upgrade this server to the \
+         version that its peers run"
     )]
     UnknownCommand {
         /// The index of the command in the log.
@@ -146,18 +150,16 @@ pub enum StopReason {
         /// The error that the state machine returned.
         error: Arc<UnknownCommand>,
     },
-    /// The state machine panicked while it applied a committed command. It will panic again when the node is
-    /// started again, and on every other node that applies the command. The replicas on a `Server` do not
-    /// stop for this.
+    /// The state machine panicked while applying a committed command. It will panic again after a restart,
+    /// and on every other node that applies the command. Replicas on a `Server` do not stop for this reason.
     #[error(
-        "stopped: the state machine panicked while it applied the command at index {index} of the log: \
-         {message}. The command is committed, so this happens again on every start: correct the state \
-         machine"
+        "stopped: the state machine panicked while applying the command at index {index}: {message}; fix \
+         the state machine, because this committed command is replayed on every restart"
     )]
     CommandPanicked {
         /// The index of the command in the log.
         index: LogIndex,
-        /// The message of the panic.
+        /// The panic message.
         message: Arc<str>,
     },
     /// The server was removed from its cluster. Only a `Server` detects this.
@@ -166,20 +168,20 @@ pub enum StopReason {
          and start it with `join`"
     )]
     Removed,
-    /// The core cannot go on, for example because the storage was created with the wrong members.
+    /// The core cannot continue, for example because the storage was created with the wrong members.
     #[error("stopped: {0}")]
     Usage(UsageError),
-    /// A part of the node panicked.
+    /// One of the node's components panicked.
     #[error("stopped: {part} panicked: {message}")]
     Panicked {
-        /// The part that panicked.
+        /// The component that panicked.
         part: Component,
-        /// The message of the panic.
+        /// The panic message.
         message: Arc<str>,
     },
-    /// The node was stopped, but a part of it did not finish within 10 seconds. The thread of that part was
-    /// left behind, together with the storage or the state machine that it uses.
-    #[error("stopped, but {0} hangs: end this process before you start the node again")]
+    /// The node was stopped, but a component did not finish within 10 seconds. Its thread was detached, and
+    /// still holds the storage or state machine that it uses.
+    #[error("stopped, but {0} is unresponsive; exit this process before restarting the node")]
     Hung(Component),
 }
 
@@ -188,7 +190,7 @@ quorate_consensus::debug_with_message! {
     Hung
 }
 
-/// A part of a node, named in errors to show where the failure was.
+/// A component of a node. Errors name it to show where a failure occurred.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Component {
@@ -200,14 +202,14 @@ pub enum Component {
     Storage,
     /// The [`Transport`](crate::transport::Transport).
     Transport,
-    /// The thread that makes a snapshot of the [`StateMachine`](crate::StateMachine) and saves it.
+    /// The thread that creates and saves a snapshot of the [`StateMachine`](crate::StateMachine).
     Snapshot,
     /// The node's main loop, which also calls the transport and reads from the storage.
     Loop,
 }
 
 impl Component {
-    /// Calls this part from within another one. If it panics, the reason for the stop names this part.
+    /// Calls into this component from another one, so that a panic is attributed to this component.
     pub(crate) fn call<T>(self, call: impl FnOnce() -> T) -> T {
         catch_unwind(AssertUnwindSafe(call))
             .unwrap_or_else(|panic| resume_unwind(Box::new(StopReason::panicked(self, &*panic))))
@@ -215,7 +217,8 @@ impl Component {
 }
 
 impl StopReason {
-    /// Blames `part` for a panic, unless that has come from a [call](Component::call) of another part.
+    /// Attributes a panic to `part`, unless it originated in a [call](Component::call) into another
+    /// component.
     pub(crate) fn panicked(part: Component, payload: &(dyn Any + Send)) -> Self {
         if let Some(reason) = payload.downcast_ref::<Self>() {
             return reason.clone();
@@ -228,7 +231,8 @@ impl From<ReadyError> for StopReason {
     fn from(error: ReadyError) -> Self {
         match error {
             ReadyError::Storage(error) => error.into(),
-            // The runtime reports only what the storage has written and synced, so the storage has lost it.
+            // The runtime reports only writes that the storage has fsynced, so the storage must have lost
+            // data.
             ReadyError::Usage(error @ UsageError::NotWritten { .. }) => {
                 StorageError::Io(io::Error::other(error)).into()
             }
@@ -237,11 +241,11 @@ impl From<ReadyError> for StopReason {
     }
 }
 
-/// A replica that is restarted can fail as it can at its first start.
+/// Restarting a replica can fail in the same ways as starting it for the first time.
 impl From<StartError> for StopReason {
     #[expect(
         clippy::wildcard_enum_match_arm,
-        reason = "the other errors say that the stored state does not fit the log"
+        reason = "the other errors mean that the stored state does not match the log"
     )]
     fn from(error: StartError) -> Self {
         match error {
@@ -284,10 +288,10 @@ impl fmt::Display for Component {
     }
 }
 
-/// The error for a command that this version of the state machine does not know: see
+/// The error for a command that this version of the state machine does not recognize. See
 /// [`StateMachine::check`](crate::StateMachine::check).
 #[derive(thiserror::Error)]
-#[error("this version of the state machine does not know the command ({reason})")]
+#[error("this version of the state machine does not recognize the command ({reason})")]
 pub struct UnknownCommand {
     reason: BoxError,
 }
@@ -306,12 +310,12 @@ impl UnknownCommand {
     }
 }
 
-/// An error that the state machine has returned, usually because of its disk. The data of its last commit is
-/// still there, and the log contains all later commands.
+/// An error returned by the state machine, usually a disk error. The data from its last commit is intact, and
+/// the log contains all later commands.
 #[derive(thiserror::Error)]
 #[error(
-    "the state machine cannot read or write its data: check that its disk has room and works, then start the \
-     node again; nothing that was acknowledged is lost ({reason})"
+    "the state machine cannot read or write its data ({reason}), but no acknowledged command is lost; \
+     check for a full or failing disk before restarting the node"
 )]
 pub struct StateError {
     reason: BoxError,
@@ -320,7 +324,7 @@ pub struct StateError {
 quorate_consensus::debug_with_message!(StateError);
 
 impl StateError {
-    /// Creates the error. `reason` says what has failed.
+    /// Creates the error with the underlying cause `reason`.
     pub fn new(reason: impl Into<BoxError>) -> Self {
         Self { reason: reason.into() }
     }
@@ -328,7 +332,8 @@ impl StateError {
 
 /// The error for a snapshot that the state machine could not restore.
 #[derive(thiserror::Error)]
-#[error("the snapshot cannot be restored ({reason}): remove that cause, or run a version that can read it")]
+#[error("the snapshot cannot be restored ({reason}); if its format is incompatible, run a version that can \
+     read it")]
 pub struct RestoreError {
     reason: BoxError,
 }

@@ -1,4 +1,4 @@
-//! A copy of the state, and the new cluster that can begin with it.
+//! Exports a node's state, and bootstraps a new cluster from the export.
 
 use std::fmt;
 
@@ -10,19 +10,19 @@ use crate::{
     },
 };
 
-/// A copy of a node's state at one entry of the log, from [`Handle::export`](crate::Handle::export).
+/// A copy of a node's state as of one log entry, returned by [`Handle::export`](crate::Handle::export).
 ///
-/// To take it to another machine, store all its fields, and build it again there.
+/// To move an export to another machine, save all its fields and reconstruct it there.
 pub struct Export {
-    /// The last entry that the state contains.
+    /// The last entry applied to the exported state.
     pub last: EntryId,
-    /// The membership of the cluster as of that entry.
+    /// The cluster's membership as of `last`.
     pub membership: Membership,
     /// The [epoch](Options::epoch) of the cluster.
     pub epoch: u64,
-    /// Writes the state in the format that [`StateMachine::restore`](crate::StateMachine::restore) reads.
-    /// This may take long, because the node goes on applying commands. The old state stays in memory until
-    /// this has finished or is dropped.
+    /// Writes the state in the format that [`StateMachine::restore`](crate::StateMachine::restore) reads. The
+    /// function may safely be slow, because the node keeps applying commands. The old state stays in memory
+    /// until the function returns or is dropped.
     pub write: WriteSnapshotFn,
 }
 
@@ -31,16 +31,16 @@ pub struct Export {
 #[non_exhaustive]
 pub enum ImportError {
     /// The storage was used before.
-    #[error("the storage is not empty: give each node of the new cluster a new one")]
+    #[error("the storage is not empty; use fresh storage for each node of the new cluster")]
     StorageNotEmpty,
     /// The export contains no entry, or no voter was given.
-    #[error("there is no entry or no voter: export from a node that has applied its log, and name a voter")]
+    #[error("the export or the voter list is empty; an import needs at least one applied entry and one voter")]
     Empty,
-    /// This voter has the id 0, or that of a member of the old cluster.
-    #[error("{0} cannot be a new voter: choose ids above 0 that the old cluster has never used")]
+    /// This voter's ID is 0 or belongs to a member of the old cluster.
+    #[error("{0} cannot be a new voter; choose nonzero IDs that the old cluster never used")]
     OldId(NodeId),
-    /// The epoch is not greater than this one of the old cluster.
-    #[error("the old cluster has the epoch {0}: give all new nodes a greater `Options::epoch`")]
+    /// The new epoch does not exceed the old cluster's epoch, which this variant holds.
+    #[error("the old cluster has epoch {0}; set a higher `Options::epoch` on all new nodes")]
     OldEpoch(u64),
     /// The state could not be written.
     #[error(transparent)]
@@ -50,15 +50,16 @@ pub enum ImportError {
 quorate_consensus::debug_with_message!(ImportError: StorageNotEmpty, Empty, OldId, OldEpoch, Storage);
 
 impl Export {
-    /// Fills empty `storage` for a node of a **new cluster** with these `voters`, which begins with this
-    /// state. This is also the way out of a lost majority. All commands after [`last`](Self::last) are lost.
+    /// Initializes empty `storage` for a node of a **new cluster** that has the given `voters` and starts
+    /// from this state. This is also how to recover from a lost majority. All commands after
+    /// [`last`](Self::last) are lost.
     ///
-    /// Import the same export with the same voters for each of them, or begin with one voter and add the
-    /// others. Always start them with these `options`. The voters need ids that the old cluster has never
-    /// used, so that they refuse the messages of an old node that returns.
+    /// Import the same export with the same voter list on every voter, or start with one voter and add the
+    /// others. Always start them with these `options`. The voters need IDs that the old cluster never used,
+    /// so that they reject messages from an old node that comes back.
     ///
     /// # Errors
-    /// [`ImportError`]. The storage is unchanged, unless it has failed.
+    /// Returns an [`ImportError`]. The storage is left unchanged unless the error is a storage failure.
     pub fn import(
         self,
         storage: &mut impl StorageWriter,

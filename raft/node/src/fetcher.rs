@@ -1,7 +1,7 @@
-//! Reads stored entries on other threads, so that the main loop does not wait for a disk.
+//! Reads stored entries on background threads, so that the main loop does not block on disk I/O.
 //!
-//! The core reads old entries for a follower or a state machine that is far behind. Its first read returns
-//! [`StorageError::LogTemporarilyUnavailable`] and starts a fetch. The core reads again when that has ended.
+//! The core reads old entries for a lagging follower or state machine. The first read returns
+//! [`StorageError::LogTemporarilyUnavailable`] and starts a fetch. The core retries when the fetch completes.
 
 use std::{
     collections::BTreeMap,
@@ -17,21 +17,21 @@ use crate::{
     util::{blocking_pool::BlockingPool, latch::LatchGuard},
 };
 
-/// The reads of one node.
+/// Runs one node's background log reads.
 pub(crate) struct Fetcher {
     reader: Mutex<Box<dyn Storage>>,
     /// The result of each read, by its first index. `None` while it is in progress.
     results: Mutex<BTreeMap<LogIndex, Option<Entries>>>,
     pool: Arc<BlockingPool>,
     report: Reporter<FetchReport>,
-    /// This is dropped last, because a caller that waits for it may open the storage again.
+    /// Dropped last, because a caller waiting on this guard may reopen the storage.
     _alive: LatchGuard,
 }
 
 /// The result of a read.
 pub(crate) struct FetchReport {
     first: LogIndex,
-    /// The entries from `first` on. They are empty if the read has failed.
+    /// The entries starting at `first`. Empty if the read failed.
     entries: Entries,
 }
 
@@ -45,7 +45,8 @@ impl Fetcher {
         Arc::new(Self { reader: Mutex::new(reader), results: Mutex::default(), pool, report, _alive: alive })
     }
 
-    /// Reads up to a MiB at once, for the first `Ready`. So a short log is applied before any query.
+    /// Synchronously reads up to 1 MiB for the first `Ready`, so that a short log is applied before any
+    /// query.
     pub(crate) fn prefetch(&self, first: LogIndex, last: LogIndex) -> Result<(), StorageError> {
         if first <= last {
             let entries = self.reader.lock().entries(first, last, 1 << 20)?;
@@ -54,8 +55,8 @@ impl Fetcher {
         Ok(())
     }
 
-    /// Returns the entries from `first` on if they have arrived, and otherwise has them read. They are empty
-    /// if that has failed.
+    /// Returns the entries starting at `first` if they were fetched, and otherwise starts fetching them. The
+    /// result is empty if the fetch failed.
     pub(crate) fn poll(
         self: &Arc<Self>,
         first: LogIndex,
@@ -86,7 +87,8 @@ impl Fetcher {
         self.results.lock().insert(report.first, Some(report.entries));
     }
 
-    /// Drops the results after that `Ready`. A failure stays until a tick, so that it is not repeated sooner.
+    /// Drops the fetched entries after a `Ready`. Failures are kept until the next tick, so that they are not
+    /// retried sooner.
     pub(crate) fn release(&self, is_tick: bool) {
         self.results
             .lock()

@@ -1,13 +1,13 @@
 //! The queue through which the main loop passes the jobs of one node to the writer or to the applier.
 //!
-//! `tests/models/threads/` tries every order in which threads can execute this.
+//! The model tests in `tests/models/threads/` explore every thread interleaving of this code.
 
 use std::collections::VecDeque;
 
 use crate::env::sync::Mutex;
 
-/// The jobs of one node. The queue is **scheduled** from its first job until a thread has executed all of
-/// them. It is scheduled only once at a time, so jobs are executed in order, although any thread may do so.
+/// One node's job queue. The queue is **scheduled** from the first push until a thread has drained it. It is
+/// never scheduled twice concurrently, so jobs run in order even though any thread may run them.
 pub(crate) struct JobQueue<J>(Mutex<State<J>>);
 
 struct State<J> {
@@ -17,12 +17,12 @@ struct State<J> {
     is_abandoned: bool,
 }
 
-/// What a thread must do after it has executed some jobs of a queue.
+/// A worker thread's next action after running jobs from a queue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Next {
     /// Schedule the queue again, because it has more work.
     Again,
-    /// Nothing. The next job schedules the queue.
+    /// Do nothing. The next push schedules the queue.
     Idle,
     /// Drop the storage or the state machine, because the queue is closed and empty.
     End,
@@ -63,7 +63,7 @@ impl<J> JobQueue<J> {
         state.schedule()
     }
 
-    /// Announces that no more jobs will come. Returns whether the caller must schedule the queue.
+    /// Signals that no more jobs will be pushed. Returns whether the caller must schedule the queue.
     #[must_use]
     pub(crate) fn close(&self) -> bool {
         let mut state = self.0.lock();
@@ -71,20 +71,21 @@ impl<J> JobQueue<J> {
         state.schedule()
     }
 
-    /// Takes the waiting jobs. All later ones are dropped, because they must not be executed without these.
+    /// Takes the queued jobs. Jobs pushed later are dropped, because they must not run without their
+    /// predecessors.
     pub(crate) fn abandon(&self) -> VecDeque<J> {
         let mut state = self.0.lock();
         state.is_abandoned = true;
         std::mem::take(&mut state.jobs)
     }
 
-    /// Calls `access` with the waiting jobs. It may remove some.
+    /// Calls `access` with the queued jobs, which it may remove.
     pub(crate) fn with_jobs<T>(&self, access: impl FnOnce(&mut VecDeque<J>) -> T) -> T {
         access(&mut self.0.lock().jobs)
     }
 
-    /// Ends a run of a scheduled queue. `has_backlog` says whether a job that was removed is not finished
-    /// yet.
+    /// Finishes a run of a scheduled queue. `has_backlog` indicates whether a dequeued job is still
+    /// unfinished.
     pub(crate) fn end_run(&self, has_backlog: bool) -> Next {
         let mut state = self.0.lock();
         state.is_scheduled = has_backlog || !state.jobs.is_empty();

@@ -5,24 +5,25 @@
 //! # How it works
 //!
 //! A **main loop** is a thread that owns some [`RawNode`](crate::consensus::RawNode)s and one channel. It
-//! receives messages from peers, requests from clients and reports of the other threads, calls `step`,
-//! `propose` and `tick`, and then does what each `Ready` asks for. `main_loop.rs` shows all of that. A
-//! [`Node`] is one loop with one node. A [`Host`] has a few loops for any number of nodes.
+//! receives peer messages, client requests and reports from the other threads, calls `step`, `propose` and
+//! `tick`, and then processes each `Ready`. See `main_loop.rs`. A [`Node`] is one loop with one node. A
+//! [`Host`] runs any number of nodes on a few loops.
 //!
-//! Work that may take long is done outside the loop:
+//! Potentially slow work runs outside the loop:
 //!
-//! - the **writer** takes all jobs that wait, stages each of them, and makes them all durable with one sync
-//!   (group commit). When it reports that, the loop sends the messages that had to wait for the write, and
-//!   counts this node's copy of the entries. The nodes of a [`Host`] share one writer. If their storages are
-//!   parts of one log, they also share its syncs;
-//! - the **applier** calls the state machine. It applies the entries that wait as one batch, which ends early
-//!   if its time slice is over, and tells the clients the outcomes directly;
-//! - the **syncer** makes the commits of a state on disk durable, if that [allows](StateMachine::begin_sync) it;
-//! - the **fetcher** reads old entries, for a follower or a state machine that is far behind.
+//! - the **writer** stages all queued jobs and makes them durable with a single fsync (group commit). When it
+//!   reports completion, the loop sends the messages that were waiting for the write, and counts this node's
+//!   copy of the entries toward the quorum. The nodes of a [`Host`] share one writer. If they are stored in
+//!   one shared log, they also share its fsyncs;
+//! - the **applier** calls the state machine. It applies the queued entries as one batch, stopping early if
+//!   its time slice expires, and delivers the outcomes directly to clients;
+//! - the **syncer** makes an on-disk state machine's commits durable, if the state machine
+//!   [supports](StateMachine::begin_sync) background syncs;
+//! - the **fetcher** reads old entries for a lagging follower or state machine.
 //!
-//! So a leader goes on sending, ticking and receiving while its disk or its state machine is busy. Whatever
-//! arrives during an iteration, a sync or a batch is processed together in the next one. So batches become
-//! larger when a node is busier.
+//! A leader therefore keeps sending, ticking and receiving while its disk or state machine is busy.
+//! Everything that arrives during an iteration, fsync or batch is processed together in the next one, so
+//! batches grow with load.
 //!
 //! **Memory is bounded.** A leader accepts at most
 //! [`Config::max_uncommitted_bytes`](crate::consensus::Config::max_uncommitted_bytes) of entries that are not
@@ -30,14 +31,14 @@
 //! allows. The applier is given at most
 //! [`Config::max_applying_bytes`](crate::consensus::Config::max_applying_bytes) at a time.
 //!
-//! **A full disk does not stop a node.** A node whose storage is full refuses commands with
+//! **A full disk does not stop a node.** A node whose storage is full rejects commands with
 //! [`StorageFull`](RejectionReason::StorageFull). It still votes and answers queries, and tries to transfer
-//! leadership to a node that has room. Entries that it had accepted before wait, and are not acknowledged.
-//! When there is room again, the node continues by itself.
+//! leadership to a node with free space. Entries that it already accepted stay pending and unacknowledged.
+//! The node resumes automatically once space is available.
 //!
-//! **Every client gets an answer.** Each command and each query ends with exactly one [`Outcome`], even if
-//! the state machine panics, the disk fails, or one of them hangs while the node is stopped. The node never
-//! calls a part again that has failed.
+//! **Every client gets a response.** Each command and query completes with exactly one [`Outcome`], even if
+//! the state machine panics, the disk fails, or either hangs during shutdown. The node never calls a failed
+//! component again.
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 
@@ -95,7 +96,7 @@ pub use self::{
     typed::Replicated,
 };
 
-/// What only the crate `quorate` needs, to run replicas and to serve clients. It may change in every version.
+/// Internals that the `quorate` crate needs to run replicas and serve clients. May change in any release.
 #[doc(hidden)]
 pub mod internals {
     pub use crate::typed::{

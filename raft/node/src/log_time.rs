@@ -1,22 +1,21 @@
-//! Measures the log's time with the leader's monotonic clock, for state machines that measure time.
+//! Measures log time with the leader's monotonic clock, for state machines that depend on time.
 //!
-//! The leader writes a [`Timestamp`] into each command that it adds to the log. The state machine adds up the
-//! differences between them.
+//! The leader writes a [`Timestamp`] into each command that it appends. The state machine sums the
+//! differences between consecutive timestamps.
 //!
-//! **The log's time never runs ahead.** Between two commands, it advances by no more than the real time
-//! between the sending of the first and the stamping of the second, apart from rounding and the rates of
-//! clocks:
+//! **Log time never runs ahead of real time.** Between two commands, it advances by no more than the real
+//! time from when the first was sent until the second was timestamped, apart from rounding and clock drift:
 //!
 //! - Within a term, both timestamps come from one clock, which is read after the command has arrived.
-//! - A new leader counts from the moment when it added the last command of an earlier term to its own log.
-//!   That is after the command was stamped, so no time is counted twice.
+//! - A new leader counts from when it appended the last command of an earlier term to its own log. That
+//!   happens after the command was timestamped, so no time is counted twice.
 //!
-//! **It falls behind only a little.** A node counts while it knows a leader, also as a follower. So a change
-//! of leader loses the time without a leader, and the time that the last command needed to reach the new
-//! leader. If that node was down or cut off meanwhile, the loss is limited by the [timestamps](REFRESH_MIN)
-//! that a leader writes while no command comes. While the state waits for a time, a leader also writes one
-//! when it is elected and when it stops. Otherwise servers that are restarted more often than that would
-//! never let time pass.
+//! **Log time lags only slightly.** Every node, including followers, counts time while it knows a leader. A
+//! leader change therefore loses the leaderless period, plus the time the last command took to reach the new
+//! leader. If that node was down or partitioned, the loss is bounded by the periodic
+//! [timestamps](REFRESH_MIN) that an idle leader writes. While the state machine has a pending deadline, a
+//! leader also writes a timestamp when it is elected and when it stops. Otherwise time would never advance on
+//! servers that restart more often than the refresh interval.
 
 use std::time::Duration;
 
@@ -28,24 +27,24 @@ use crate::{
     consensus::{Entries, EntryKind, Envelope, LogIndex, Message, RawNode, Ready, StateRole, Term},
 };
 
-/// The shortest interval at which a leader writes timestamps while no command comes.
+/// The minimum interval between an idle leader's periodic timestamps.
 const REFRESH_MIN: Duration = Duration::from_secs(5);
 
-/// After a longer time without commands, the interval is that time divided by this number. So a group that is
-/// idle for a day writes about a hundred timestamps, and no lease is delayed by more than this fraction of
-/// its length.
+/// After a long idle period, the timestamp interval is the idle time divided by this number. A group that is
+/// idle for a day thus writes about a hundred timestamps, and no lease expiry is delayed by more than this
+/// fraction of the lease's duration.
 const REFRESH_DIVISOR: u32 = 10;
 
 /// The time at which a leader received a command, by that leader's monotonic clock. Timestamps in the log
 /// can decrease if forwarded commands arrived out of order, so measure from the greatest one so far.
 ///
-/// The clocks of different leaders cannot be compared, so each term counts from 0. It begins no earlier than
-/// the last command of the terms before it.
+/// Different leaders' clocks are not comparable, so each term counts from 0. A term's origin is no earlier
+/// than the last command of the preceding terms.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Timestamp {
     /// The leader's term.
     pub term: Term,
-    /// The milliseconds that this leader has counted, rounded down.
+    /// Milliseconds elapsed on this leader's clock, rounded down.
     pub elapsed_ms: u64,
 }
 
@@ -61,7 +60,7 @@ impl Timestamp {
     }
 }
 
-/// The clock with which a node measures the log's time. It stands still while the node knows no leader.
+/// A node's clock for log time. Paused while the node knows no leader.
 pub struct LogClock {
     stamp: Box<dyn Fn(Bytes, Timestamp) -> Bytes + Send>,
     time_command: fn() -> Bytes,
@@ -69,27 +68,27 @@ pub struct LogClock {
     /// The last reading of the machine's monotonic clock.
     read_at: Duration,
     has_leader: bool,
-    /// The time that this clock shows. The times below are on this clock.
+    /// This clock's current time. The fields below use the same time base.
     now: Duration,
     /// When the last command was added to this node's log.
     last_command: Duration,
     /// The index of the last entry that was added to this node's log.
     last_index: LogIndex,
-    /// The term in which this node has last stamped a command.
+    /// The last term in which this node timestamped a command.
     term: Term,
-    /// The time from which that term counts.
+    /// The origin of the timestamps in `term`.
     term_begin: Duration,
-    /// When this node has last stamped a command of a client, or the leader has changed.
+    /// When this node last timestamped a client command or saw a leader change.
     last_request: Duration,
-    /// See [`Replicated::time_until_deadline`](crate::Replicated::time_until_deadline). It counts from the last command
-    /// that was applied.
+    /// See [`Replicated::time_until_deadline`](crate::Replicated::time_until_deadline). Relative to the last
+    /// applied command.
     time_until_deadline: Option<Duration>,
 }
 
 impl LogClock {
-    /// `stamp` writes a timestamp into a command. `time_command` returns a command that only carries one.
-    /// `is_request` is false for a command that a server adds by itself, with which the group still counts as
-    /// idle.
+    /// Creates a log clock. `stamp` writes a timestamp into a command, and `time_command` returns a command
+    /// that carries only a timestamp. `is_request` returns `false` for server-generated commands, which do
+    /// not reset the group's idle time.
     pub fn new(
         stamp: impl Fn(Bytes, Timestamp) -> Bytes + Send + 'static,
         time_command: fn() -> Bytes,
@@ -111,8 +110,8 @@ impl LogClock {
         }
     }
 
-    /// Takes a reading of the machine's monotonic clock. Call this after a command or a message has arrived,
-    /// and before it is added to the log.
+    /// Advances to `read_at`, a reading of the system's monotonic clock. Call this after a command or message
+    /// arrives and before it is appended to the log.
     pub(crate) fn advance(&mut self, read_at: Duration) {
         if self.has_leader {
             self.now += read_at.saturating_sub(self.read_at);
@@ -149,7 +148,7 @@ impl LogClock {
         (self.stamp)(command, Timestamp { term, elapsed_ms })
     }
 
-    /// Returns the time until the log needs a timestamp without a command.
+    /// Returns the time until a timestamp-only entry is due.
     fn until_time_command(&self) -> Duration {
         let refresh = REFRESH_MIN.max(self.last_command.saturating_sub(self.last_request) / REFRESH_DIVISOR);
         let wait =
@@ -157,7 +156,7 @@ impl LogClock {
         (self.last_command + wait).saturating_sub(self.now)
     }
 
-    /// Writes the current time into a client's command, if this node leads.
+    /// Writes the current time into a client's command if this node is the leader.
     pub(crate) fn stamp(&mut self, command: &mut Bytes, raw: &RawNode) {
         if raw.role() == StateRole::Leader {
             if (self.is_request)(command) {
@@ -167,8 +166,8 @@ impl LogClock {
         }
     }
 
-    /// Does the same for the commands that a follower has forwarded in this message. `clock` is the
-    /// machine's.
+    /// Timestamps the commands that a follower forwarded in `envelope`. `clock` is the system's monotonic
+    /// clock.
     pub(crate) fn stamp_forwarded(&mut self, envelope: &mut Envelope, raw: &RawNode, clock: &impl Clock) {
         let Message::Propose { proposals, .. } = &mut envelope.message else { return };
         self.advance(clock.now());
@@ -177,7 +176,7 @@ impl LogClock {
         }
     }
 
-    /// Adds a timestamp to the log if this node leads, and no command has come for long enough.
+    /// On the leader, appends a timestamp if no command has arrived for long enough.
     pub(crate) fn on_tick(&mut self, raw: &mut RawNode, applied: LogIndex) {
         // Until the whole log is applied, `time_until_deadline` may be out of date.
         let is_first = self.term != raw.hard_state().term && self.time_until_deadline.is_some();
@@ -186,8 +185,9 @@ impl LogClock {
         }
     }
 
-    /// Adds the time that this node has counted to the log before it stops, if the state waits for a time.
-    pub(crate) fn before_hand_over(&mut self, raw: &mut RawNode) {
+    /// Records the elapsed time in the log before this node stops, if the state machine has a pending
+    /// deadline.
+    pub(crate) fn before_stop(&mut self, raw: &mut RawNode) {
         if self.time_until_deadline.is_some() {
             self.propose_time(raw);
         }
@@ -195,12 +195,12 @@ impl LogClock {
 
     fn propose_time(&mut self, raw: &mut RawNode) {
         if raw.role() == StateRole::Leader {
-            // If the proposal is refused, the next timestamp includes this time.
+            // If the proposal is rejected, the next timestamp will cover the elapsed time.
             let _proposed = raw.propose(self.stamped(raw.hard_state().term, (self.time_command)()));
         }
     }
 
-    /// Returns the time after which a leader that quiesces now must wake up, if its state waits for a time.
+    /// Returns how long a leader that quiesces now may sleep, if its state machine has a pending deadline.
     pub(crate) fn wake_after(&self) -> Option<Duration> {
         self.time_until_deadline.map(|_| self.until_time_command())
     }

@@ -1,5 +1,5 @@
-//! The main loop: one thread that owns some nodes, and drives their [`RawNode`](crate::consensus::RawNode)s
-//! from one channel. [`MainLoop::iterate`] and [`RunningNode::drive`] are its five steps.
+//! The main loop: one thread that owns some nodes and drives their [`RawNode`](crate::consensus::RawNode)s
+//! from one channel. [`MainLoop::iterate`] and [`RunningNode::drive`] implement its five steps.
 //!
 //! ```text
 //!  clients ──requests──► ┌──────┐ ──messages──► transport
@@ -8,20 +8,20 @@
 //!  applier ──reports───► └──────┘
 //! ```
 //!
-//! A [`MainLoop`] has [`RunningNode`]s. Each has its threads, its transport and a [`Driver`], which does no
-//! I/O: it has the `RawNode` in its field `raw`, and the clients that wait for it.
+//! A [`MainLoop`] owns [`RunningNode`]s, each with its worker threads, its transport and a [`Driver`]. The
+//! driver does no I/O: it holds the `RawNode` (in the field `raw`) and the pending client requests.
 //!
 //! A command takes three iterations of its leader's loop:
 //!
-//! - It arrives in [`Event::Commands`], and is [proposed](Driver::propose). The next `Ready` has the appends
-//!   for the followers, and its entry [for the writer](Driver::pass_to_writer).
-//! - The writer's [report](Driver::on_written) and the followers' [answers](Driver::step) arrive, and commit
-//!   the entry. The next `Ready` has it [for the applier](Driver::pass_to_applier), which completes the
+//! - The command arrives in [`Event::Commands`] and is [proposed](Driver::propose). The next `Ready` contains
+//!   the appends for the followers and the entry [for the writer](Driver::pass_to_writer).
+//! - The writer's [report](Driver::on_written) and the followers' [responses](Driver::step) arrive and commit
+//!   the entry. The next `Ready` passes it [to the applier](Driver::pass_to_applier), which completes the
 //!   client's [`Ticket`](crate::Ticket) with the response.
 //! - The applier's [report](Driver::on_applied) arrives.
 //!
-//! Whatever arrives during an iteration is handled together in the next one, for all nodes. So batches grow
-//! with the load: one write to each peer and one sync serve all groups.
+//! Everything that arrives during an iteration is handled together in the next one, across all nodes. Batches
+//! therefore grow with load: one write per peer and one fsync serve all groups.
 
 pub(crate) mod commit_notices;
 pub(crate) mod event;
@@ -48,14 +48,14 @@ use crate::{
 };
 
 impl<C: Clock> MainLoop<C> {
-    /// Runs one iteration, which waits for its first event for at most `timeout`. Returns the writers and
-    /// appliers that have got jobs, so that [`run`](Self::run) wakes their threads.
+    /// Runs one iteration, waiting up to `timeout` for the first event. Returns the writers and appliers that
+    /// received jobs, so that [`run`](Self::run) can wake their threads.
     fn iterate(&mut self, timeout: Duration) -> Tasks {
         let nodes = &mut self.nodes;
         let clock = &self.clock;
 
-        // 1. Receive from the channel, and step the messages of peers. The requests of clients are only
-        //    queued, so that a flood of them delays neither peers nor ticks.
+        // 1. Receive from the channel and step peer messages. Client requests are only queued, so that a
+        //    flood of them delays neither peers nor ticks.
         let mut next = self.events.recv_timeout(timeout).ok();
         let begin = clock.now();
         let mut handled = 0;
@@ -82,11 +82,11 @@ impl<C: Clock> MainLoop<C> {
             }
             next = if handled < self.limit { self.events.try_recv().ok() } else { None };
         }
-        // Give the drivers as many of the queued requests as one iteration may handle.
+        // Pass queued requests to the drivers, up to the per-iteration limit.
         nodes.admit_requests(self.limit, clock);
 
-        // Read the clock only after the events. A lease must be checked at a time after its query has
-        // arrived. And a node that was suspended must handle the waiting messages of its leader before its
+        // Read the clock only after handling the events: a lease must be checked against a time after its
+        // query arrived, and a node that was suspended must process its leader's queued messages before its
         // next tick.
         let now = clock.now();
         let due = nodes.due_at(now);
@@ -94,7 +94,7 @@ impl<C: Clock> MainLoop<C> {
             // Steps 2 to 5.
             nodes.try_update(*key, |node, tasks| node.drive(now, tasks));
         }
-        // The transport has only queued the messages so far, so that those of all nodes leave together.
+        // So far the transport has only queued the messages, so that all nodes' messages are sent together.
         for key in &due {
             nodes.try_update(*key, |node, _| node.flush_messages());
         }
@@ -103,13 +103,13 @@ impl<C: Clock> MainLoop<C> {
 }
 
 impl RunningNode {
-    /// The rest of an iteration, for a node that has got an event or whose tick is due.
+    /// Runs the rest of an iteration for a node that received an event or whose tick is due.
     fn drive(&mut self, now: Duration, tasks: &mut Tasks) -> Result<(), StopReason> {
-        // The end of step 1: propose the commands that were admitted.
+        // Finish step 1 by proposing the admitted commands.
         self.driver.advance_log_clock(now);
         self.driver.propose();
 
-        // 2. Tick, if that is due. Then ask for one read index for all the queries that have arrived.
+        // 2. Tick if due. Then request one read index for all queries that have arrived.
         let is_tick = self.take_due_tick(now);
         if is_tick {
             self.renew_leadership_guard(now);
@@ -118,9 +118,9 @@ impl RunningNode {
         self.driver.campaign_if_sole_voter();
         self.driver.ask_for_read_index();
 
-        // 3. Take the `Ready`, and turn it into messages and jobs. A leader's appends need not wait for its
-        //    own write (thesis §10.2.1). Neither need committed entries: the core returns only those that
-        //    this node has persisted.
+        // 3. Take the `Ready` and turn it into messages and jobs. A leader's appends need not wait for its
+        //    own write (thesis §10.2.1). Committed entries need not wait either, because the core returns
+        //    only those that this node has persisted.
         let driver = &mut self.driver;
         driver.check_storage()?;
         if driver.raw.has_ready() {
@@ -143,15 +143,15 @@ impl RunningNode {
         self.schedule_applies(is_tick, tasks);
         self.begin_snapshot();
 
-        // 5. Publish the status. A client that learns of a change of membership may plan the next one from
-        //    the status, so it gets its outcome only afterwards.
+        // 5. Publish the status before completing membership changes, because a client may plan its next
+        //    change from the status.
         self.publish_status(is_tick);
         self.driver.complete_membership_changes();
         if self.driver.may_stop() { Err(StopReason::Requested) } else { Ok(()) }
     }
 }
 
-/// The calls of the `RawNode` in these steps.
+/// The `RawNode` calls made by the main loop's steps.
 impl Driver {
     /// Steps a message from a peer. An invalid message is counted and otherwise ignored.
     pub(crate) fn step(&mut self, mut envelope: Envelope, clock: &impl Clock) -> Result<(), StopReason> {
@@ -175,8 +175,8 @@ impl Driver {
         Ok(())
     }
 
-    /// Proposes the commands that have arrived. The `waiter` of a proposal stands for its clients, and is
-    /// kept with the indexes of its entries.
+    /// Proposes the queued commands. Each proposal's `waiter` represents its clients, and is stored with the
+    /// indexes of its entries.
     pub(crate) fn propose(&mut self) {
         self.proposals.check_pause(&self.raw, self.context.now());
         while let Some(mut proposal) = self.proposals.next(&self.raw, &mut self.context) {
@@ -196,8 +196,8 @@ impl Driver {
         self.check_timeouts();
     }
 
-    /// Creates the jobs for a snapshot or for committed entries. The clients that wait for these entries go
-    /// with the job, so that the applier can answer them without the loop.
+    /// Creates the jobs that restore a snapshot or apply committed entries. The waiting clients travel with
+    /// the job, so that the applier can respond to them without involving the loop.
     pub(crate) fn pass_to_applier(&mut self, ready: &mut Ready) {
         let now = self.context.now();
         if let Some(snapshot) = ready.restore.take() {
@@ -222,16 +222,16 @@ impl Driver {
         self.writes.write(ready);
     }
 
-    /// Tells the node that the work of `ready` was passed on.
+    /// Tells the core that the work in `ready` has been dispatched.
     pub(crate) fn advance(&mut self, ready: &Ready) {
         self.context.counters.readys += 1;
         self.raw.advance_append_async(ready);
-        // The writer does not report a `Ready` without a write. That is done when the earlier ones are.
+        // The writer never reports a `Ready` that writes nothing. It completes when its predecessors do.
         let last_reported = self.writes.persisted;
         self.on_persisted(last_reported);
     }
 
-    /// Processes a report of the writer.
+    /// Processes a report from the writer.
     pub(crate) fn on_written(&mut self, mut report: WriteReport) {
         if let Some(installed) = report.compacted.take() {
             self.snapshots.on_installed(installed, &mut self.raw, &self.dispatch, &mut self.context);
@@ -240,8 +240,9 @@ impl Driver {
         self.on_persisted(report.number);
     }
 
-    /// Tells the node that its `Ready`s up to number `written` are durable. It then counts its own copy of
-    /// their entries, and releases the votes and acknowledgements that had to wait for that.
+    /// Tells the core that its `Ready`s up to number `written` are durable. The core then counts its own copy
+    /// of their entries toward the quorum, and releases the votes and acknowledgments that were waiting for
+    /// the write.
     fn on_persisted(&mut self, written: u64) {
         if let Some(number) = self.writes.take_persisted(written) {
             self.raw.on_persist_ready(number);
@@ -249,7 +250,7 @@ impl Driver {
         }
     }
 
-    /// Processes a report of the applier, which has answered the clients already.
+    /// Processes a report from the applier, which has already responded to the clients.
     pub(crate) fn on_applied(&mut self, report: ApplyReport) {
         if let Some(index) = report.applied {
             self.raw.advance_apply_to(index);
@@ -258,12 +259,12 @@ impl Driver {
     }
 }
 
-/// The loop waits only for its channel. It reads the disk only for the header of a snapshot that it sends, and
-/// to repeat a read that has failed on [another thread](crate::fetcher).
+/// A main loop, which blocks only on its channel. It reads from disk only to get the header of an outgoing
+/// snapshot, and to retry a read that failed on a [fetcher thread](crate::fetcher).
 pub(crate) struct MainLoop<C> {
     events: Receiver<(NodeKey, Event)>,
     nodes: Nodes,
-    /// The maximum number of requests in an iteration, and of other events.
+    /// Per-iteration limit, applied separately to requests and to other events.
     limit: usize,
     clock: C,
     is_closed: bool,

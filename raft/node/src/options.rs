@@ -1,4 +1,4 @@
-//! The settings of the runtime.
+//! Runtime settings.
 
 use std::time::Duration;
 
@@ -9,131 +9,135 @@ pub struct Options {
     /// The length of a tick. [`Config`](crate::consensus::Config) counts its timeouts in ticks. Default: 50
     /// ms. With `Config`'s defaults, followers then start an election after 0.5 to 1 s without a leader.
     ///
-    /// If this is too small, a short pause of a process or of the network triggers an election, and idle
-    /// nodes use more processor time. If it is too large, it takes longer to notice lost messages and failed
-    /// leaders. All nodes should have the same setting.
+    /// If the tick is too short, a brief process or network stall triggers an election, and idle nodes use
+    /// more CPU time. If it is too long, lost messages and failed leaders take longer to detect. All nodes
+    /// should use the same value.
     pub tick: Duration,
 
-    /// The maximum number of commands and queries in the node's queue. The same limit applies to the commands
-    /// that wait for their outcome, and to the queries that wait for their answer. Beyond it, requests are
-    /// refused with [`Busy`](crate::RejectionReason::Busy). Default: 16,384.
+    /// The maximum number of commands and queries in the node's queue. The same limit applies separately to
+    /// in-flight commands and to in-flight queries. Beyond it, requests are rejected with
+    /// [`Busy`](crate::RejectionReason::Busy). Default: 16,384.
     ///
-    /// Commands that were [proposed together](crate::Handle::propose_all) count as one request while they are
-    /// in the queue. The node accepts or refuses them as a whole, so they may exceed the limit.
+    /// A [batch of commands](crate::Handle::propose_all) counts as one request while it is queued. The node
+    /// accepts or rejects it as a whole, so it may exceed the limit.
     ///
-    /// If this is too small, requests are refused when many come at once. If it is too large, an overloaded
-    /// node uses much memory, and every request waits for a long time.
+    /// If the limit is too low, bursts of requests are rejected. If it is too high, an overloaded node uses a
+    /// lot of memory, and every request sees high latency.
     pub max_pending_requests: usize,
 
-    /// How long a request waits for a cluster that makes no progress. After that, a query that no leader has
-    /// confirmed is refused. The outcome of a command in the log is [`Unknown`](crate::Outcome::Unknown) if
-    /// its leader has stepped down that long ago, or if nothing was applied in that time. Default: `None`,
-    /// which means ten election timeouts.
+    /// How long a request waits while the cluster makes no progress. After this timeout, a query that no
+    /// leader has confirmed is rejected. A command in the log gets an [`Unknown`](crate::Outcome::Unknown)
+    /// outcome if this much time has passed since its leader stepped down, or since anything was applied.
+    /// Default: `None`, which means ten election timeouts.
     ///
-    /// Whenever a call to the state machine has not returned for this long, all requests behind it end too,
-    /// except on a `Server` that leads.
+    /// If a state machine call does not return within this timeout, all requests queued behind it fail too,
+    /// except on a `Server` that is the leader.
     ///
-    /// Commands wait for their commit one more tick for each 8 KiB of the largest one, because a link may be
-    /// slow.
+    /// To allow for slow links, the commit timeout grows by one tick per 8 KiB of the largest pending
+    /// command.
     ///
-    /// A node does not start with less than two election timeouts, because requests would fail at every
-    /// change of leaders. If this is too large, clients wait for a cluster that has no quorum.
+    /// A node does not start if this is less than two election timeouts, because requests would fail at every
+    /// leader change. If it is too long, clients keep waiting for a cluster that has no quorum.
     pub request_timeout: Option<Duration>,
 
-    /// How long a command or a query waits for a leader if none is known. After that, it is refused with
-    /// [`NoLeader`](crate::RejectionReason::NoLeader). Set this if your clients cannot ask another node. A query
-    /// never waits longer than its [`request_timeout`](Self::request_timeout).
+    /// How long a command or query waits for a leader if none is known, before it is rejected with
+    /// [`NoLeader`](crate::RejectionReason::NoLeader). Set this if clients cannot retry on another node. A
+    /// query never waits longer than [`request_timeout`](Self::request_timeout).
     ///
-    /// With the default `None`, a query waits for the whole [`request_timeout`](Self::request_timeout). A
-    /// command waits for a fifth of it if that is set, and is otherwise refused at once.
+    /// With the default of `None`, a query waits for the full [`request_timeout`](Self::request_timeout). A
+    /// command waits for a fifth of `request_timeout` if that is set, and is otherwise rejected immediately.
     pub leader_timeout: Option<Duration>,
 
-    /// The maximum time, in ticks, for which a node that is [stopped](crate::Node::stop) first tries to
-    /// transfer its leadership, and to answer the commands and queries that it has accepted. 0 disables this.
-    /// Default: 20.
+    /// The maximum number of ticks that a [stopping](crate::Node::stop) node spends transferring leadership
+    /// and draining accepted commands and queries. 0 disables graceful shutdown. Default: 20.
     ///
-    /// Set this to two election timeouts, because the attempt has ended by then in any case. If it is too
-    /// small, the other nodes have to wait for an election timeout before they elect a new leader. A larger
-    /// value does no harm.
+    /// Set this to two election timeouts, by which time a transfer has either succeeded or failed. If it is
+    /// too small, the other nodes have to wait for an election timeout before they elect a new leader. A
+    /// larger value does no harm.
     pub stop_transfer_ticks: u32,
 
-    /// The size of the applied entries, in bytes, after which the node makes a new snapshot and compacts the
-    /// log. Default: 64 MiB.
+    /// How many bytes of entries the node applies before it takes a new snapshot and compacts the log.
+    /// Default: 64 MiB.
     ///
-    /// For each snapshot, a node draws the actual size at random, between three and five quarters of this
-    /// value. So the nodes of a cluster make their snapshots at different times.
+    /// Each snapshot's actual threshold is randomized between 75% and 125% of this value, so that the nodes
+    /// in a cluster take their snapshots at different times.
     ///
-    /// After a snapshot of more than 1 MiB, the next one also waits until the applied entries are twice as
-    /// large (thesis §5.1.3). So snapshots take a fixed share of the disk's bandwidth. To keep restarts
-    /// short, a snapshot is due earlier if applying the entries has taken about four seconds, and twice as
-    /// long as the last snapshot.
+    /// After a snapshot larger than 1 MiB, the next one also waits until the applied entries reach twice its
+    /// size (thesis §5.1.3), so that snapshots use a fixed share of disk bandwidth. To keep restarts short, a
+    /// snapshot is taken earlier if applying the entries took both about four seconds and twice as long as
+    /// the last snapshot.
     ///
-    /// The entries since the previous snapshot stay in the log if they have at most twice this size, and
-    /// otherwise the last quarter of this size. None stay if the storage needs room.
-    /// `docs/guide/limits.md` has a formula for the whole disk.
+    /// Compaction retains the entries since the previous snapshot if they total at most twice this size, and
+    /// otherwise a tail of a quarter of this size. None are retained if the storage is short of space. See
+    /// `docs/guide/limits.md` for a formula for total disk usage.
     ///
-    /// If this is too small, the node writes the whole state too often. If it is too large, the log takes
-    /// much room on the disk, and a node needs longer to start.
+    /// If the threshold is too low, the node writes its whole state too often. If it is too high, the log
+    /// uses a lot of disk space, and startup takes longer.
     pub compact_after_bytes: usize,
 
-    /// The maximum size of the log, in bytes, that a leader keeps for followers that are far behind. A
-    /// follower that is receiving a snapshot needs the entries after it, and a follower that is down will
-    /// need entries when it comes back. Default: 1 GiB.
+    /// The maximum number of log bytes that a leader retains for lagging followers. A follower that is
+    /// receiving a snapshot needs the entries after it, and a follower that is down will need entries when it
+    /// comes back. Default: 1 GiB.
     ///
-    /// A follower also accepts no more entries while this much waits for its state machine, or
-    /// `Config::max_applying_bytes` if that is more.
+    /// A follower also stops accepting entries while its unapplied backlog exceeds this value or
+    /// `Config::max_applying_bytes`, whichever is larger.
     ///
-    /// The leader keeps less if a new snapshot would reach the follower sooner. So it keeps at most twice the
-    /// size of its snapshot, or twice [`compact_after_bytes`](Self::compact_after_bytes) if that is more. Set
-    /// this to at least the size of a snapshot. If it is too small, a follower on a slow link receives one
-    /// snapshot after another while clients go on writing, and never catches up. If it is too large, one slow
-    /// follower can fill the leader's disk.
+    /// The leader retains less if sending a new snapshot would be faster: at most twice the snapshot size or
+    /// twice [`compact_after_bytes`](Self::compact_after_bytes), whichever is larger. Set this to at least
+    /// the size of a snapshot. If it is too small, a follower on a slow link receives one snapshot after
+    /// another while clients keep writing, and never catches up. If it is too large, one slow follower can
+    /// fill the leader's disk.
     ///
-    /// The entries may be spread over files that hold little else of use, such as old entries of other
-    /// groups. While a follower catches up, these files stay too, up to this size.
+    /// The retained entries may be spread over files that otherwise hold mostly obsolete data, such as other
+    /// groups' old entries. While a follower catches up, these files are retained too, up to this size.
     pub catch_up_log_bytes: u64,
 
-    /// How long a state on disk may keep a commit without a sync, rounded up to whole ticks. A crash loses no
-    /// acknowledged command meanwhile, because the log has it. Default: 1 s.
+    /// How long an on-disk state machine may leave a commit unsynced, rounded up to whole ticks. A crash in
+    /// this window loses no acknowledged commands, because they are still in the log. Default: 1 s.
     ///
-    /// If this is too small, the disk gets many small syncs, for each group that has commands. If it is too
-    /// large, each sync has much to write, and the syncs of the log wait behind it on the same disk.
+    /// If the interval is too short, every active group issues many small fsyncs. If it is too long, each
+    /// fsync has a lot to write and delays the log's fsyncs on the same disk.
     pub sync_state_after: Duration,
 
     /// The minimum [epoch](crate::leadership::FencingToken::epoch) of fencing tokens. Default: 0.
     ///
-    /// A cluster that is set up again, for example from an [export](crate::Export::import), repeats terms of
-    /// the old one. So give all its nodes the same greater epoch, such as the date (20270131). Otherwise the
-    /// new tokens would be smaller than those that resources have seen. A `Server` does this by itself.
+    /// A recreated cluster, for example one imported from an [export](crate::Export::import), reuses the old
+    /// cluster's term numbers. Give all its nodes the same higher epoch, such as the date (20270131).
+    /// Otherwise its tokens would be lower than those that resources have already seen. A `Server` does this
+    /// automatically.
     pub epoch: u64,
 
-    /// Whether each new commit index is fsynced at once, instead of with a later write. After a crash, the node then
-    /// applies its committed entries even without a leader. This costs an fsync per commit. Default: `false`.
+    /// Whether each new commit index is fsynced immediately instead of with a later write. After a crash, the
+    /// node can then apply its committed entries even without a leader. This costs one fsync per commit.
+    /// Default: `false`.
     pub sync_commit_index: bool,
 
-    /// Whether the node reports a state machine that hangs. Without this, a leader does not time out the requests
-    /// that wait for it either. A `Server` turns this off, because it has its own watchdog. Default: `true`.
+    /// Whether the node reports a hung state machine. If disabled, a leader also does not time out the
+    /// requests that are waiting for its state machine. A `Server` disables this because it has its own
+    /// watchdog. Default: `true`.
     pub monitor_state_machine: bool,
 
-    /// Whether the node raises conditions for members that are silent or do not get their snapshots. Thousands of
-    /// groups would report the same server, so a `Server` does this only in its main group. Default: `true`.
+    /// Whether the node raises conditions for unresponsive members and undelivered snapshots. Thousands of
+    /// groups would report the same server, so a `Server` enables this only in its main group. Default:
+    /// `true`.
     pub monitor_members: bool,
 
     #[doc(hidden)]
     pub overrides: Overrides,
 }
 
-/// Limits that only tests change, so that they can reach them.
+/// Internal limits that tests override in order to exercise them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Overrides {
     /// The maximum number of peer messages in a node's queue. Further ones are dropped, and retransmitted later.
     pub max_pending_messages: usize,
-    /// How many client requests a main loop handles before it reads its clock, and how many other events.
+    /// How many client requests a main loop handles before it reads its clock. The same limit applies
+    /// separately to other events.
     pub max_events_per_iteration: usize,
     /// How long a stopping node waits for its threads. A thread that hangs for longer is detached.
     pub stop_timeout: Duration,
-    /// After a large snapshot, the next one waits until the applied entries are this many times as large (thesis
-    /// §5.1.3).
+    /// After a large snapshot, the next one waits until the applied entries reach this multiple of its size
+    /// (thesis §5.1.3).
     pub snapshot_expansion_factor: u32,
 }
 
@@ -168,9 +172,9 @@ impl Default for Options {
     }
 }
 
-/// The error for options with which no node can run.
+/// The error returned for invalid [`Options`].
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("{name} is 0: give it at least one")]
+#[error("{name} must be greater than 0")]
 pub struct OptionsError {
     name: &'static str,
 }
@@ -202,12 +206,12 @@ impl Options {
         }
     }
 
-    /// Converts a time to ticks, and rounds up.
+    /// Converts a duration to ticks, rounding up.
     pub(crate) fn ticks_of(&self, time: Duration) -> u64 {
         u32::try_from(time.as_nanos().div_ceil(self.tick.as_nanos())).unwrap_or(u32::MAX).into()
     }
 
-    /// Returns how long a command in the log may stay undecided, and how long the node repeats a query that
+    /// Returns how long a command in the log may stay undecided, and how long the node retries a query that
     /// no leader has confirmed.
     pub(crate) fn request_timeout_ticks(&self, election_ticks: u64) -> u64 {
         self.request_timeout.map_or(10 * election_ticks, |timeout| self.ticks_of(timeout))

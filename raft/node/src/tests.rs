@@ -1,4 +1,4 @@
-//! What the tests of the runtime share: a state machine, clients, and ways to execute jobs at once.
+//! Shared test fixtures: a state machine, clients, and functions that execute jobs synchronously.
 
 use std::{
     io::{self, Read},
@@ -22,8 +22,8 @@ use crate::{
     writer::{AnyWriter as _, WriteJob, WriteReport, Writer},
 };
 
-/// A list of lines, one for each command. It does not know the command `newer`.
-/// Its snapshot consists of the lines, each with a line feed.
+/// A state machine that stores one line per command, and reports the command `newer` as unknown. Its snapshot
+/// is the newline-terminated lines.
 #[derive(Default)]
 pub(super) struct Journal {
     pub(super) lines: Vec<String>,
@@ -41,7 +41,7 @@ impl StateMachine for Journal {
     }
 
     fn check(command: &Bytes) -> Result<(), UnknownCommand> {
-        if &**command == b"newer" { Err(UnknownCommand::new("it is of a newer version")) } else { Ok(()) }
+        if &**command == b"newer" { Err(UnknownCommand::new("needs a newer version")) } else { Ok(()) }
     }
 
     fn query(&self, (): ()) -> Vec<String> {
@@ -59,8 +59,8 @@ impl StateMachine for Journal {
     }
 }
 
-/// Adds to a state machine what only the replica of a server has: it counts batches, and the command
-/// `epoch 5` begins epoch 5.
+/// Wraps a state machine to mimic a server's replica: counts batches, and starts epoch 5 on the command
+/// `epoch 5`.
 #[derive(Default)]
 pub(super) struct Extended<S> {
     pub(super) inner: S,
@@ -118,13 +118,13 @@ impl<S> Extension for Extended<S> {
     }
 }
 
-/// Returns the waiter of a client with one request, and its ticket.
+/// Returns the waiter and ticket for a single request.
 pub(super) fn one<T: Send + 'static>() -> (Waiter, Ticket<T>) {
     let (completion, ticket) = Completion::ticket();
     (Waiter::new(1, |outcomes| completion.fill(outcomes.only())), ticket)
 }
 
-/// Returns the waiter of a client that has made `count` requests together, and its ticket.
+/// Returns the waiter and ticket for a batch of `count` requests.
 pub(super) fn many<T: Send + 'static>(count: usize) -> (Waiter, Ticket<Vec<T>>) {
     let (completion, ticket) = Completion::ticket();
     (Waiter::new(count, |outcomes| completion.fill(outcomes.all())), ticket)

@@ -1,4 +1,4 @@
-//! The error for which a server or a group does not start.
+//! Errors from starting a server or a group.
 
 use std::{io, path::PathBuf, time::Duration};
 
@@ -11,90 +11,88 @@ use crate::{
     util::{list, resource_errors::remedy},
 };
 
-/// The advice for a directory that a server cannot use any more. It must never say to delete the directory,
-/// because that may have the only copy of an entry.
-const TAKE_OVER: &str = "If every group has a leader without this server, move its directory aside, and start it at \
-    the same address with `join` and `take_over`. Keep the old directory until all groups are healthy, because a recovery \
-    may need it. If a group cannot elect a leader, see docs/guide/recovery.md";
+/// The remedy for an unusable data directory. It must never advise deleting the directory, which may hold the
+/// only copy of an entry.
+const TAKE_OVER: &str = "if every group has a leader without this server, move its directory aside and start it at the same \
+     address with `join` and `take_over` (keep the old directory until all groups are healthy, because a \
+     recovery may need it; see docs/guide/recovery.md)";
 
-/// Why a server or a group does not start, or why a server does not keep running. Each message says what to
-/// do.
+/// An error that prevents a server or group from starting, or that stops a running server. The message
+/// suggests a remedy.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum ServerError {
-    /// A setting is missing or impossible, such as a list of servers that lacks this one.
+    /// A setting is missing or invalid, such as a server list that does not include this server.
     #[error("{reason}")]
     InvalidSetting {
-        /// The method whose call must be corrected, such as `listen`, `cluster` or `group`.
+        /// The method that configures the setting, such as `listen`, `cluster` or `group`.
         setting: &'static str,
-        /// What is wrong, and what to do.
+        /// A description of the problem and its remedy.
         reason: String,
     },
-    /// Another server uses this directory. If it is stopping, try again.
-    #[error("another process uses the directory {}: each server needs one of its own", .0.display())]
+    /// Another server is using this directory. Retry if that server is shutting down.
+    #[error("directory {} is in use by another process; each server needs its own", .0.display())]
     DirectoryInUse(PathBuf),
-    /// The directory is not that of a server, and is not empty.
+    /// The directory is neither empty nor a server's data directory.
     #[error(
-        "{} contains `{}`, but not the data of a server: check the path. A new server needs an empty \
-         directory",
+        "{} contains `{}` but no server data; a new server needs an empty directory, so check the path",
         path.display(), entry.display()
     )]
     DirectoryNotEmpty {
         /// The directory.
         path: PathBuf,
-        /// The name of something in it.
+        /// The name of one of the directory's entries.
         entry: PathBuf,
     },
-    /// The other servers do not let this one create or join a cluster.
+    /// This server cannot create or join a cluster with the other servers.
     #[error(transparent)]
     Join(#[from] JoinError),
-    /// At its first start, a restored server has found another cluster at one of its configured addresses.
-    /// Usually, the same backup was restored on several machines. The directory is unchanged.
+    /// On its first start, a restored server found another cluster at one of its configured addresses. The
+    /// usual cause is restoring the same backup on several machines. The directory is unchanged.
     #[error(
-        "this server would start a second cluster: its configured peer {address} already belongs to cluster \
-         {cluster:016x}; join that cluster with a new directory. To start from this directory on purpose, stop \
-         that server or remove it from the address list"
+        "this server would start a second cluster: its configured peer {address} already belongs to \
+         cluster {cluster:016x}; join that cluster with a new directory"
     )]
     RivalCluster {
         /// The address of the other server.
         address: String,
-        /// The id of its cluster.
+        /// The other server's cluster ID.
         cluster: u64,
     },
-    /// The timeout has passed before the other servers were ready. It is safe to try again.
-    #[error("the server did not start in time: it has waited for {waited_for}")]
+    /// The other servers were not ready before the timeout. Retrying is safe.
+    #[error("server startup timed out waiting for {waited_for}")]
     TimedOut {
-        /// What was missing, with the last error.
+        /// A description of what the server was waiting for, including the last error.
         waited_for: String,
     },
-    /// The metadata had no leader within the [timeout](crate::server::GroupBuilder::timeout). It is safe to
-    /// try again.
+    /// The metadata group had no leader within the [timeout](crate::server::GroupBuilder::timeout). Retrying
+    /// is safe.
     #[error(
-        "cannot find out whether the group {group} exists: check that this server and a majority of the \
-         servers are running, then try again"
+        "timed out looking up group {group}; check that this server and a majority of the cluster are \
+         running"
     )]
     GroupTimedOut {
         /// The name of the group.
         group: String,
     },
-    /// The cluster cannot have the group, for example on the servers that were named.
-    #[error("the group {group} cannot be created: {reason}")]
+    /// The cluster cannot create the group, for example because it cannot be placed on the requested servers.
+    #[error("cannot create group {group}: {reason}")]
     GroupRejected {
         /// The name of the group.
         group: String,
-        /// The answer of the cluster.
+        /// The reason given by the cluster.
         reason: String,
     },
     /// The group was removed during the call.
-    #[error("the group {group} was removed while it was started: start it again to have a new one")]
+    #[error("group {group} was removed while it was starting; start it again to create a new one")]
     GroupRemoved {
         /// The name of the group.
         group: String,
     },
-    /// This program has already started the group with another type of state.
+    /// The application already started the group with a different state machine type.
     #[error(
-        "the group {group} runs with a state of the type {running}, not {requested}: give each group a name \
-         of its own"
+        "group {group} is already running with state machine type {running}, not {requested}; give each \
+         group a unique name"
     )]
     TypeMismatch {
         /// The name of the group.
@@ -104,30 +102,30 @@ pub enum ServerError {
         /// The type in this call.
         requested: &'static str,
     },
-    /// The call came from a thread that the start of a group may need.
-    #[error("a closure or a method of a state cannot start a group: return first, and start it afterwards")]
+    /// The call would block a thread that may be needed to start the group.
+    #[error("a read closure or state machine method cannot start a group; start it after returning")]
     WouldDeadlock,
-    /// The data need a later [version](crate::Replicated::VERSION) of the program.
+    /// The data requires a newer [version](crate::Replicated::VERSION) of the application.
     #[error(
-        "{}the servers have switched to version {needed} of the state, and this program supports it only up \
-         to version {supported}: start a program that supports version {needed}",
+        "{}the cluster uses state machine version {needed}, but this application only supports up to \
+         version {supported}; upgrade it to support version {needed}",
         name_group(group.as_deref())
     )]
     ApplicationTooOld {
         /// The name of the group, or `None` for the main group.
         group: Option<String>,
-        /// The active version of the state.
+        /// The active state machine version.
         needed: u32,
-        /// The latest version that this program supports.
+        /// The latest version that the application supports.
         supported: u32,
     },
-    /// A later version of this library has written to this directory.
-    #[error("a later version of this program has written to {}: run that version", .0.display())]
+    /// The directory was written by a newer version of this library.
+    #[error("{} was written by a newer version of this application; run that version", .0.display())]
     UnknownFormat(PathBuf),
     /// The server was removed from its cluster.
     #[error(
-        "this server was removed from its cluster: to make it a new member, empty its directory and start it \
-         with `join`"
+        "this server was removed from its cluster; to rejoin as a new member, empty its directory and \
+         start it with `join`"
     )]
     Removed,
     /// The directory cannot be used.
@@ -136,65 +134,65 @@ pub enum ServerError {
         path.display(),
         remedy = remedy(
             .cause,
-            "check that the disk works and has free space, and that this process may write there"
+            "check the disk, its free space and the permissions"
         )
     )]
     Directory {
         /// The directory.
         path: PathBuf,
-        /// The error of the operating system.
+        /// The OS error.
         cause: io::Error,
     },
-    /// A file in the directory is damaged or missing, or belongs to another server.
-    #[error("{} {problem}. {TAKE_OVER}", path.display())]
+    /// A file in the directory is corrupt or missing, or belongs to another server.
+    #[error("{} {problem}; {TAKE_OVER}", path.display())]
     Corrupt {
         /// The file or the directory.
         path: PathBuf,
-        /// What is wrong with it.
+        /// A description of the problem.
         problem: &'static str,
     },
-    /// Entries or the snapshot of the metadata or of the main group are damaged, and no other server has
-    /// helped within the [timeout](crate::ServerBuilder::timeout), or there is none.
-    #[error("the log in {} is damaged: {reason}", path.display())]
+    /// The metadata group or the main group has corrupt entries or a corrupt snapshot, and no other server
+    /// provided a copy within the [timeout](crate::ServerBuilder::timeout), or there is no other server.
+    #[error("the log in {} is corrupt: {reason}", path.display())]
     NotRepaired {
-        /// The directory of the log.
+        /// The log directory.
         path: PathBuf,
-        /// What is damaged, and what its repair needs.
+        /// A description of the corruption and of what is needed to repair it.
         reason: String,
     },
-    /// The server cannot listen at its address.
+    /// The server cannot listen on its address.
     #[error(
-        "cannot listen at {address}: {cause}; {remedy}",
+        "cannot listen on {address}: {cause}; {remedy}",
         remedy = remedy(
             .cause,
-            "check that the address belongs to this machine, and that no other program uses it"
+            "check that the address belongs to this machine and is not in use"
         )
     )]
     Listen {
         /// The address.
         address: String,
-        /// The error of the operating system.
+        /// The OS error.
         cause: io::Error,
     },
     /// The operating system cannot start a thread, or create the poller that the thread needs.
     #[error(
         "cannot start a thread: {0}; {remedy}",
-        remedy = remedy(.0, "raise the limit on threads, or stop other programs")
+        remedy = remedy(.0, "raise the limit on threads")
     )]
     Thread(io::Error),
-    /// [`run_until_signal`](crate::Server::run_until_signal) cannot catch the signals.
+    /// [`run_until_signal`](crate::Server::run_until_signal) cannot install its signal handlers.
     #[error("cannot catch SIGTERM and SIGINT: {0}; raise the limit on open files (`ulimit -n`)")]
     Signals(io::Error),
     /// The secret cannot be used.
     #[error(transparent)]
     Secret(#[from] SecretError),
-    /// The configuration of the network is not usable.
+    /// The network configuration is invalid.
     #[error(transparent)]
     Network(#[from] TcpError),
     /// The log cannot be opened.
     #[error("{}", describe(.0))]
     Log(OpenError),
-    /// The node does not start.
+    /// The node failed to start.
     #[error(transparent)]
     Node(#[from] StartError),
     /// The server has stopped.
@@ -214,91 +212,94 @@ impl From<OpenError> for ServerError {
     }
 }
 
-/// Why a new server cannot create or join a cluster.
+/// An error that prevents a new server from creating or joining a cluster.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum JoinError {
-    /// An earlier start has begun to create a cluster with another list of servers.
+    /// A previous run started creating a cluster with a different server list.
+    ///
+    /// Restart with the original list. If this server's address has changed and the cluster already exists,
+    /// empty this server's directory and start it with `join`. If the cluster does not exist yet, empty the
+    /// directories of all initial members.
     #[error(
-        "this server has already begun to create a cluster of {}: start it with that list. If it has another \
-         address now, and the cluster exists, empty its directory and start it with `join`; if the cluster \
-         does not exist yet, empty the directories of all of them",
+        "this server already started creating a cluster with a different server list ({}); start it with \
+         that list",
         list(earlier)
     )]
     ListChanged {
-        /// The addresses in that list.
+        /// The addresses in the original list.
         earlier: Vec<String>,
     },
-    /// A server in the list belongs to a cluster, so this one must [join](crate::ServerBuilder::join).
+    /// A listed server already belongs to a cluster, so this server must [join](crate::ServerBuilder::join)
+    /// it.
     #[error(
-        "{address} belongs to a cluster already, and the directory of this server is new: start it with \
-         `join`. If it was a member, and its data are lost, add `take_over`, so that it replaces its old \
-         self under a new id"
+        "{address} already belongs to a cluster, but this server's directory is new; start this server \
+         with `join` (plus `take_over` if it is a member that lost its data)"
     )]
     ClusterExists {
         /// The address of the other server.
         address: String,
     },
-    /// A cluster has a member at this address, which this server must [take
-    /// over](crate::ServerBuilder::take_over).
+    /// A cluster already has a member at this address, which this server must [take
+    /// over](crate::ServerBuilder::take_over). To abandon that cluster instead, stop all of its servers
+    /// first.
     #[error(
-        "a server of the cluster {cluster:016x} regards this server as a member, but the directory of this \
-         server is new: it seems that its data are lost. Start it with `join` and `take_over`. If you want \
-         to give up that cluster instead, stop all its servers first"
+        "this server seems to have lost its data: cluster {cluster:016x} lists it as a member, but its \
+         directory is new; start it with `join` and `take_over`"
     )]
     DataLost {
-        /// The id of that cluster.
+        /// The ID of the existing cluster.
         cluster: u64,
     },
-    /// An initial member has lost its directory before the cluster existed.
+    /// An initial member lost its directory before the cluster was created.
     #[error(
-        "the cluster with {address} cannot be created, because the directory of a server was emptied \
-         meanwhile: stop all initial members, empty their directories, and start them again"
+        "cannot create the cluster with {address} because a server's directory was emptied during \
+         bootstrap; stop all initial members, empty their directories, and restart them"
     )]
     MemberEmptied {
         /// The address of the other server.
         address: String,
     },
     /// An initial member was started with `join`.
-    #[error("{address} is waiting to join an existing cluster: start all initial members with the same list")]
+    #[error("{address} is waiting to join an existing cluster; start all initial members with the same list")]
     MemberJoins {
         /// The address of the other server.
         address: String,
     },
     /// The clocks of two initial members differ too much.
     #[error(
-        "the clocks of this machine and of the one at {address} are {apart:.0?} apart: set both by NTP, then \
-         start again"
+        "the clocks of this machine and {address} are {apart:.0?} apart; synchronize both with NTP"
     )]
     ClockSkew {
         /// The address of the other server.
         address: String,
-        /// The difference.
+        /// The clock skew.
         apart: Duration,
     },
-    /// A member that is not running is listed at this server's address.
+    /// This server's address belongs to a member that is not running. Unless this server replaces that
+    /// member, use a different address.
     #[error(
-        "{by} is already listed at the address of this server. If {by} is this server, and its data are \
-         lost, start it with `take_over`; if it is another server, use another address for this one"
+        "this server's address is already registered to {by}; if this server is {by} and lost its data, \
+         start it with `take_over`"
     )]
     AddressTaken {
-        /// That member.
+        /// The member registered at the address.
         by: NodeId,
     },
-    /// The cluster does not accept this server for another reason.
-    #[error("{address} does not let this server join the cluster: {reason}")]
+    /// The cluster rejected this server for another reason.
+    #[error("{address} did not let this server join the cluster: {reason}")]
     Rejected {
         /// The address of the other server.
         address: String,
-        /// Its answer.
+        /// The reason given by the other server.
         reason: String,
     },
-    /// The handshake has failed for a lasting reason, such as another secret.
+    /// The handshake failed with a permanent error, such as a secret mismatch.
     #[error("cannot communicate with {address}: {reason}")]
     Handshake {
         /// The address of the other server.
         address: String,
-        /// What does not match.
+        /// A description of the mismatch.
         reason: String,
     },
 }
@@ -309,11 +310,11 @@ quorate_consensus::debug_with_message! {
 }
 
 fn name_group(group: Option<&str>) -> String {
-    group.map(|name| format!("the group {name} does not start: ")).unwrap_or_default()
+    group.map(|name| format!("cannot start group {name}: ")).unwrap_or_default()
 }
 
 impl VersionSupport {
-    /// Fails if the program does not support the version that it needs.
+    /// Fails if the application does not support the required version.
     pub(crate) fn check(self) -> Result<(), ServerError> {
         let Self { known, needed } = self;
         if known >= needed {
@@ -323,11 +324,11 @@ impl VersionSupport {
     }
 }
 
-/// Describes an error of the log. For damage, it gives the advice for a server instead of that for a single
-/// node.
+/// Describes a log error. For corruption, suggests the remedy for a server instead of the one for a
+/// standalone node.
 fn describe(error: &OpenError) -> String {
     if let OpenError::Corrupt(corruption) = error {
-        format!("{corruption}; check the disk. {TAKE_OVER}")
+        format!("{corruption} (the disk may be failing); {TAKE_OVER}")
     } else if let OpenError::Io { cause, .. } = error {
         format!("{error}; {}", remedy(cause, "check the disk, its free space and the permissions"))
     } else {

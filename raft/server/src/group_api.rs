@@ -10,7 +10,7 @@ use crate::{
     state::State,
 };
 
-/// Keeps applications from implementing [`GroupApi`], so that it can get more methods.
+/// Prevents applications from implementing [`GroupApi`], so that methods can be added later.
 pub trait Sealed {}
 
 /// A handle to a replicated state machine, real or simulated. A function that takes `&impl GroupApi<S>` also runs

@@ -1,5 +1,5 @@
-//! Internal parts of the library that the simulator, tests and benchmarks use. This is not part of the public
-//! API, and may change in every version.
+//! Library internals used by the simulator, tests and benchmarks. Not part of the public API, and may change
+//! in any release.
 
 mod raw_client;
 
@@ -15,23 +15,24 @@ use crate::{
 };
 pub use quorate_consensus::debug_with_message;
 
-/// Replaces the limits for the number of a group's sessions and for the bytes of their replies, so that a test can
-/// reach them. All servers need the same limits.
+/// Overrides the per-group limits on session count and stored reply bytes, so that a test can reach them. All
+/// servers need the same limits.
 pub fn set_session_limits(config: &mut ServerConfig, limits: Option<(usize, u64)>) {
     config.session_limits = limits;
 }
 
-/// Like [`Server::metrics`], but causes no messages. The simulator's checks must not change a run.
+/// Like [`Server::metrics`], but triggers no network messages, because the simulator's checks must not affect
+/// a run.
 pub const fn unobserved_metrics<S>(server: &Server<S>) -> &Metrics {
     server.unobserved_metrics()
 }
 
-/// The commands of sessions and their responses, for tests that send them as bytes.
+/// Session commands and responses, for tests that send them as raw bytes.
 pub mod sessions {
     pub use crate::sessions::{
         FormatError, Reply, SessionCommand, SessionId, SessionOptions, SessionRejection, SessionResponse,
     };
 }
 
-/// The library's access to the operating system, which the simulator replaces.
+/// The library's OS abstraction layer, which the simulator replaces.
 pub use quorate_env as env;

@@ -1,7 +1,7 @@
-//! Replicates the state of your program to several machines with the Raft consensus algorithm. It uses
-//! threads, and needs no async runtime.
+//! Replicates your application's state across machines with the Raft consensus algorithm. Quorate uses
+//! threads and needs no async runtime.
 //!
-//! You write a type for the state, and the commands that change it. The library does the rest:
+//! You define a state type and the commands that change it. The library does the rest:
 //!
 //! ```no_run
 //! use quorate::{Replicated, Server};
@@ -28,57 +28,59 @@
 //!
 //! fn main() -> Result<(), Box<dyn std::error::Error>> {
 //!     let server = Server::builder("data").listen("127.0.0.1:7001").start(Counter::default())?;
-//!     // This returns when the command is on the disks of a majority, and was applied.
+//!     // Returns once the command is durable on a majority and has been applied.
 //!     let starts = server.call(1)?;
 //!     println!("This is start number {starts}. Stop the server with Ctrl-C.");
 //!     Ok(server.run_until_signal()?)
 //! }
 //! ```
 //!
-//! This is a cluster of one server, whose counter survives in the folder `data`. For three machines, begin
-//! with empty folders. Give each its own address in [`listen`](ServerBuilder::listen), and all the same
-//! [`secret_file`](ServerBuilder::secret_file) and [`cluster`](ServerBuilder::cluster). If one of them fails,
-//! the other two continue. In `Cargo.toml`:
+//! This is a single-server cluster that persists its counter in the `data` directory. To run on three
+//! machines, start with empty directories. Give each server its own [`listen`](ServerBuilder::listen)
+//! address, and give all of them the same [`secret_file`](ServerBuilder::secret_file) and
+//! [`cluster`](ServerBuilder::cluster). If one fails, the other two continue. In `Cargo.toml`:
 //!
 //! ```toml
 //! quorate = { path = "../quorate/raft/server" } # in your clone; there is no release yet
 //! serde = { version = "1", features = ["derive"] }
 //! ```
 //!
-//! **New here?** The guide is in the folder `docs/guide` of the repository. `docs/guide/getting_started.md`
-//! leads from an empty folder to three machines, and `docs/guide/guarantees.md` lists every guarantee.
+//! **New here?** The guide is in the repository's `docs/guide` directory. `docs/guide/getting_started.md`
+//! takes you from an empty directory to a three-machine cluster, and `docs/guide/guarantees.md` lists every
+//! guarantee.
 //!
-//! # The three types of most programs
+//! # Main types
 //!
-//! - [`Replicated`] is your state, with its commands and replies. A state in a database implements
-//!   [`state::OnDiskStateMachine`] instead.
-//! - A [`Server`] stores a replica of that state, and forms a cluster with the others by itself.
-//! - A [`Client`] uses the cluster from another program. It has the same methods for commands and reads.
+//! - [`Replicated`] is your state machine, with its commands and replies. A state machine backed by a
+//!   database implements [`state::OnDiskStateMachine`] instead.
+//! - A [`Server`] runs a replica of the state machine and automatically forms a cluster with the other
+//!   servers.
+//! - A [`Client`] accesses the cluster from another process. It has the same methods for commands and reads.
 //!
-//! An [`Admin`] shows the status of a cluster and changes its members, and [`recovery`] has backups.
-//! [`metrics`] are for Prometheus, and [`logging`] says where log messages go. The crate `quorate-simulator`
-//! tests your state in whole clusters with simulated time, networks and disks.
+//! An [`Admin`] reports cluster status and changes membership, and [`recovery`] handles backups. [`metrics`]
+//! exports to Prometheus, and [`logging`] configures log output. The `quorate-simulator` crate tests your
+//! state machine in complete clusters with simulated time, networks and disks.
 //!
 //! # Without a server
 //!
-//! The lower levels are crates of their own. If you need only one of them, depend on it, and you compile
-//! nothing above it.
+//! The lower layers are separate crates. If you need only one, depend on it directly to avoid compiling the
+//! layers above it.
 //!
 //! | module | crate | contents |
 //! |---|---|---|
-//! | [`node`] | `quorate-node` | Our main loop, which runs any state machine, storage and [`transport`] with threads: the guide (`docs/guide/nodes.md`) |
-//! | [`tcp`] | `quorate-tcp` | The transport over TCP, with its secrets and certificates |
+//! | [`node`] | `quorate-node` | A threaded main loop for any state machine, storage and [`transport`] (`docs/guide/nodes.md`) |
+//! | [`tcp`] | `quorate-tcp` | The TCP transport, authenticated with secrets or certificates |
 //! | [`log`] | `quorate-log` | A durable log for any number of groups |
-//! | [`consensus`] | `quorate-consensus` | Raft without I/O, threads or clocks, for your own loop (`docs/guide/raw_node.md`). Its first page explains Raft |
+//! | [`consensus`] | `quorate-consensus` | Raft without I/O, threads or clocks, for your own loop (`docs/guide/raw_node.md`). Its crate documentation explains Raft |
 //!
 //! # Features
 //!
 //! | feature | what it adds |
 //! |---|---|
-//! | `dashboard` | A server can serve a dashboard (`docs/guide/operations.md`), a web page that shows the cluster |
+//! | `dashboard` | A server can serve a web dashboard with the cluster status (`docs/guide/operations.md`) |
 //! | `test-cluster` | `TestCluster` runs real servers in one process, for integration tests (`docs/guide/testing.md`) |
 //! | `tls` | Servers and clients can use certificates instead of a secret |
-//! | `tracing` | Log messages can go to the crate `tracing`, and through it to `log` |
+//! | `tracing` | Log messages can be forwarded to `tracing`, and through it to `log` |
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 

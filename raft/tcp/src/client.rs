@@ -1,8 +1,8 @@
 //! Callers that are not nodes: clients, and servers that do not belong to the cluster yet.
 //!
-//! Clients connect to the same port as the nodes, and prove their [`Role`](super::Role) with a secret or a
-//! certificate. The transport does not read their requests. It passes each connection to a
-//! [`ClientAcceptor`], with a non-blocking socket, so that one thread can serve many clients.
+//! Clients connect to the same port as nodes, and prove their [`Role`](super::Role) with a secret or a
+//! certificate. The transport does not read their requests. It passes each connection to a [`ClientAcceptor`]
+//! in non-blocking mode, so that one thread can serve many clients.
 
 use std::time::Duration;
 
@@ -21,35 +21,37 @@ use crate::consensus::NodeId;
 
 /// Serves clients.
 pub trait ClientAcceptor: Send + Sync {
-    /// Accepts a new client. Its connection does not block, and this call must not either.
+    /// Takes over a new, non-blocking client connection. Must not block.
     fn accept(&self, connection: Connection);
 
-    /// Returns whether the transport was told all [predecessors](super::TcpTransport::add_predecessor) of the
-    /// cluster. Until then, clients that expect another cluster are asked to try again later.
+    /// Returns whether all of the cluster's [predecessors](super::TcpTransport::add_predecessor) have been
+    /// registered with the transport. Until then, clients that expect a different cluster are told to retry
+    /// later.
     fn knows_predecessors(&self) -> bool;
 }
 
-/// A connection that this process has made to a server as a client.
+/// A client connection from this process to a server.
 pub struct ServerConnection {
-    /// The receiving direction.
+    /// The read half.
     pub reading: ReadHalf,
-    /// The sending direction.
+    /// The write half.
     pub writing: WriteHalf,
-    /// The socket, with which another thread can close the connection.
+    /// A socket handle that another thread can use to close the connection.
     pub socket: Socket,
     /// The maximum size of a request that the server accepts.
     pub max_request_bytes: usize,
-    /// The id of the server's cluster. `None` if the server does not belong to one yet.
+    /// The server's cluster ID, or `None` if it does not belong to a cluster yet.
     pub cluster: Option<u64>,
-    /// The node id of the server, or `None` if it has none yet.
+    /// The server's node ID, or `None` if it has none yet.
     pub node: Option<NodeId>,
 }
 
-/// Connects to the server at `address`, which may be a host name. The timeouts of `options` apply. Later
-/// reads and writes fail after `timeout`.
+/// Connects to the server at `address`, which may be a host name. Connection setup uses the timeouts in
+/// `options`; later reads and writes use `timeout`.
 ///
-/// If a cluster is `expected`, servers of other clusters refuse the connection, unless they were restored
-/// from it. A caller that is a server itself passes its `transport`, so that both directions are paced.
+/// If a cluster is `expected`, servers in other clusters refuse the connection, unless their cluster was
+/// restored from it. A caller that is itself a server passes its `transport`, so that both directions are
+/// paced.
 pub fn connect_to_server(
     address: &str,
     options: &TcpOptions,
@@ -81,7 +83,7 @@ pub fn connect_to_server(
     Ok(ServerConnection { reading, writing, socket, max_request_bytes: max_message_bytes, cluster, node })
 }
 
-/// Returns the error for a client that has `expected` a cluster, and was refused by a server of the cluster
+/// Builds the error for a client that wanted cluster `expected` and was refused by a server in cluster
 /// `found`.
 fn explain_refusal(code: u8, expected: u64, found: u64) -> ConnectError {
     let reason = ConnectionRefusal::of(code);
@@ -89,8 +91,8 @@ fn explain_refusal(code: u8, expected: u64, found: u64) -> ConnectError {
         ConnectError::OtherCluster { expected, found }
     } else if reason == ConnectionRefusal::NotReady && expected != 0 && found != 0 && found != expected {
         reason.error(format!(
-            "it belongs to cluster {found:016x}, and does not know yet whether that is a successor of this program's \
-             cluster {expected:016x}"
+            "the server belongs to cluster {found:016x} and does not know yet whether that is a successor \
+             of this client's cluster {expected:016x}"
         ))
     } else {
         ConnectError::refused_by_peer(code)

@@ -1,23 +1,23 @@
-//! Why a connection could not be established, on either side.
+//! Connection setup errors, for both incoming and outgoing connections.
 
 use std::io;
 
 use super::statistics::ConnectionRefusal;
 use crate::consensus::NodeId;
 
-/// Why a connection could not be established. The messages call the other side "it".
+/// An error establishing a connection.
 #[derive(thiserror::Error)]
 pub enum ConnectError {
-    /// A client has reached a server of another cluster.
-    #[error("it belongs to cluster {found:016x}, and this program to cluster {expected:016x}")]
+    /// A client reached a server in a different cluster.
+    #[error("the server belongs to cluster {found:016x}, but this client expects cluster {expected:016x}")]
     OtherCluster {
-        /// The cluster that the client wants.
+        /// The cluster that the client expected.
         expected: u64,
-        /// The cluster of the server.
+        /// The server's cluster.
         found: u64,
     },
-    /// A node has called this one instead of another.
-    #[error("it has called {0}, which is not at this address")]
+    /// The caller meant to connect to a different node.
+    #[error("the peer dialed {0}, which is not at this address")]
     Misdirected(NodeId),
     /// Any other failure, with the message for the operator.
     #[error("{1}")]
@@ -34,26 +34,26 @@ impl ConnectionRefusal {
 }
 
 impl ConnectError {
-    /// Returns the error for an attempt that has failed before the handshake.
+    /// Returns the error for an attempt that failed before the handshake.
     pub fn connect_failed(error: &io::Error) -> Self {
-        ConnectionRefusal::ConnectFailed.error(format!("nobody answers there ({error})"))
+        ConnectionRefusal::ConnectFailed.error(format!("connection failed ({error})"))
     }
 
     /// Returns the error for a node that is not the expected one.
     pub fn other_node(found: Option<NodeId>, expected: NodeId) -> Self {
         let found = found.map_or("a new server".to_owned(), |node| node.to_string());
         ConnectionRefusal::OtherNode.error(format!(
-            "{found} is there where {expected} was expected: correct the address or the node's id"
+            "found {found} where {expected} was expected; correct the address or the node ID"
         ))
     }
 
-    /// Returns the error for an answer that refuses the connection with `code`.
+    /// Returns the error for a handshake response that refuses the connection with `code`.
     pub(super) fn refused_by_peer(code: u8) -> Self {
         let reason = ConnectionRefusal::of(code);
-        reason.error(format!("it refused this node: {}", reason.advice()))
+        reason.error(format!("the peer refused this node: {}", reason.advice()))
     }
 
-    /// Returns the reason for the refusal. It is counted in the statistics, and sent to the caller.
+    /// Returns the refusal reason, which is counted in the metrics and sent to the caller.
     pub(super) const fn refusal(&self) -> ConnectionRefusal {
         match self {
             Self::OtherCluster { .. } => ConnectionRefusal::Cluster,
@@ -62,12 +62,12 @@ impl ConnectError {
         }
     }
 
-    /// Returns whether the problem lasts until an operator changes something.
+    /// Returns whether the problem persists until an operator intervenes.
     pub const fn is_permanent(&self) -> bool {
         self.is_credentials_error() || matches!(self.refusal(), ConnectionRefusal::Version)
     }
 
-    /// Returns whether one side has not accepted the secret or the certificate of the other, or has none.
+    /// Returns whether one side rejected the other's secret or certificate, or has no credentials.
     pub const fn is_credentials_error(&self) -> bool {
         matches!(
             self.refusal(),
@@ -76,19 +76,19 @@ impl ConnectError {
     }
 }
 
-/// Converts an error during the handshake.
+/// Classifies an I/O error that occurred during the handshake.
 impl From<io::Error> for ConnectError {
     fn from(error: io::Error) -> Self {
-        // Operating systems report a timeout with two different kinds.
+        // The error kind for a timeout depends on the operating system.
         if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut) {
-            ConnectionRefusal::TimedOut.error("it did not introduce itself in time")
+            ConnectionRefusal::TimedOut.error("handshake timed out")
         } else if error.get_ref().is_some_and(|cause| cause.is::<Corrupt>()) {
-            ConnectionRefusal::Corrupt.error("its hello was damaged on the network")
+            ConnectionRefusal::Corrupt.error("the peer's handshake message was corrupted in transit")
         } else if error.kind() == io::ErrorKind::InvalidData {
             // Only TLS reports this kind of error.
             ConnectionRefusal::Certificate.error(format!(
-                "it has no certificate that this node trusts: {error}; issue one with the cluster's certificate \
-                 authority, or run both nodes with TLS or both without"
+                "the peer has no certificate that this node trusts: {error}; check that both sides use TLS \
+                 with certificates from the cluster's CA"
             ))
         } else {
             ConnectionRefusal::Broken.error(format!("the connection broke during the handshake: {error}"))
@@ -98,7 +98,7 @@ impl From<io::Error> for ConnectError {
 
 /// A hello or an encrypted record was changed in transit, or a record was replayed from another connection.
 #[derive(Debug, thiserror::Error)]
-#[error("the received data was changed on the network")]
+#[error("the received data was modified in transit")]
 pub(super) struct Corrupt;
 
 impl From<Corrupt> for io::Error {

@@ -1,7 +1,8 @@
 //! A connection: a socket, the [`Codec`] that encrypts its bytes, and a buffer for each direction.
 //!
-//! Peers, clients and snapshots all use it. It blocks during its handshake. After that, it either [still
-//! does](Connection::blocking), or is [served by a poller](Connection::nonblocking).
+//! One type is used for peers, clients and snapshots. The handshake uses blocking I/O. Afterward, the
+//! connection either [stays blocking](Connection::blocking) or is [driven by a
+//! poller](Connection::nonblocking).
 
 use std::{
     io::{self, ErrorKind, Read, Write as _},
@@ -23,31 +24,31 @@ use super::{
 };
 use crate::{consensus::NodeId, env::net::Event};
 
-/// The size of one read during the handshake. It is small, because the other side may be a stranger.
+/// The read size during the handshake, kept small because the peer is not yet authenticated.
 const HANDSHAKE_READ_BYTES: usize = 256;
-/// The size of one read after the handshake.
+/// The read size after the handshake.
 pub const READ_BYTES: usize = 64 << 10;
-/// Data is encrypted in pieces of this size, so that a large frame is not in memory twice.
+/// Data is encrypted in pieces of this size, so that a large frame is not held in memory twice.
 const PIECE_BYTES: usize = 256 << 10;
 /// A buffer of up to this size is kept for later frames.
 const KEPT_BYTES: usize = 4 << 20;
 
-/// The two directions of a connection, which different threads can use.
+/// The two halves of a connection, which can be used from different threads.
 ///
-/// All reads and writes of the handshake share one deadline, so the other side cannot delay it by sending
-/// single bytes.
+/// All handshake reads and writes share one deadline, so a peer cannot prolong the handshake by trickling
+/// bytes.
 pub struct Connection {
-    /// The receiving direction.
+    /// The read half.
     pub reading: ReadHalf,
-    /// The sending direction.
+    /// The write half.
     pub writing: WriteHalf,
 }
 
 impl Connection {
-    /// Begins the handshake of an outgoing connection to `peer`, with the protection that `options` name.
+    /// Starts the handshake on an outgoing connection, using the security mode set in `options`.
     ///
-    /// A node names the cluster and the node that it `expected`, and a client does not.
-    #[cfg_attr(not(feature = "tls"), expect(unused_variables, reason = "only TLS asks who is called"))]
+    /// Nodes pass the `expected` cluster and node; clients pass `None`.
+    #[cfg_attr(not(feature = "tls"), expect(unused_variables, reason = "only TLS needs the expected peer"))]
     pub(super) fn initiate(
         options: &TcpOptions,
         socket: Socket,
@@ -63,7 +64,7 @@ impl Connection {
         })
     }
 
-    /// Begins the handshake of an incoming connection.
+    /// Starts the handshake on an incoming connection.
     pub(super) fn respond(options: &TcpOptions, socket: Socket) -> Result<Self, ConnectError> {
         Self::new(options, socket, |socket| {
             #[cfg(feature = "tls")]
@@ -80,12 +81,12 @@ impl Connection {
         socket: Socket,
         secure: impl FnOnce(&mut SocketWithDeadline) -> Result<Arc<dyn Codec>, ConnectError>,
     ) -> Result<Self, ConnectError> {
-        // The senders already combine messages, so the delay of Nagle's algorithm would only cost time.
+        // Senders already batch messages, so Nagle's algorithm would only add latency.
         socket.set_nodelay(true)?;
         let deadline = Some(Deadline::after(options.setup_timeout()));
         let mut socket = SocketWithDeadline { socket, deadline };
         let codec = secure(&mut socket)?;
-        // The handshake of TLS may have read the hello too.
+        // The TLS handshake may already have buffered the hello.
         let mut data = Vec::new();
         codec.open(&[], &mut data)?;
         let writing = WriteHalf {
@@ -98,7 +99,7 @@ impl Connection {
         Ok(Self { reading: ReadHalf { socket, codec, data, is_readable: true, is_ending: false }, writing })
     }
 
-    /// Ends the handshake. From now on, a read or a write fails if the other side does nothing for `idle`.
+    /// Finishes the handshake and stays in blocking mode, with `idle` as the read and write timeout.
     pub(super) fn blocking(mut self, idle: Duration) -> io::Result<Self> {
         self.reading.socket.deadline = None;
         self.writing.socket.deadline = None;
@@ -107,7 +108,7 @@ impl Connection {
         Ok(self)
     }
 
-    /// Ends the handshake. From now on, no read or write waits.
+    /// Finishes the handshake and switches to non-blocking mode.
     pub(super) fn nonblocking(mut self) -> io::Result<Self> {
         self.reading.socket.deadline = None;
         self.writing.socket.deadline = None;
@@ -116,12 +117,12 @@ impl Connection {
     }
 }
 
-/// The receiving direction of a connection.
+/// The read half of a connection.
 pub struct ReadHalf {
     socket: SocketWithDeadline,
-    /// It also knows the role that the other side has proved.
+    /// The connection's codec, which also holds the peer's authenticated role.
     pub codec: Arc<dyn Codec>,
-    /// The decrypted data that has arrived. The reader removes what it has used.
+    /// Received plaintext. The reader removes the bytes it has consumed.
     pub data: Vec<u8>,
     /// Whether there may be something to read, according to the poller.
     is_readable: bool,
@@ -135,14 +136,14 @@ impl ReadHalf {
         &self.socket.socket
     }
 
-    /// Records what a poller has reported.
+    /// Records a readiness event from the poller.
     pub const fn on_event(&mut self, event: &Event) {
         self.is_readable |= event.is_readable;
         self.is_ending |= event.is_closed;
     }
 
-    /// Reads once into `buffer`, and adds the decrypted bytes to `data`. Returns how many bytes it has read.
-    /// At the end of the stream, the error is [`UnexpectedEof`](ErrorKind::UnexpectedEof).
+    /// Reads once into `buffer` and appends the decrypted bytes to `data`. Returns the number of bytes read,
+    /// or [`UnexpectedEof`](ErrorKind::UnexpectedEof) at the end of the stream.
     pub(super) fn fill(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         loop {
             match self.socket.read(buffer) {
@@ -154,8 +155,7 @@ impl ReadHalf {
         }
     }
 
-    /// Like [`fill`](Self::fill), for a connection that a poller serves. Returns whether any bytes had
-    /// arrived.
+    /// Like [`fill`](Self::fill), for a non-blocking connection. Returns whether any bytes were read.
     pub fn try_fill(&mut self, buffer: &mut [u8]) -> io::Result<bool> {
         if !self.is_readable {
             return Ok(false);
@@ -164,13 +164,12 @@ impl ReadHalf {
             Err(error) if error.kind() == ErrorKind::WouldBlock => 0,
             count => count?,
         };
-        // If more bytes arrive, there is another event. But there is no second event for the end of the
-        // connection.
+        // New data triggers another event, but EOF is signaled only once.
         self.is_readable = count == buffer.len() || (count > 0 && self.is_ending);
         Ok(count > 0)
     }
 
-    /// Removes `count` bytes of `data`, and gives back the memory of a very large frame.
+    /// Removes the first `count` bytes of `data`, and frees excess capacity left by a very large frame.
     pub(super) fn discard(&mut self, count: usize) {
         if count > 0 {
             self.data.drain(..count);
@@ -179,7 +178,7 @@ impl ReadHalf {
     }
 }
 
-/// For the hello.
+/// Used to read the hello.
 impl Read for ReadHalf {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.data.is_empty() {
@@ -189,19 +188,19 @@ impl Read for ReadHalf {
     }
 }
 
-/// The sending direction of a connection.
+/// The write half of a connection.
 pub struct WriteHalf {
     socket: SocketWithDeadline,
     codec: Arc<dyn Codec>,
     /// Encrypted data, of which the socket has accepted the first `sent` bytes.
     unsent: Vec<u8>,
     sent: usize,
-    /// Only a client connection between two servers has one.
+    /// Set only on client connections between two servers.
     pub(super) pacer: Option<Box<Pacer>>,
 }
 
 impl WriteHalf {
-    /// Returns how many of `wanted` bytes the caller may send next, as soon as the pacer allows any.
+    /// Polls until the pacer allows sending, then returns how many of the `wanted` bytes may be sent.
     pub fn poll_piece(&mut self, context: &mut Context<'_>, wanted: usize) -> Poll<usize> {
         match &mut self.pacer {
             Some(pacer) => pacer.poll_piece(context, wanted),
@@ -213,7 +212,7 @@ impl WriteHalf {
     pub fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
         let sent =
             bytes.chunks(PIECE_BYTES).try_for_each(|piece| self.push(piece).and_then(|()| self.flush()));
-        // A part of the data may be lost, so nothing may follow it.
+        // After a partial write the stream is unusable, so close it.
         sent.inspect_err(|_| self.socket.socket.shut())
     }
 
@@ -222,7 +221,7 @@ impl WriteHalf {
         self.send(&frame::encode(kind, body))
     }
 
-    /// Encrypts `bytes`, which [`try_flush`](Self::try_flush) then sends.
+    /// Encrypts `bytes` and buffers them for [`try_flush`](Self::try_flush).
     pub fn push(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.codec.seal(bytes, &mut self.unsent)
     }
@@ -232,8 +231,8 @@ impl WriteHalf {
         self.unsent.len() - self.sent
     }
 
-    /// Sends as much as the socket accepts without waiting. Returns whether that was all. If not, the poller
-    /// reports when it has room.
+    /// Writes as much as possible without blocking. Returns whether everything was written; if not, the
+    /// poller reports when the socket is writable again.
     pub fn try_flush(&mut self) -> io::Result<bool> {
         match self.flush() {
             Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(false),

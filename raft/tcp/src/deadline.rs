@@ -1,10 +1,10 @@
-//! The deadlines of operations on the network.
+//! Deadlines for network operations.
 
 use std::time::Duration;
 
 use crate::env::{Instant, WAIT_MAX};
 
-/// The time at which an operation on the network fails.
+/// The time at which a network operation times out.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct Deadline(Instant);
 
@@ -17,8 +17,8 @@ impl Deadline {
         self.0
     }
 
-    /// Returns the remaining time, or `None` if the deadline has passed. The result is never zero, which
-    /// sockets would take for "no limit".
+    /// Returns the remaining time, or `None` if the deadline has passed. Never returns zero, which sockets
+    /// would interpret as "no timeout".
     pub(super) fn remaining(self) -> Option<Duration> {
         Some(self.0 - Instant::now()).filter(|remaining| !remaining.is_zero())
     }

@@ -17,8 +17,8 @@ pub(super) fn connect_tcp(
     if !is_address(address) {
         return Err(ConnectFailed.error(invalid_address(address)));
     }
-    let unresolved = |error| ConnectFailed.error(format!("its address cannot be resolved: {error}"));
-    let mut last = ConnectFailed.error("its address resolves to no IP address");
+    let unresolved = |error| ConnectFailed.error(format!("the address cannot be resolved: {error}"));
+    let mut last = ConnectFailed.error("the host name resolves to no IP address");
     for place in resolve(address).map_err(unresolved)? {
         if is_stopping() {
             break;

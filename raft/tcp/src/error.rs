@@ -1,28 +1,29 @@
-//! Why a transport cannot start.
+//! Transport startup errors.
 
 use std::{io, net::SocketAddr, path::PathBuf};
 
 use super::options::TcpOptionsError;
 use crate::{consensus::NodeId, util::resource_errors::remedy};
 
-/// Why a transport cannot start.
+/// An error starting a transport.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum TcpError {
     /// The options are not valid.
-    #[error("these options are not valid: {0}")]
+    #[error("invalid TCP options: {0}")]
     Options(TcpOptionsError),
     /// The identity is not valid.
-    #[error("a node's id cannot be 0: number nodes from 1")]
+    #[error("node ID must be greater than 0")]
     Identity,
-    /// No messages would reach a replica with this id.
+    /// Messages could not be routed to a replica with this ID.
     #[error(
-        "{replica} cannot run on the server {server}: put the server's id into the low 32 bits of its id"
+        "{replica} cannot run on server {server}: the low 32 bits of the replica ID must equal the server \
+         ID"
     )]
     Replica {
-        /// The id of the replica.
+        /// The replica ID.
         replica: NodeId,
-        /// The id of this transport.
+        /// This transport's node ID.
         server: NodeId,
     },
     /// The transport cannot listen on the address.
@@ -30,54 +31,55 @@ pub enum TcpError {
         "cannot listen for peers: {0}; {remedy}",
         remedy = remedy(
             .0,
-            "check that the address belongs to this machine, and that no other program uses it"
+            "check that the address belongs to this machine and is not already in use"
         )
     )]
     Listen(io::Error),
     /// Other machines can reach the address, and neither a secret nor TLS protects it.
     #[error(
-        "{0} can be reached from other machines, which could pretend to be nodes of the cluster. Give all \
-         nodes the same secret (`TcpOptions::secret`); or use certificates (`TcpOptions::tls`, with the \
-         feature `tls`); or, if only the cluster's nodes can reach this network, set `TcpOptions::insecure`"
+        "{0} can be reached from other machines, which could impersonate cluster nodes; set the same \
+         `TcpOptions::secret` on all nodes (see docs/guide/security.md for `TcpOptions::tls` and \
+         `TcpOptions::insecure`)"
     )]
     Unprotected(SocketAddr),
     /// The operating system cannot start a thread, or create the poller that the thread needs.
     #[error(
         "cannot start a thread: {0}; {remedy}",
-        remedy = remedy(.0, "raise the limit on threads, or stop other programs")
+        remedy = remedy(.0, "raise the thread limit")
     )]
     Thread(io::Error),
-    /// The directory for snapshots cannot be used.
+    /// The snapshot directory cannot be used.
     #[error(
-        "cannot store arriving snapshots in {}: {cause}; {remedy}",
+        "cannot store incoming snapshots in {}: {cause}; {remedy}",
         path.display(),
-        remedy = remedy(.cause, "create the directory, and allow this process to write to it")
+        remedy = remedy(.cause, "check that the directory exists and is writable by this process")
     )]
     SnapshotDirectory {
         /// The directory.
         path: PathBuf,
-        /// The error of the operating system.
+        /// The underlying I/O error.
         cause: io::Error,
     },
-    /// The options name no file for the peers' incarnations.
+    /// The options do not specify an incarnations file.
     #[error(
-        "after a restart, this node could not recognize a peer that has lost its data, and acknowledged \
-         commands could be lost. Set `TcpOptions::incarnations` to a file in the node's data directory"
+        "without an incarnations file, this node cannot detect after a restart that a peer lost its data, \
+         so acknowledged commands could be lost; set `TcpOptions::incarnations` to a file in the node's \
+         data directory"
     )]
     NoIncarnationsFile,
-    /// The file with the peers' incarnations cannot be read.
+    /// The incarnations file cannot be read.
     #[error(
         "cannot read the peers' incarnations in {}: {cause}; {remedy}",
         path.display(),
         remedy = remedy(
             .cause,
-            "if the file is damaged, restore it, or delete it if no peer has lost its data"
+            "if the file is corrupt, restore it (deleting it is safe only if no peer has lost its data)"
         )
     )]
     Incarnations {
         /// The file.
         path: PathBuf,
-        /// The error of the operating system.
+        /// The underlying I/O error.
         cause: io::Error,
     },
 }

@@ -1,14 +1,13 @@
-//! Flow control for large data between servers: limits how much unacknowledged data is on its way.
+//! Flow control for bulk transfers between servers, which limits the unacknowledged data in flight.
 //!
-//! The window should be as large as the link allows without building up a queue. If data filled the buffers
-//! of the socket and of the network, heartbeats could be delayed for longer than the election timeout. So the
-//! window grows while pieces are acknowledged almost as quickly as the quickest one, and shrinks when
-//! acknowledgements take longer (as in LEDBAT, RFC 6817).
+//! The window should be as large as the link allows without building up a queue. If data filled the socket
+//! and network buffers, heartbeats could be delayed beyond the election timeout. The window therefore grows
+//! while round-trip times stay close to the minimum, and shrinks when they rise (as in LEDBAT, RFC 6817).
 //!
-//! Answers are also late if the route has become longer, or if a foreign transfer fills a queue. A small
-//! window does not help then. So if answers stay late, the window shrinks to its minimum, and if they are
-//! still late, their delay counts as the latency of the link. All servers that share a link do the same, so
-//! their queues drain before one of them can take those of the others for latency.
+//! Round-trip times also rise if the route gets longer or cross traffic fills a queue, and then a small
+//! window does not help. So if acknowledgments stay late, the window shrinks to its minimum, and if they are
+//! still late, their delay becomes the new base latency. All servers that share a link do the same, so their
+//! queues drain before any of them can mistake the others' queuing delay for base latency.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -20,43 +19,44 @@ const MAX_PIECE: u64 = 256 << 10;
 /// Bounds of [`FlowControl::delay_limit`]. The upper one is well below the default election timeout.
 const MIN_DELAY_LIMIT: Duration = Duration::from_millis(100);
 const MAX_DELAY_LIMIT: Duration = Duration::from_millis(200);
-/// If all answers are late for this time and for [`DRAIN_ROUND_TRIPS`], the window is halved in each round
-/// trip. If that happened sooner, a link with a long round trip would often be idle.
+/// Once all acknowledgments have been late for both this long and [`DRAIN_ROUND_TRIPS`] round trips, the
+/// window is halved every round trip. Doing so sooner would often leave a high-latency link idle.
 const DRAIN_TIME: Duration = Duration::from_millis(500);
 const DRAIN_ROUND_TRIPS: u32 = 4;
-/// If they stay late for this much longer, the delay is not ours. If this is too short, other servers on the
-/// link have not drained their queues yet.
+/// If acknowledgments stay late for this much longer, the delay is not caused by this connection. Must be
+/// long enough for other servers on the link to drain their queues.
 const FOREIGN_DELAY_TIME: Duration = Duration::from_secs(1);
-/// After this time without data, the link may have become slower, so the window begins small again.
+/// The window is reset after being idle for this long, because the link may have become slower.
 pub(super) const IDLE_TIME: Duration = Duration::from_secs(1);
 
-/// The window of one connection. Positions count the bytes from its beginning.
+/// The send window of one connection. Positions are byte offsets from the start of the stream.
 pub(crate) struct FlowControl {
     initial_window: u64,
     window: u64,
-    /// The time of the quickest acknowledgement since the latency of the link has last grown.
+    /// The minimum round-trip time since the link's base latency last increased.
     pub(super) quickest: Duration,
-    /// When an acknowledgement was last almost as quick as that.
+    /// When a round-trip time was last close to `quickest`.
     prompt_at: Instant,
-    /// Whether an acknowledgement was late since the last pause.
+    /// Whether any acknowledgment has been late since the last idle period.
     was_late: bool,
-    /// The end of the last piece that was sent, and that of the last one that was acknowledged.
+    /// The end positions of the last piece sent and of the last piece acknowledged.
     pub(crate) sent: u64,
     pub(crate) arrived: u64,
     unanswered: VecDeque<Piece>,
-    /// When a piece was last acknowledged that had more than a few heartbeats.
+    /// When a piece containing more than a few heartbeats was last acknowledged.
     used_at: Instant,
 }
 
 struct Piece {
     end: u64,
     sent_at: Instant,
-    /// Whether half of the window was used. Otherwise, a quick answer does not show that the link has room.
+    /// Whether more than half the window was in use. If not, a fast acknowledgment does not prove that the
+    /// link has spare capacity.
     fills_window: bool,
 }
 
 impl FlowControl {
-    /// If a link cannot carry a quarter of `initial_window` within `TcpOptions::timeout`, it counts as
+    /// A link that cannot carry a quarter of `initial_window` within `TcpOptions::timeout` is considered
     /// broken.
     pub(crate) fn new(initial_window: u64, position: u64) -> Self {
         Self {
@@ -77,16 +77,16 @@ impl FlowControl {
         self.sent - self.arrived < self.window
     }
 
-    /// Returns the size of the next piece. It is a quarter of the window, so that acknowledgements keep
-    /// arriving.
+    /// Returns the size of the next piece: a quarter of the window, so that acknowledgments arrive steadily.
     pub(crate) fn piece(&self) -> u64 {
         (self.window / 4).min(MAX_PIECE)
     }
 
     /// Records that a piece up to `end` was sent.
     pub(crate) fn on_sent(&mut self, end: u64, now: Instant) {
-        // After a pause, the whole window is sent at once. On a link that was full, the windows of several
-        // connections could then delay heartbeats for too long (as in RFC 2861).
+        // Reset the window after an idle period (as in RFC 2861). Otherwise it would be sent in one burst,
+        // and on a previously saturated link, bursts from several connections could delay heartbeats for too
+        // long.
         if self.was_late && self.unanswered.is_empty() && now - self.used_at > self.quickest {
             self.window = self.window.min(self.initial_window);
             self.was_late = false;
@@ -96,7 +96,8 @@ impl FlowControl {
         self.unanswered.push_back(Piece { end, sent_at: now, fills_window });
     }
 
-    /// Records that everything up to `position` has arrived. Returns the round-trip time, if that is news.
+    /// Records an acknowledgment of everything up to `position`. Returns the round-trip time if any new piece
+    /// was acknowledged.
     pub(crate) fn on_answer(&mut self, position: u64, now: Instant) -> Option<Duration> {
         let mut round_trip = None;
         while self.unanswered.front().is_some_and(|piece| piece.end <= position)
@@ -126,7 +127,7 @@ impl FlowControl {
         round_trip
     }
 
-    /// Handles a piece of this size that has waited in a queue, or seems to have.
+    /// Handles a late acknowledgment for a piece of `bytes`, which suggests queuing.
     fn on_late_answer(&mut self, bytes: u64, time: Duration, now: Instant) {
         self.was_late = true;
         let late_for = now - self.prompt_at;
@@ -155,8 +156,8 @@ impl FlowControl {
         self.window = self.window.saturating_sub(bytes).max(self.min_window());
     }
 
-    /// Returns the smallest window. On a slow link, even this one builds a queue, which then counts as
-    /// latency. So it is much smaller than the initial window.
+    /// Returns the minimum window size. It is much smaller than the initial window because, on a slow link,
+    /// even the minimum window builds a queue that is then counted as base latency.
     const fn min_window(&self) -> u64 {
         self.initial_window / 4
     }
@@ -168,8 +169,8 @@ mod tests {
 
     const INITIAL_WINDOW: u64 = 16 << 10;
 
-    /// Sends over a link with this bandwidth and the round-trip time `delay`, with at most `max_pieces` at a
-    /// time.
+    /// Simulates a link with the given bandwidth and round-trip time `delay`, with at most `max_pieces` in
+    /// flight.
     fn send(bytes_per_second: u64, delay: Duration, max_pieces: usize) -> (FlowControl, Instant) {
         let mut flow = FlowControl::new(INITIAL_WINDOW, 0);
         let mut now = Instant::now();

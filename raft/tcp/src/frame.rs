@@ -1,8 +1,7 @@
-//! The frames in which all data on a connection is sent.
+//! Framing for all data sent on a connection.
 //!
-//! A frame consists of a checksum, a length, a kind, and a body. `docs/wire-format.md` specifies them. The
-//! checksum covers everything after it, so that data which was changed on the network is not taken for a
-//! message.
+//! A frame consists of a checksum, a length, a kind and a body, as specified in `docs/wire-format.md`. The
+//! checksum covers everything after it, so that data corrupted in transit is not mistaken for a message.
 
 use std::{io, mem};
 
@@ -17,18 +16,17 @@ const CHECKSUM_LENGTH: usize = 4;
 /// The kind of a frame.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
-    /// The id of a group, and one of its messages.
+    /// A group ID followed by a message for that group.
     Message = 1,
-    /// Asks whether the other side is alive. Contains 8 bytes, which the answer repeats.
+    /// A liveness check. Contains 8 bytes, which the `Pong` echoes.
     Ping = 2,
-    /// The answer to a `Ping`, with the same bytes. An empty one is sent without a `Ping`, to show that its
-    /// sender is alive while it prepares an answer.
+    /// The response to a `Ping`, echoing its bytes. An empty, unsolicited `Pong` shows that the sender is
+    /// alive while it prepares a response.
     Pong = 3,
-    /// Starts the transfer of a snapshot. Contains its group, the size of its data, and its message without
-    /// the data.
+    /// Starts a snapshot transfer. Contains the group ID, the data size, and the snapshot message without its
+    /// data.
     SnapshotHead = 4,
-    /// The number of bytes of the snapshot's data that the receiver has, and their checksum. The sender
-    /// continues from there.
+    /// The length and checksum of the snapshot data received so far. The sender resumes from there.
     SnapshotWanted = 5,
     /// The receiver does not accept the snapshot.
     SnapshotRejected = 6,
@@ -36,19 +34,19 @@ pub enum Kind {
     SnapshotChunk = 7,
     /// The whole snapshot was delivered to the node.
     SnapshotReceived = 8,
-    /// All data of the snapshot was sent. Contains the checksum of all of it.
+    /// Marks the end of the snapshot data, and contains its overall checksum.
     SnapshotEnd = 9,
     /// The address at which the caller can be reached.
     Address = 10,
-    /// A request of a client, or of a server that has not joined yet.
+    /// A request from a client, or from a server that has not joined yet.
     Request = 11,
-    /// The answer to a `Request`.
+    /// The response to a `Request`.
     Response = 12,
     /// A heartbeat for all groups that the two servers share.
     ServerHeartbeat = 13,
-    /// A part of the body of a large `Message`. Other frames may come between the parts.
+    /// A fragment of a large `Message` body. Fragments may be interleaved with other frames.
     Fragment = 14,
-    /// The last part.
+    /// The last fragment of a `Message` body.
     LastFragment = 15,
     /// The address at which the caller listens, if it has no `Address` to announce.
     ListenAddress = 16,
@@ -87,7 +85,7 @@ pub struct Frame {
     pub body: Bytes,
 }
 
-/// Why no frame could be read.
+/// An error reading a frame.
 #[derive(thiserror::Error)]
 pub enum FrameError {
     /// The connection was closed, or reading from it failed.
@@ -95,8 +93,7 @@ pub enum FrameError {
     Broken(io::Error),
     /// The frame is larger than the limit.
     #[error(
-        "a frame of {bytes} bytes is above the limit of {max}: raise max_message_bytes here, or lower it \
-         there"
+        "a frame of {bytes} bytes exceeds the limit of {max}; raise max_message_bytes on the receiver"
     )]
     TooLarge {
         /// The size in the frame's header.
@@ -105,13 +102,13 @@ pub enum FrameError {
         max: usize,
     },
     /// The checksum does not match.
-    #[error("the checksum of a frame does not match: it was damaged on the network")]
+    #[error("frame checksum mismatch: the frame was corrupted in transit")]
     Corrupt,
-    /// This version of the library does not know the kind of the frame.
-    #[error("a frame has the unknown kind {0}")]
+    /// The frame kind is unknown to this version of the library.
+    #[error("unknown frame kind {0}")]
     UnknownKind(u8),
-    /// The kind of the frame is known, but was not expected at this point.
-    #[error("a frame of kind {0:?} was not expected here")]
+    /// The frame kind is known but not expected at this point.
+    #[error("unexpected frame of kind {0:?}")]
     Misplaced(Kind),
 }
 
@@ -126,7 +123,7 @@ impl From<io::Error> for FrameError {
 /// Reads frames from a blocking connection.
 pub struct FrameReader {
     reading: ReadHalf,
-    /// The bytes of its data that were returned.
+    /// The number of bytes in `reading.data` already returned as frames.
     taken: usize,
     buffer: Vec<u8>,
     max_bytes: usize,
@@ -138,8 +135,7 @@ impl FrameReader {
         Self { reading, taken: 0, buffer: vec![0; READ_BYTES], max_bytes }
     }
 
-    /// Waits for the next frame. Memory is allocated as the data arrives, not for the announced length at
-    /// once.
+    /// Waits for the next frame. Memory is allocated as data arrives, not up front for the announced length.
     pub fn read_next(&mut self) -> Result<Frame, FrameError> {
         loop {
             if let Some((kind, body, size)) = first_of(&self.reading.data[self.taken..], self.max_bytes)? {
@@ -152,7 +148,7 @@ impl FrameReader {
     }
 }
 
-/// The kind and the body of a frame, and the size of the whole frame.
+/// A frame's kind, body and total size.
 type First<'a> = (Kind, &'a [u8], usize);
 
 /// Returns the size of the first frame in `bytes`, or `None` if its header is not complete yet.
@@ -221,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_is_taken_only_for_the_bytes_that_have_arrived() {
+    fn reader_allocates_only_for_received_bytes() {
         let (mut writing, reading) = direction(&TcpOptions::default());
         writing.send(&encode(Kind::Message, &vec![7; 8 << 20])[..1000]).unwrap();
         drop(writing);
@@ -232,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn any_bit_that_flips_is_noticed() {
+    fn any_bit_flip_is_detected() {
         let whole = encode(Kind::Message, b"body");
         for bit in 0..8 * whole.len() {
             let mut corrupt = whole.clone();
@@ -259,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_above_the_limit_is_refused_before_its_body_comes() {
+    fn oversized_frame_is_rejected_before_body_arrives() {
         let mut header = encode(Kind::Message, b"");
         header[CHECKSUM_LENGTH..HEADER_LENGTH - 1].fill(0xff);
         let error = first_of(&header, 1 << 20).unwrap_err();

@@ -1,8 +1,8 @@
-//! The handshake between nodes: both sides introduce themselves and check each other before they send
-//! anything else.
+//! The handshake between nodes, in which both sides exchange and verify identities before sending anything
+//! else.
 //!
-//! The caller sends its hello first, and the other side answers with its own. Each side closes the connection
-//! if it does not accept the other. The side that answers also checks clients here.
+//! The caller sends its hello first, and the responder replies with its own. Each side closes the connection
+//! if it does not accept the other. The responder also validates clients here.
 
 use std::{io, sync::Arc};
 
@@ -17,7 +17,7 @@ use super::{
 };
 use crate::consensus::NodeId;
 
-/// Exchanges hellos as the caller of the node `expected`. Returns its answer.
+/// Exchanges hellos on an outgoing connection to node `expected`, and returns that node's hello.
 pub(super) fn initiate(
     shared: &Shared,
     connection: &mut Connection,
@@ -26,13 +26,13 @@ pub(super) fn initiate(
 ) -> Result<Hello, ConnectError> {
     send_hello(shared, connection, purpose.code(), Some(expected))?;
     let answer = Hello::read(&mut connection.reading)?;
-    // A server without a node has no identity to check, and a successor belongs to another cluster in any
-    // case.
+    // Skip the identity checks for a server with no node ID yet, and for a successor, whose cluster ID always
+    // differs.
     if answer.own.assigned_node().is_none() || answer.code == ConnectionRefusal::Predecessor.code() {
         return Err(ConnectError::refused_by_peer(answer.code));
     }
-    // Check the identity before the code, because a wrong identity explains more than the reason for a
-    // refusal.
+    // Check the identity before the code, because an identity mismatch is more informative than the refusal
+    // reason.
     check_cluster(answer.own.cluster, shared.identity.cluster)?;
     if answer.own.node != expected {
         return Err(ConnectError::other_node(Some(answer.own.node), expected));
@@ -49,7 +49,8 @@ pub(super) fn respond(
     connection: &mut Connection,
 ) -> Result<Option<Caller>, ConnectError> {
     let call = Hello::read(&mut connection.reading).inspect_err(|error| {
-        // A node with another protection or version can read enough of this answer to report the reason.
+        // A node with a different security mode or version can parse enough of this response to report the
+        // reason.
         if let reason @ (ConnectionRefusal::SecurityMode | ConnectionRefusal::Version) = error.refusal() {
             let _told = send_hello(shared, connection, reason.code(), None);
         }
@@ -66,7 +67,7 @@ pub(super) fn respond(
     };
     let code = checked.as_ref().map_or_else(|error| error.refusal().code(), |_| ACCEPTED);
     let sent = send_hello(shared, connection, code, call.own.assigned_node());
-    // Report the reason for the refusal before an error of sending it. The caller may already have closed the
+    // A refusal takes precedence over a failure to send it, since the caller may already have closed the
     // connection.
     let caller = checked?;
     sent?;
@@ -76,8 +77,8 @@ pub(super) fn respond(
 fn check_node(shared: &Shared, connection: &Connection, call: &Hello) -> Result<Caller, ConnectError> {
     let Identity { cluster, node, incarnation } = call.own;
     let own = shared.identity;
-    // This comes first, because even a refused node has an effect: its call keeps a new server from creating
-    // a cluster.
+    // Authenticate first, because even a refused node has a side effect: its connection attempt prevents a
+    // new server from creating a cluster.
     connection.reading.codec.check_identity(&call.own)?;
     if own.assigned_node().is_none() {
         if cluster != 0 {
@@ -87,8 +88,8 @@ fn check_node(shared: &Shared, connection: &Connection, call: &Hello) -> Result<
     }
     if shared.predecessors.read().contains(&cluster) {
         return Err(ConnectionRefusal::Predecessor.error(format!(
-            "{node} belongs to the old cluster, whose state this one has taken over: stop it, put its directory aside, \
-             and start it with `join` and an empty one"
+            "{node} belongs to the old cluster, from which this one was restored; stop it, move its data \
+             directory aside, and start it with `join` and an empty directory"
         )));
     }
     if cluster != own.cluster {
@@ -102,13 +103,13 @@ fn check_node(shared: &Shared, connection: &Connection, call: &Hello) -> Result<
         return Err(ConnectError::other_node(Some(node), own.node));
     }
     if shared.removed.read().contains(&node) {
-        let message = format!("{node} was removed from the cluster, so this node refuses it: stop {node}");
+        let message = format!("{node} was removed from the cluster; stop {node}");
         return Err(ConnectionRefusal::Removed.error(message));
     }
     let is_peer = shared.peer(node).is_some();
     shared.incarnations.check(node, incarnation, is_peer)?;
     if is_peer {
-        // Also close the connections of the process that was accepted before the other one called.
+        // If the node is running twice, also close the connections of the process that was accepted earlier.
         shared.duplicates.check(node, call.boot_id).inspect_err(|_| shared.incoming.close_of(node))?;
     }
     let purpose = Purpose::of(call.code).ok_or_else(wrong_protocol)?;
@@ -119,7 +120,7 @@ fn check_node(shared: &Shared, connection: &Connection, call: &Hello) -> Result<
 fn check_client(shared: &Shared, theirs: u64) -> Result<(), ConnectError> {
     let acceptor = shared.client_acceptor().ok_or_else(not_ready)?;
     let ours = shared.identity.cluster;
-    // Ask this first. The predecessors could become complete after they were searched.
+    // Read this flag first, because the predecessor set could be completed just after the lookup below.
     let knows_predecessors = acceptor.knows_predecessors();
     if theirs == 0 || ours == 0 || shared.predecessors.read().contains(&theirs) {
         return Ok(());
@@ -133,8 +134,8 @@ fn check_cluster(theirs: u64, ours: u64) -> Result<(), ConnectError> {
         return Ok(());
     }
     Err(ConnectionRefusal::Cluster.error(format!(
-        "it belongs to cluster {theirs:016x}, and this node to cluster {ours:016x}: correct the address or the \
-         cluster's id"
+        "the peer belongs to cluster {theirs:016x}, but this node belongs to cluster {ours:016x}; correct \
+         the address or the cluster ID"
     )))
 }
 
@@ -167,14 +168,14 @@ mod tests {
         let told = ConnectError::refused_by_peer(refused.refusal().code());
         for message in [refused.to_string(), told.to_string()] {
             assert!(
-                message.to_lowercase().contains("remove it from the cluster, and add it under a new id"),
+                message.to_lowercase().contains("remove it from the cluster and add it under a new id"),
                 "{message}"
             );
         }
     }
 
     #[test]
-    fn a_refusal_prints_the_ids_of_clusters_like_the_status() {
+    fn cluster_mismatch_prints_ids_in_hex() {
         let message = check_cluster(0xc0_ffee, u64::MAX).unwrap_err().to_string();
         assert!(message.contains("0000000000c0ffee") && message.contains("ffffffffffffffff"), "{message}");
     }

@@ -1,7 +1,7 @@
 //! The hello, which is the first message in each direction of a connection.
 //!
-//! `docs/wire-format.md` specifies the format. All hellos have the same length, so no memory is allocated for
-//! an unknown caller.
+//! `docs/wire-format.md` specifies the format. Hellos have a fixed length, so an unauthenticated peer cannot
+//! control how much memory is allocated.
 
 use std::{
     fmt,
@@ -23,42 +23,42 @@ const VERSION_OFFSET: usize = 8;
 pub(super) const CODE_OFFSET: usize = 10;
 const IDENTITY_OFFSET: usize = 12;
 const CHECKSUM_OFFSET: usize = 60;
-/// The version of the protocol.
+/// The protocol version.
 const VERSION: u16 = 1;
 /// The code in the hello of a caller that is not a node, such as a client.
 pub(super) const CLIENT: u8 = 4;
-/// The code of an answer that accepts the connection.
+/// The response code for an accepted connection.
 pub(super) const ACCEPTED: u8 = 0;
 
 const MAGIC: [u8; 8] = *b"quorate\n";
-/// The first bytes of a node that uses a secret.
+/// The magic bytes sent by a node that uses a secret.
 pub(super) const SECRET_MAGIC: [u8; 8] = *b"quorate+";
 
-/// The identity with which a node introduces itself, as the caller and as the callee.
+/// The identity that a node presents in the handshake, on both incoming and outgoing connections.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Identity {
-    /// The id of the cluster. It can be any number, but must be the same on all nodes. It prevents
-    /// connections between different clusters when addresses are mixed up.
+    /// The cluster ID. It can be any number, but must be the same on all nodes. It prevents connections
+    /// between different clusters when addresses are mixed up.
     pub cluster: u64,
-    /// The node's id.
+    /// The node ID.
     pub node: NodeId,
-    /// A random number that was chosen when the node's storage was created, and is stored there. If a node
-    /// comes back with another one, it has lost its data, including votes and entries that it had
-    /// acknowledged. Its peers then refuse it.
+    /// A random number generated when the node's storage is created, and persisted with it. A node that comes
+    /// back with a different incarnation has lost its data, including its votes and acknowledged entries, so
+    /// its peers refuse its connections.
     ///
-    /// Take it from `DiskStorage::incarnation`. For storage in memory, draw a new
-    /// random number whenever you create the storage. **With a constant, nobody notices the loss.**
+    /// Use `DiskStorage::incarnation`. For in-memory storage, generate a new random number each time you
+    /// create the storage. **With a constant, data loss goes undetected.**
     pub incarnation: u64,
 }
 
 impl Identity {
-    /// Returns the node, unless this is a client or a server that does not belong to a cluster yet.
+    /// Returns the node ID, or `None` for a client or a server that does not belong to a cluster yet.
     pub(super) fn assigned_node(&self) -> Option<NodeId> {
         optional_node(self.node.0)
     }
 }
 
-/// No node has the id 0, so a hello uses it for none.
+/// Hellos encode `None` as 0, which is not a valid node ID.
 fn optional_node(id: u64) -> Option<NodeId> {
     if id == 0 { None } else { Some(NodeId(id)) }
 }
@@ -69,25 +69,25 @@ impl fmt::Display for Identity {
     }
 }
 
-/// The first message of either side. It names the sender, and the node that the sender expects to talk to.
+/// The first message from each side. Identifies the sender and the node it expects to talk to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Hello {
-    /// In the caller's hello, its [`Purpose`] or [`CLIENT`]. In the answer, [`ACCEPTED`] or the reason for
+    /// In the caller's hello, its [`Purpose`] or [`CLIENT`]. In the response, [`ACCEPTED`] or the reason for
     /// refusing the connection.
     pub(super) code: u8,
     pub(super) own: Identity,
-    /// `None` if the other side is a client, or may be any server.
+    /// The expected peer. `None` if the peer is a client, or if any server will do.
     pub(super) other: Option<NodeId>,
     /// The maximum size of a message that the sender of the hello accepts.
     pub(super) max_message_bytes: usize,
     /// How long the sender waits for data before it considers the connection broken.
     pub(super) idle: Duration,
-    /// A random number that the sender's transport chose when it was started. It tells two processes with the
-    /// same data apart.
+    /// A random number chosen when the sender's transport started. Distinguishes two processes running on the
+    /// same data.
     pub(super) boot_id: u64,
 }
 
-/// How a connection is protected. Its first bytes show this.
+/// How a connection is secured, as indicated by its first bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum SecurityMode {
     /// The hello is not encrypted.
@@ -99,8 +99,8 @@ pub(super) enum SecurityMode {
 }
 
 impl SecurityMode {
-    /// Returns the protection that the first bytes of a connection show, or `None` if they are not from a
-    /// node.
+    /// Detects the security mode from a connection's first bytes. Returns `None` for an unrecognized
+    /// protocol.
     fn of(first: &[u8]) -> Option<Self> {
         match first {
             _ if first.starts_with(&MAGIC) => Some(Self::None),
@@ -146,7 +146,7 @@ impl Purpose {
 pub(super) struct Caller {
     pub(super) node: NodeId,
     pub(super) purpose: Purpose,
-    /// Whether this node sends to the caller.
+    /// Whether the caller is a known peer, that is, one that this node sends messages to.
     pub(super) is_peer: bool,
 }
 
@@ -166,7 +166,7 @@ impl Hello {
         bytes
     }
 
-    /// Waits for the hello of the other side. It has the same format inside an encrypted connection.
+    /// Reads the peer's hello. The format is the same on encrypted and unencrypted connections.
     pub(super) fn read(reader: &mut impl Read) -> Result<Self, ConnectError> {
         let bytes = read_first_bytes(reader, SecurityMode::None)?;
         if crc32fast::hash(&bytes[..CHECKSUM_OFFSET]).to_be_bytes() != bytes[CHECKSUM_OFFSET..] {
@@ -187,7 +187,8 @@ impl Hello {
     }
 }
 
-/// Returns the first bytes of either side, with only the fields that all versions and both protections share.
+/// Returns a first message containing only the fields that are common to all versions, with or without a
+/// secret.
 pub(super) fn first_bytes(magic: [u8; 8], code: u8) -> [u8; LENGTH] {
     let mut bytes = [0; LENGTH];
     bytes[..VERSION_OFFSET].copy_from_slice(&magic);
@@ -196,8 +197,8 @@ pub(super) fn first_bytes(magic: [u8; 8], code: u8) -> [u8; LENGTH] {
     bytes
 }
 
-/// Reads the first bytes of the other side, and checks its protection and its version. Their number is the
-/// same with and without a secret. So each side can report that the other one uses a different protection.
+/// Reads the peer's first message and checks its security mode and version. The length is the same with and
+/// without a secret, so both sides can report a security mode mismatch.
 pub(super) fn read_first_bytes(
     reader: &mut impl Read,
     ours: SecurityMode,
@@ -205,11 +206,11 @@ pub(super) fn read_first_bytes(
     let mut bytes = Vec::with_capacity(LENGTH);
     let read = reader.take(LENGTH as u64).read_to_end(&mut bytes);
     let mode = SecurityMode::of(&bytes);
-    // Check this even if the hello is incomplete, because a refusal over TLS is shorter.
+    // Check this even if the hello is incomplete, because a TLS alert is shorter than a hello.
     if let Some(theirs) = mode.filter(|theirs| *theirs != ours) {
         return Err(ConnectionRefusal::SecurityMode.error(format!(
-            "it uses {theirs}, and this program {ours}: set `secret_file` in all servers and clients of the cluster, \
-             or use TLS in all of them"
+            "the peer uses {theirs}, but this process uses {ours}; use the same security mode \
+             (`secret_file` or TLS) on all servers and clients"
         )));
     }
     read?;
@@ -220,15 +221,15 @@ pub(super) fn read_first_bytes(
     match (&bytes[VERSION_OFFSET..]).get_u16() {
         VERSION => Ok(bytes),
         theirs => Err(ConnectionRefusal::Version.error(format!(
-            "it uses version {theirs} of the protocol, and this node version {VERSION}: run releases that support \
-             the same version"
+            "the peer uses protocol version {theirs}, but this node uses version {VERSION}; run releases \
+             that support the same version"
         ))),
     }
 }
 
 pub(super) fn wrong_protocol() -> ConnectError {
     ConnectionRefusal::WrongProtocol
-        .error("the program at this address does not use this protocol: check the address")
+        .error("the peer does not speak the Quorate protocol; check the address")
 }
 
 #[cfg(test)]
@@ -253,7 +254,7 @@ mod tests {
         let digits: String = hello().to_bytes().iter().map(|byte| format!("{byte:02x}")).collect();
         let version_1 = "71756f726174650a0001030001020304050607080000000000000009ffffffff\
                          ffffffff000000000000000a0a0b0c0d00000bb8111213141516171833460d14";
-        assert_eq!(digits, version_1, "another format needs another version");
+        assert_eq!(digits, version_1, "changing the format requires a new version");
         assert_eq!(Hello::read(&mut &hello().to_bytes()[..]).unwrap(), hello());
     }
 
@@ -269,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn corrupted_hello_is_refused() {
+    fn corrupt_hello_is_rejected() {
         for at in 0..LENGTH {
             let mut bytes = hello().to_bytes();
             bytes[at] ^= 1;

@@ -1,5 +1,5 @@
-//! What only the crate `quorate` needs, to serve clients on the port of the transport. It may change in every
-//! version.
+//! Internal API that lets the `quorate` crate serve clients on the transport's port. May change in any
+//! release.
 
 use std::{net::ToSocketAddrs, sync::Arc};
 
@@ -16,10 +16,10 @@ pub mod frame {
     pub use crate::frame::*;
 }
 
-/// What a server needs from its transport.
+/// Transport methods that only a server needs.
 pub trait TransportExt: Sized {
-    /// Like [`bind`](TcpTransport::bind), for a server, which shares its registry of conditions. If it does not know
-    /// yet which node it will be, it has no identity, and the transport accepts only clients.
+    /// Like [`bind`](TcpTransport::bind), but shares the server's condition registry. `identity` is `None` if
+    /// the server has no node ID yet, in which case the transport accepts only clients.
     fn bind_with(
         listen: impl ToSocketAddrs,
         identity: Option<Identity>,

@@ -1,55 +1,54 @@
-//! A transport over TCP, with one connection from each node to each other node, and threads. Start with
+//! A thread-based TCP transport with one connection from each node to every other node. Start with
 //! [`TcpTransport`].
 //!
 //! # How it works
 //!
-//! - Connections are used in one direction. Each node opens a connection to each peer to send messages, and
-//!   receives messages on the connections that its peers open. So the nodes never have to choose between two
-//!   connections, and a node that can only connect, or only accept connections, still works in one direction.
-//!   The other direction of a connection only carries the answer to the hello and the answers to pings.
-//! - Both sides check the version of the protocol, the cluster, the node, and the incarnation of its storage
-//!   ([`Identity`]). If a node comes back with an empty disk under its old id, all peers that have met it
-//!   before refuse it. They remember it across their own restarts in the file [`TcpOptions::incarnations`]. A
-//!   peer that has never been connected to the node cannot notice the loss, so give a node with an empty disk
-//!   a new id in any case.
-//! - Each process chooses a random number when it starts, and sends it in its hellos. If two processes
-//!   alternately connect with the id and the storage of the same node, somebody has started a copy of its
-//!   data directory. This is dangerous, because together they could vote twice. All peers then log an error,
-//!   and accept neither process until one of them is stopped.
-//! - The length of a frame is checked before memory is allocated for it, and a checksum protects its
-//!   contents. An unknown caller can use one connection and a few kilobytes, for at most
-//!   [`TcpOptions::timeout`].
-//! - A main loop writes small messages directly if the connection accepts them without blocking. One thread
-//!   writes the rest for all peers, and reads all that arrives.
-//! - The queue of each peer is limited. When it is full, new messages are dropped. If a peer cannot be
-//!   reached, its queue is emptied after each attempt to connect. Votes, heartbeats and answers overtake the
-//!   entries that wait.
-//! - If a peer's connection to this node has ended, and this node cannot connect to the peer either, the peer
-//!   is [reported as down](quorate_node::Handle::report_down) to all groups. When a process ends, both happen within
-//!   a round trip.
-//! - A snapshot is sent on a separate connection, so that heartbeats do not have to wait for it. The receiver
-//!   acknowledges each piece. A transfer may take as long as it needs, and only ends if no data arrives. If
-//!   the connection breaks, the next one continues where it stopped.
-//! - The names of all threads begin with the node's: `n1-listen` accepts connections, and `n1-poller` serves
-//!   them. Other threads exist only for a while: `n1-dial-n2` connects to n2, `n1-snap-n2` sends it
-//!   snapshots, and `n1-caller` shakes hands with a caller or receives its snapshot. Failed operations are
-//!   repeated with exponential backoff.
+//! - Connections are unidirectional. Each node opens a connection to each peer to send messages, and receives
+//!   messages on the connections that its peers open. Nodes thus never have to choose between two
+//!   connections, and a node that can only dial or only accept still works in one direction. The reverse
+//!   direction carries only the handshake response and pongs.
+//! - Both sides check the protocol version, cluster ID, node ID and storage incarnation ([`Identity`]). If a
+//!   node comes back with an empty disk under its old ID, every peer that has seen it before refuses its
+//!   connections. Peers persist known incarnations in the [`TcpOptions::incarnations`] file. A peer that has
+//!   never connected to the node cannot detect the data loss, so always give a node with an empty disk a new
+//!   ID.
+//! - Each process picks a random number at startup and sends it in its handshakes. If two processes
+//!   alternately connect with the same node ID and incarnation, someone has started a copy of the node's data
+//!   directory. This is dangerous, because together they could vote twice. All peers then log an error and
+//!   refuse both processes until one is stopped.
+//! - A frame's length is checked before memory is allocated for it, and a checksum protects its contents. An
+//!   unauthenticated peer can hold one connection and a few kilobytes, for at most [`TcpOptions::timeout`].
+//! - A main loop writes small messages directly if it can do so without blocking. A single thread handles the
+//!   remaining writes and all reads, for all peers.
+//! - Each peer has a bounded queue. When it is full, new messages are dropped. If a peer is unreachable, its
+//!   queue is cleared after each connection attempt. Votes, heartbeats and responses take priority over
+//!   queued entries.
+//! - If a peer's connection to this node closes and this node cannot connect to the peer either, the peer is
+//!   [reported as down](quorate_node::Handle::report_down) to all groups. When a process exits, both happen
+//!   within a round trip.
+//! - Snapshots are sent on a separate connection, so that they do not delay heartbeats. The receiver
+//!   acknowledges each chunk. A transfer has no overall deadline, and times out only if data stops arriving.
+//!   If the connection breaks, the next one resumes the transfer.
+//! - Thread names start with the node ID: `n1-listen` accepts connections, and `n1-poller` serves them. The
+//!   other threads are temporary: `n1-dial-n2` connects to n2, `n1-snap-n2` sends it snapshots, and
+//!   `n1-caller` handles an incoming handshake or snapshot. Failed operations are retried with exponential
+//!   backoff.
 //!
 //! # Access control
 //!
-//! - With a secret, all processes that know the cluster's secret can be nodes: [`TcpOptions::secret`]. This
-//!   is the simple way.
-//! - With TLS, a process needs a certificate of the cluster's certificate authority, and can only be the node
-//!   that the certificate names: `TcpOptions::tls`, with the feature `tls`.
-//! - Without either, **everybody who can reach the address can pretend to be any node**, and then read all
-//!   messages, vote, and add entries. In this case, the transport listens only on loopback addresses, unless
-//!   [`TcpOptions::insecure`] is set. Checksums detect accidental changes, but not attacks.
+//! - With a shared secret ([`TcpOptions::secret`]), any process that knows the cluster's secret can act as a
+//!   node. This is the simplest option.
+//! - With TLS (`TcpOptions::tls`, which requires the `tls` feature), a process needs a certificate from the
+//!   cluster's certificate authority, and can act only as the node named in it.
+//! - With neither, **anyone who can reach the address can impersonate any node**, and then read all messages,
+//!   vote and append entries. In this case, the transport listens only on loopback addresses, unless
+//!   [`TcpOptions::insecure`] is set. Checksums detect accidental corruption, but not tampering.
 //!
-//! The guide's page on security (`docs/guide/security.md`) explains what each of them protects against.
+//! The security guide (`docs/guide/security.md`) explains what each option protects against.
 //!
 //! `docs/wire-format.md` specifies the protocol.
 //!
-//! # A cluster of three
+//! # Example: a three-node cluster
 //! ```
 //! use std::io::Read;
 //!
@@ -201,24 +200,23 @@ use self::{
     util::codec,
 };
 
-/// The TCP transport of a server. It accepts connections from its peers and connects to them. Clones refer to
-/// the same transport. Its threads end when the last clone is dropped, or when [`stop`](Self::stop) is
-/// called.
+/// A server's TCP transport, which manages connections to and from its peers. Clones refer to the same
+/// transport. Its threads exit when the last clone is dropped or [`stop`](Self::stop) is called.
 #[derive(Clone)]
 pub struct TcpTransport {
     running: Arc<Running>,
 }
 
-/// Stops the threads when it is dropped.
+/// Stops the threads on drop.
 struct Running(Arc<Shared>);
 
 impl TcpTransport {
-    /// Creates a transport that listens on `listen`. It does not connect to any peer yet. Without a
-    /// [secret](TcpOptions::secret) and without TLS, it only listens on addresses that other machines cannot
-    /// reach, unless [`TcpOptions::insecure`] is set. It needs a file for [`TcpOptions::incarnations`].
+    /// Creates a transport that listens on `listen`, without connecting to any peer yet. Without a
+    /// [secret](TcpOptions::secret) or TLS, only loopback addresses are allowed, unless
+    /// [`TcpOptions::insecure`] is set. [`TcpOptions::incarnations`] is required.
     ///
     /// # Errors
-    /// Returns a [`TcpError`] if the transport cannot be started. No thread is left running then.
+    /// Returns a [`TcpError`] if the transport cannot be started, in which case no threads are left running.
     pub fn bind(
         listen: impl ToSocketAddrs,
         identity: Identity,
@@ -306,17 +304,17 @@ impl TcpTransport {
         Ok(Self { running })
     }
 
-    /// Returns the address on which the transport listens, including the port if the system has chosen it.
+    /// Returns the address that the transport is listening on, including any port assigned by the OS.
     #[must_use]
     pub fn local_address(&self) -> SocketAddr {
         self.running.0.local_address
     }
 
-    /// Sets the address of `node`, as `host:port`. The name is resolved again for each attempt to connect.
-    /// Replaces the node's earlier address. Does nothing if `node` is this node.
+    /// Sets the address of `node` as `host:port`, replacing any previous address. The host name is resolved
+    /// on every connection attempt. Does nothing if `node` is this node.
     ///
-    /// If the node cannot be reached there, the transport also tries the address that the node has last
-    /// announced itself ([`TcpOptions::address`]).
+    /// If the node is unreachable at this address, the transport also tries the address that the node last
+    /// announced ([`TcpOptions::address`]).
     pub fn set_peer(&self, node: NodeId, address: impl Into<String>) {
         self.running.0.removed.write().remove(&node);
         self.running.0.set_peer(node, address.into());
@@ -334,39 +332,39 @@ impl TcpTransport {
     /// [`set_peer`](Self::set_peer) is called for it again. Use this for a node that was removed from the
     /// cluster. Call it on all remaining nodes, and again after each of their restarts.
     ///
-    /// With TLS, this also keeps out an attacker who has taken over the removed machine, because a node can
-    /// only be the one that its certificate names. With a secret, it does not, because everybody who knows
-    /// the secret can use the id of any node. In that case, change the secret.
+    /// With TLS, this also keeps out an attacker who has compromised the removed machine, because a process
+    /// can act only as the node named in its certificate. With a secret it does not, because anyone who knows
+    /// the secret can use any node ID. In that case, rotate the secret.
     pub fn refuse_peer(&self, node: NodeId) {
-        // Do this first. Then a connection whose handshake is in progress is either refused or closed below.
+        // Do this first, so that a connection in mid-handshake is either refused or closed below.
         self.running.0.removed.write().insert(node);
         self.remove_peer(node);
     }
 
-    /// Declares that `cluster` has ended, and that this node's cluster has taken over its state. Nodes of
-    /// that cluster are told so when they connect. They are refused in any case, like the nodes of all other
-    /// clusters. Clients of that cluster are accepted.
+    /// Declares that `cluster` has been retired and that this node's cluster has taken over its state. The
+    /// old cluster's clients are accepted. Its nodes are refused like those of any other cluster, but are
+    /// told the reason.
     pub fn add_predecessor(&self, cluster: u64) {
         self.running.0.predecessors.write().insert(cluster);
     }
 
-    /// Returns how many file descriptors are left for the clients of a server: the limit of the process
-    /// (`ulimit -n`), without the maximum that this transport and a log need.
+    /// Returns the number of file descriptors left for a server's clients: the process limit (`ulimit -n`)
+    /// minus the maximum that this transport and a log need.
     pub fn free_descriptors(&self) -> usize {
-        // For the log's files, for snapshots, and for what every process has open.
+        // Reserved for log files, snapshots, and the file descriptors that every process has open.
         const OTHER_DESCRIPTORS: usize = 64;
         let max = max_descriptors().map_or(usize::MAX, |max| usize::try_from(max).unwrap_or(usize::MAX));
         max.saturating_sub(self.running.0.options.max_descriptors()).saturating_sub(OTHER_DESCRIPTORS)
     }
 
-    /// Returns the sender with which to start the node.
+    /// Returns the sender to pass to the node when starting it.
     #[must_use]
     pub fn sender(&self) -> TcpSender {
         self.sender_of(GroupId::DEFAULT)
     }
 
-    /// Returns the sender with which to start this server's replica of `group`. All groups share the
-    /// connections to other servers.
+    /// Returns the sender for this server's replica of `group`. All groups share the connections to other
+    /// servers.
     #[must_use]
     pub fn sender_of(&self, group: GroupId) -> TcpSender {
         TcpSender::new(Arc::clone(&self.running.0), group)
@@ -378,11 +376,11 @@ impl TcpTransport {
         self.running.0.inboxes.attach(GroupId::DEFAULT, self.running.0.identity.node, Arc::new(inbox));
     }
 
-    /// Delivers messages for `replica` of `group` to `inbox`, which replaces the group's earlier inbox.
+    /// Delivers messages for `replica` of `group` to `inbox`, replacing the group's previous inbox.
     ///
     /// # Errors
-    /// [`TcpError::Replica`] unless the low 32 bits of `replica` are the id of this server. In all groups but
-    /// [`GroupId::DEFAULT`], the transport finds the server of a replica by these bits.
+    /// [`TcpError::Replica`] unless the low 32 bits of `replica` equal this server's ID. In all groups except
+    /// [`GroupId::DEFAULT`], the transport uses these bits to route messages to a replica's server.
     pub fn attach_group(&self, group: GroupId, replica: NodeId, inbox: impl Inbox) -> Result<(), TcpError> {
         let server = self.running.0.identity.node;
         if group.server_of(replica) != server {
@@ -397,28 +395,28 @@ impl TcpTransport {
         self.running.0.inboxes.detach(group);
     }
 
-    /// Returns the peers to which messages can be sent now.
+    /// Returns the peers to which this node currently has an outgoing connection.
     #[must_use]
     pub fn connected_peers(&self) -> Vec<NodeId> {
         self.running.0.peers.read().values().filter(|peer| peer.is_connected()).map(|peer| peer.id).collect()
     }
 
-    /// Brings the conditions of the secret or the certificates up to date, without reading their files.
+    /// Updates the conditions that report credential problems, without rereading the credential files.
     pub fn check_credentials(&self) {
         inbound::credentials::check(&self.running.0);
     }
 
-    /// Returns the metrics of the transport.
+    /// Returns the transport's metrics.
     #[must_use]
     pub fn metrics(&self) -> TcpMetrics {
         TcpMetrics(Arc::clone(&self.running.0))
     }
 
-    /// Closes all connections and waits until the threads have ended, even if there are other clones. No more
-    /// messages are delivered.
+    /// Closes all connections and waits for the threads to exit, even if other clones exist. No more messages
+    /// are delivered.
     ///
-    /// This takes about [`TcpOptions::timeout`] at most. Only a thread that is blocked in a name lookup is
-    /// left behind, and ends later.
+    /// Blocks for up to about [`TcpOptions::timeout`]. Only a thread that is blocked in a DNS lookup is left
+    /// behind to exit later.
     pub fn stop(&self) {
         self.running.0.stop();
     }
@@ -445,7 +443,7 @@ impl Shared {
             left = self.threads.wait((self.options.setup_timeout() / 10).min(Duration::from_secs(1)));
         }
         if was_running && left > 0 {
-            warn!(self.logger, "{left} network threads have not ended in time, and will end later");
+            warn!(self.logger, "{left} network threads did not stop in time and will exit later");
         }
     }
 }

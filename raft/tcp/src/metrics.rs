@@ -1,4 +1,4 @@
-//! The metrics of the transport.
+//! Transport metrics.
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -9,8 +9,8 @@ use super::{
 };
 use quorate_node::metrics::{Encoder, MetricSource, Metrics};
 
-/// The metrics of a transport, which `docs/metrics.md` lists. [Add](Metrics::add) them to those of a node, or
-/// print them by themselves. They do not keep the transport running.
+/// A transport's metrics, as listed in `docs/metrics.md`. [Add](Metrics::add) them to a node's metrics, or
+/// print them on their own. Holding this value does not keep the transport running.
 #[derive(Clone)]
 pub struct TcpMetrics(pub(super) Arc<Shared>);
 
@@ -23,7 +23,7 @@ impl MetricSource for TcpMetrics {
         }
         out.counter("quorate_tcp_panics", "Panics in the transport's threads", read(&shared.threads.panics));
         out.gauge("quorate_tcp_incoming", "Open connections from peers", shared.incoming.len() as u64);
-        let help = "Open connections whose caller has not introduced itself";
+        let help = "Open connections that have not completed the handshake";
         out.gauge("quorate_tcp_unauthenticated", help, shared.unauthenticated.len() as u64);
         let refused = ConnectionRefusal::ALL
             .iter()
@@ -31,13 +31,14 @@ impl MetricSource for TcpMetrics {
         out.counters("quorate_tcp_incoming_refused", "Refused connections, by reason", "reason", refused);
 
         let Some(status) = shared.options.credential_status() else { return };
-        let help = "How often the secret or the certificates were replaced since the start";
+        let help = "Number of times the secret or certificates were replaced since startup";
         out.counter("quorate_credentials_reloads", help, status.reloads);
         let help =
-            "1 while the files of the secret or the certificates cannot be used, and the earlier ones are";
+            "1 while the secret or certificate files are unusable and the previous credentials remain in \
+             use";
         out.gauge("quorate_credentials_reload_failed", help, status.error.is_some().into());
         if let Some(expiry) = status.expiry {
-            let help = "When the certificate of this server expires, in seconds since 1970";
+            let help = "Expiry time of this server's certificate, in seconds since the Unix epoch";
             out.gauge("quorate_certificate_expiry_timestamp_seconds", help, expiry.at.as_secs());
         }
     }
@@ -51,13 +52,13 @@ fn collect_peers(shared: &Shared, out: &mut Encoder<'_>) {
     let mut gauge = |name, help, value: fn(&Peer) -> usize| {
         out.gauges(name, help, "peer", peers.iter().map(|peer| (peer.id, value(peer) as u64)));
     };
-    gauge("quorate_tcp_connected", "1 for each peer to which messages can be sent now", |peer| {
+    gauge("quorate_tcp_connected", "1 if the outgoing connection to the peer is up", |peer| {
         peer.is_connected().into()
     });
-    gauge("quorate_tcp_queued_messages", "Messages that wait to be sent to the peer", |peer| {
+    gauge("quorate_tcp_queued_messages", "Messages queued for the peer", |peer| {
         peer.queue.lock().length().0
     });
-    gauge("quorate_tcp_queued_bytes", "Size of the messages that wait to be sent to the peer", |peer| {
+    gauge("quorate_tcp_queued_bytes", "Total size of the messages queued for the peer", |peer| {
         peer.queue.lock().length().1
     });
     let round_trips = peers.iter().map(|peer| (peer.id, Duration::from_micros(read(&peer.round_trip))));
@@ -89,7 +90,7 @@ fn collect_peers(shared: &Shared, out: &mut Encoder<'_>) {
     );
 }
 
-/// Prints a page in the format of Prometheus.
+/// Renders the metrics in the Prometheus text format.
 impl fmt::Display for TcpMetrics {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&Metrics::new(self.0.identity.node, self.clone()).render())

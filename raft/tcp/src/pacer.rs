@@ -1,10 +1,10 @@
-//! Paces what a server sends to another one on a [client connection](super::client): forwarded requests,
-//! replies and downloads.
+//! Paces server-to-server traffic on [client connections](super::client): forwarded requests, replies and
+//! downloads.
 //!
-//! These share the network with the heartbeats, and must not build up a queue in front of them. Their own
-//! connection cannot carry acknowledgements, because a server stops reading it while it is busy. So after
-//! each piece, a ping is sent on the connection of the heartbeats. This **probe** waits in the same queues as
-//! they do, and its pong takes the place of an acknowledgement in the [flow control](FlowControl).
+//! This traffic shares the network with heartbeats and must not build up a queue ahead of them. The client
+//! connection itself cannot carry acknowledgments, because a busy server stops reading from it. Instead,
+//! after each piece, a ping is sent on the heartbeat connection. This **probe** passes through the same
+//! queues as heartbeats, and its pong serves as the acknowledgment for [flow control](FlowControl).
 
 use std::{
     collections::VecDeque,
@@ -21,18 +21,18 @@ use super::{
 use crate::{consensus::NodeId, env::Instant};
 use quorate_node::{Completion, Ticket};
 
-/// See [`FlowControl::new`]. This is small, because those of all connections add up.
+/// See [`FlowControl::new`]. Kept small, because the windows of all connections add up.
 const INITIAL_WINDOW: u64 = 16 << 10;
 
-/// The quickest round trip of a busy pacer of one peer, and when it has reported that. Without it, each new
-/// pacer would take the queue of the others for the latency of the link, and add its own (the latecomer's
-/// advantage, RFC 6817 §4.4).
+/// The minimum round-trip time to a peer as reported by a busy pacer, and when it was reported. Without it,
+/// each new pacer would mistake the others' queuing delay for base latency and add its own queue on top (the
+/// latecomer's advantage, RFC 6817 §4.4).
 #[derive(Default)]
 pub(super) struct BaseDelay(Option<(Duration, Instant)>);
 
 impl BaseDelay {
-    /// Records the measurement of one pacer. Returns it, or the known one if that is quicker and the pacer
-    /// `is_new`. Later, each pacer finds out by itself whether the latency has grown.
+    /// Records a pacer's measurement and returns it, or returns the stored value if that is lower and the
+    /// pacer `is_new`. Established pacers detect latency increases on their own.
     fn merge(&mut self, mut quickest: Duration, is_new: bool) -> Duration {
         if let Some((known, merged_at)) = self.0
             && is_new
@@ -52,7 +52,7 @@ pub(super) struct Pacer {
     flow_control: FlowControl,
     /// The number of bytes that were sent.
     position: u64,
-    /// The position of each unanswered probe, and a ticket for the time at which its pong arrives.
+    /// The position of each outstanding probe, and a ticket that resolves to the arrival time of its pong.
     probes: VecDeque<(u64, Ticket<Instant>)>,
     /// The time of the last pong or reset.
     measured_at: Instant,
@@ -73,8 +73,8 @@ impl Pacer {
         }
     }
 
-    /// Returns how many of `wanted` bytes may be sent, as soon as any may. The caller sends them before it
-    /// asks again.
+    /// Polls until sending is allowed, then returns how many of the `wanted` bytes may be sent. The caller
+    /// must send them before polling again.
     pub(super) fn poll_piece(&mut self, context: &mut Context<'_>, wanted: usize) -> Poll<usize> {
         if self.flow_control.has_room() && self.measured_at.elapsed() > IDLE_TIME {
             self.reset();
@@ -91,7 +91,7 @@ impl Pacer {
         Poll::Ready(size)
     }
 
-    /// Passes the answers that have arrived to the flow control.
+    /// Feeds received pongs into flow control.
     fn poll_probes(&mut self, context: &mut Context<'_>) {
         while let Some((position, ticket)) = self.probes.front_mut()
             && let Poll::Ready(outcome) = Pin::new(ticket).poll(context)
@@ -101,13 +101,13 @@ impl Pacer {
                 self.measured_at = answered_at;
                 self.probes.pop_front();
             } else {
-                // There is no connection for heartbeats, so none can be delayed.
+                // The heartbeat connection is down, so there are no heartbeats to delay.
                 self.reset();
             }
         }
     }
 
-    /// Sends a probe behind everything so far. Without a connection, its ticket fails.
+    /// Sends a probe after all data sent so far. Its ticket fails if there is no connection.
     fn probe(&mut self) {
         let (completion, ticket) = Completion::ticket();
         self.flow_control.on_sent(self.position, Instant::now());
@@ -115,7 +115,8 @@ impl Pacer {
         if let Some(transport) = self.transport.upgrade()
             && let Some(peer) = transport.peer(self.receiver)
         {
-            // A trickle builds no queue, and must not keep an old measurement alive.
+            // Report only with a full window. Light traffic builds no queue and must not keep a stale
+            // measurement alive.
             if !self.flow_control.has_room() {
                 self.flow_control.quickest =
                     peer.base_delay.lock().merge(self.flow_control.quickest, self.is_new);
@@ -129,7 +130,7 @@ impl Pacer {
         }
     }
 
-    /// Forgets what is known about the link.
+    /// Discards all link measurements.
     fn reset(&mut self) {
         self.flow_control = FlowControl::new(INITIAL_WINDOW, self.position);
         self.probes.clear();

@@ -1,8 +1,8 @@
-//! The thread that serves all connections for messages, to peers and from them.
+//! The poller thread, which drives all message connections to and from peers.
 //!
-//! It delivers what arrives, writes what the main loops have left, sends pings, and closes connections that
-//! are silent. It notices the end of a connection at once, and not only with the next message. Clients have
-//! other threads, so they cannot delay a heartbeat.
+//! The poller delivers incoming messages, finishes writes that the main loops left to it, sends pings, and
+//! closes silent connections. It detects a closed connection immediately rather than on the next send.
+//! Clients are served by other threads, so they cannot delay heartbeats.
 
 use std::{
     collections::BTreeMap,
@@ -37,46 +37,46 @@ use crate::{
     util::codec,
 };
 
-/// After this number of reads, other connections have their turn.
+/// A connection yields to the others after this many reads.
 const READS_PER_TURN: usize = 4;
 
-/// The size of the answer to a ping.
+/// The size of a pong's body.
 const PONG_BYTES: usize = 8;
 
-/// The size of the longest host name, with a port.
+/// The maximum length of a `host:port` string.
 const ADDRESS_BYTES: usize = 259;
 
-/// Reaches the poller's thread.
+/// A handle to the poller thread.
 pub(super) struct PollerHandle {
     links: Sender<Link>,
     waker: PollWaker,
 }
 
-/// The state of the poller's thread.
+/// The poller thread's state.
 pub(super) struct PollerThread {
     poller: Poller,
     added: channel::Receiver<Link>,
-    /// The key is the token. It is never used again, so a late event cannot reach another connection.
+    /// Keyed by token. Tokens are never reused, so a stale event cannot reach another connection.
     links: BTreeMap<usize, Link>,
     next_token: usize,
 }
 
-/// A connection for messages. They go in one direction, and the answers to pings in the other.
+/// A message connection. Messages flow in one direction and pongs in the other.
 pub(super) struct Link {
     reading: ReadHalf,
     direction: Direction,
-    /// Whether it has to be served without waiting.
+    /// Whether the link has work to do without waiting for an event.
     is_ready: bool,
-    /// When it is closed, unless something arrives before.
+    /// The link is closed if nothing is received by this deadline.
     silent_at: Deadline,
 }
 
 enum Direction {
-    /// The sending half is in the peer, where main loops can use it.
+    /// The write half is stored in the `Peer`, where main loops can use it.
     Outgoing {
         peer: Arc<Peer>,
         since: Instant,
-        /// When this side has to show that it is alive, and how often.
+        /// When the next keepalive ping is due.
         ping_at: Deadline,
         ping_interval: Duration,
         _open: OpenSocket<()>,
@@ -97,7 +97,7 @@ pub(super) fn create() -> io::Result<(PollerHandle, PollerThread)> {
 }
 
 impl PollerHandle {
-    /// Passes a connection to the thread. If that has ended, the connection is closed.
+    /// Passes a connection to the poller thread, or closes it if the thread has exited.
     pub(super) fn add(&self, link: Link) {
         let _has_ended = self.links.send(link);
         self.wake();
@@ -116,8 +116,8 @@ impl PollerThread {
         let mut buffer = vec![0; READ_BYTES];
         let mut maintain_at = Deadline::after(shared.options.timeout);
         while !shared.threads.are_stopping() {
-            // Timers are compared with the time before the poll. So after a pause of this process, it reads
-            // before it judges.
+            // Compare deadlines with the time before the poll, so that after a process pause, pending data is
+            // read before any link is timed out.
             let now = Deadline::after(Duration::ZERO);
             let wake_at = self.links.values().map(|link| link.wake_at(now)).fold(maintain_at, Deadline::min);
             if let Err(error) = self.poller.poll(&mut events, Some(wake_at.instant() - now.instant()))
@@ -126,7 +126,7 @@ impl PollerThread {
                 event!(
                     shared.conditions,
                     "poll_failed",
-                    "cannot poll the connections to other nodes, trying again: {error}"
+                    "cannot poll peer connections, retrying: {error}"
                 );
                 shared.threads.sleep(shared.options.overrides.max_backoff);
             }
@@ -152,7 +152,7 @@ impl PollerThread {
                 maintain_at = Deadline::after(shared.options.timeout);
                 let old = shared.partial_snapshots.take_old();
                 if !old.is_empty() {
-                    // This thread must not wait for a disk.
+                    // The poller must not block on disk I/O.
                     let _started = shared.threads.spawn(shared.thread_name("discard"), move || drop(old));
                 }
                 for peer in &shared.all_peers() {
@@ -192,7 +192,8 @@ impl Link {
             peer: Arc::clone(peer),
             since: Instant::now(),
             ping_at: Deadline::after(Duration::ZERO),
-            // Three pings within the `timeout` of either side. A lying peer must not keep the thread busy.
+            // Ping three times within the shorter of the two sides' timeouts. The lower bound stops a
+            // malicious peer from keeping the thread busy.
             ping_interval: (shared.options.timeout.min(limits.idle) / 3).max(Duration::from_millis(1)),
             _open: open,
         };
@@ -226,14 +227,14 @@ impl Link {
         }
     }
 
-    /// Does what is possible without blocking, and without keeping the other connections waiting.
+    /// Does a bounded amount of non-blocking work, so that other connections are not starved.
     fn serve(&mut self, shared: &Arc<Shared>, buffer: &mut [u8], now: Deadline) -> Result<(), ReceiveError> {
         let is_due = self.wake_at(now) <= now;
         if is_due {
             self.is_ready = self.receive(shared, buffer)?;
         }
         if self.silent_at <= now {
-            return Err(io::Error::new(ErrorKind::TimedOut, "nothing arrives").into());
+            return Err(io::Error::new(ErrorKind::TimedOut, "timed out waiting for data").into());
         }
         if let Direction::Outgoing { peer, ping_at, ping_interval, .. } = &mut self.direction
             && (peer.needs_write.swap(false, Ordering::SeqCst) || is_due)
@@ -248,7 +249,7 @@ impl Link {
         Ok(())
     }
 
-    /// Reads, and handles the frames that are complete. Returns whether there may be more.
+    /// Reads from the socket and handles complete frames. Returns whether there may be more to read.
     fn receive(&mut self, shared: &Arc<Shared>, buffer: &mut [u8]) -> Result<bool, ReceiveError> {
         let is_incoming = matches!(self.direction, Direction::Incoming { .. });
         let max_bytes = if is_incoming { shared.options.max_message_bytes } else { PONG_BYTES };
@@ -274,7 +275,7 @@ impl Link {
         Ok(reads == READS_PER_TURN)
     }
 
-    /// Closes the connection, and has the peer called again.
+    /// Closes the connection and triggers a reconnect to the peer.
     fn end(self, shared: &Arc<Shared>, error: &ReceiveError) {
         match self.direction {
             Direction::Outgoing { peer, since, _open: open, .. } => {
@@ -283,9 +284,9 @@ impl Link {
                 if !peer.is_closed() {
                     let id = peer.id;
                     let address = peer.address();
-                    info!(peer.logger, "lost the connection to {id} at {address}, connecting again: {error}");
-                    // A successful handshake does not prove that the connection works. Reset the waiting time
-                    // only if the connection has lasted.
+                    info!(peer.logger, "lost the connection to {id} at {address}, reconnecting: {error}");
+                    // A successful handshake does not prove that the connection works, so reset the backoff
+                    // only if it stayed up for a while.
                     if since.elapsed() >= shared.options.overrides.max_backoff {
                         peer.backoff.lock().reset();
                     }
@@ -297,8 +298,8 @@ impl Link {
                 caller.record_end(shared, Purpose::Messages, error);
                 drop(open);
                 if let Some(peer) = caller.peer(shared) {
-                    // The next attempt to connect shows whether the peer is down. If there is a connection,
-                    // that will break first.
+                    // The next connection attempt will show whether the peer is down. If it is, any existing
+                    // outgoing connection will break first.
                     peer.has_disconnected.store(true, Ordering::SeqCst);
                     peer.retry_now();
                 }
@@ -346,7 +347,7 @@ impl Direction {
     }
 }
 
-/// Sends a pong, unless the caller has not even read the last one.
+/// Sends a pong, unless the previous one is still unsent because the peer is not reading.
 fn pong(writing: &mut WriteHalf, body: &[u8]) -> io::Result<()> {
     if writing.unsent_bytes() == 0 {
         writing.push(&frame::encode(Kind::Pong, body))?;
@@ -354,13 +355,15 @@ fn pong(writing: &mut WriteHalf, body: &[u8]) -> io::Result<()> {
     writing.try_flush().map(drop)
 }
 
-/// Passes a message to its node. It has an allocation of its own size, so that a small entry that stays in
-/// memory does not keep a large buffer alive.
+/// Delivers a message to its node. Each message gets an exact-size allocation, so that a small, long-lived
+/// entry does not keep a large buffer alive.
 fn deliver(shared: &Shared, caller: &AcceptedCaller, body: Box<[u8]>) -> Result<(), ReceiveError> {
     let mut body = Bytes::from(body);
     let group = GroupId(body.try_get_u32().map_err(|_| FrameError::Misplaced(Kind::Message))?);
     let envelope = caller.checked(shared, group, wire::decode(body)?)?;
-    caller.peer(shared).inspect(|peer| add(&peer.counters.messages_received, 1));
+    if let Some(peer) = caller.peer(shared) {
+        add(&peer.counters.messages_received, 1);
+    }
     shared.deliver(group, envelope);
     Ok(())
 }

@@ -2,23 +2,23 @@
 
 use serde::{Deserialize, Serialize};
 
-/// What the holder of a secret or a certificate may do. The roles are ordered: a greater one may do
-/// everything that a smaller one may. The guide (`docs/guide/security.md`) lists the requests of each.
+/// The permissions granted by a secret or certificate. Roles are ordered: each includes all permissions of
+/// the lower ones. The guide (`docs/guide/security.md`) lists the requests allowed for each role.
 ///
-/// Without a secret and without TLS, nobody can prove anything, and every caller counts as a
+/// Without a secret or TLS there is no authentication, and every caller is treated as a
 /// [server](Self::Server).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum Role {
-    /// May send commands to the states of all groups, and read them.
+    /// May send commands and reads to any group.
     Client,
-    /// May also read the status, change the members, repair groups, and take backups.
+    /// May also read the status, change the membership, repair groups and take backups.
     Admin,
     /// May also take part in Raft, and join the cluster.
     Server,
 }
 
 impl Role {
-    /// All roles, the weakest first.
+    /// All roles, from least to most privileged.
     pub const ALL: [Self; 3] = [Self::Client, Self::Admin, Self::Server];
 
     /// Returns `client`, `admin` or `server`.

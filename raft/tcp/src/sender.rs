@@ -13,10 +13,10 @@ use crate::{
 };
 use quorate_node::transport::Transport;
 
-/// The sender of a [`TcpTransport`](super::TcpTransport), with which a node is started.
+/// The sending side of a [`TcpTransport`](super::TcpTransport), passed to a node at startup.
 ///
-/// Sending never blocks. Messages that a connection does not accept at once are queued, and a thread of the
-/// transport sends them. After the transport has stopped, messages are dropped.
+/// Sending never blocks. Messages that cannot be written immediately are queued and sent by a transport
+/// thread. Once the transport has stopped, messages are dropped.
 pub struct TcpSender {
     shared: Arc<Shared>,
     group: GroupId,
@@ -35,7 +35,7 @@ impl Transport for TcpSender {
     }
 
     fn enqueue(&mut self, messages: &mut Vec<Envelope>) {
-        // Messages that were dropped because a queue was full. At the end, each sender gets one report.
+        // Collect messages dropped because of a full queue, and report them together at the end.
         let mut full: Vec<Queued> = Vec::new();
 
         let mut unaddressed = Vec::new();

@@ -1,5 +1,5 @@
-//! Sockets that several threads share, and sets of sockets that can be closed together. Closing a socket
-//! wakes the threads that wait for it.
+//! Sockets shared between threads, and sets of sockets that can be closed together. Closing a socket wakes
+//! any threads blocked on it.
 
 use std::{
     collections::BTreeMap,
@@ -21,8 +21,8 @@ use crate::{
     env::{net::TcpStream, sync::Mutex},
 };
 
-/// A socket that several threads share. It needs only one file descriptor. `TcpStream::try_clone` would need
-/// one for each clone, so that unknown callers could use up the descriptors of the process sooner.
+/// A socket shared between threads through a single file descriptor. `TcpStream::try_clone` would use one per
+/// clone, making it easier for unauthenticated peers to exhaust the process's file descriptors.
 #[derive(Clone)]
 pub struct Socket(Arc<SharedSocket>);
 
@@ -42,7 +42,7 @@ impl Socket {
         self.0.received_bytes.load(Ordering::Relaxed)
     }
 
-    /// Shuts the socket down. Reads and writes of all threads end.
+    /// Shuts down the socket, which unblocks reads and writes on all threads.
     pub fn shut(&self) {
         // This fails if the other side has already closed the connection, which is fine.
         let _was_open = self.shutdown(Shutdown::Both);
@@ -114,11 +114,11 @@ impl Write for SocketWithDeadline {
     }
 }
 
-/// A set of open sockets that can be closed together. Each has a label, which says who is at its other end.
+/// A set of open sockets that can be closed together. Each has a label that identifies the remote end.
 pub(super) struct Sockets<L>(Arc<Mutex<OpenSockets<L>>>);
 
 struct OpenSockets<L> {
-    /// The oldest comes first.
+    /// Oldest first.
     open: Vec<(Socket, L)>,
     is_closed: bool,
 }
@@ -178,15 +178,16 @@ impl<L> OpenSockets<L> {
     }
 }
 
-/// Incoming connections whose caller has not introduced itself yet. The label is their [source](source_of).
+/// Incoming connections that have not completed the handshake, labeled by [source](source_of).
 impl Sockets<IpAddr> {
     /// Like [`add`](Self::add), with the address of the caller.
     pub(super) fn add_from(&self, socket: &Socket, caller: IpAddr) -> io::Result<OpenSocket<IpAddr>> {
         self.add(socket, source_of(caller))
     }
 
-    /// Closes sockets until at most `max` are left, each time the oldest one of the source that has most. So
-    /// a source that opens many connections displaces only its own. Returns the number of closed sockets.
+    /// Closes sockets until at most `max` remain, each time picking the oldest socket from the source with
+    /// the most connections. A source that opens many connections thus evicts only its own. Returns the
+    /// number of sockets closed.
     pub(super) fn close_beyond(&self, max: usize) -> usize {
         let mut set = self.0.lock();
         let surplus = set.open.len().saturating_sub(max);
@@ -213,7 +214,7 @@ fn source_of(caller: IpAddr) -> IpAddr {
     }
 }
 
-/// Incoming connections of nodes after the handshake, one for each node and purpose.
+/// Incoming node connections that have completed the handshake, one per node and purpose.
 impl Sockets<Caller> {
     /// Adds a connection. Returns `None` if there are already `max` connections, or if the set is closed.
     pub(super) fn admit(&self, socket: &Socket, caller: Caller, max: usize) -> Option<OpenSocket<Caller>> {
@@ -221,15 +222,15 @@ impl Sockets<Caller> {
         // The node must have lost its older connection without this side noticing.
         set.close_where(|_, older| older.node == caller.node && older.purpose == caller.purpose);
         if set.open.len() >= max {
-            // A peer replaces the oldest unknown caller. Otherwise, many callers with invented ids could keep
-            // it out.
+            // A known peer evicts the oldest unknown caller. Otherwise many callers with made-up IDs could
+            // lock it out.
             let oldest = set.open.iter().position(|(_, other)| caller.is_peer && !other.is_peer)?;
             set.open.remove(oldest).0.shut();
         }
         self.add_locked(&mut set, socket, caller).ok()
     }
 
-    /// Returns whether `node` has a connection for its messages.
+    /// Returns whether there is an open message connection from `node`.
     pub(super) fn has_messages_from(&self, node: NodeId) -> bool {
         self.0
             .lock()
@@ -238,7 +239,7 @@ impl Sockets<Caller> {
             .any(|(_, caller)| caller.node == node && caller.purpose == Purpose::Messages)
     }
 
-    /// Closes the connections of one node.
+    /// Closes all connections from `node`.
     pub(super) fn close_of(&self, node: NodeId) {
         self.0.lock().close_where(|_, caller| caller.node == node);
     }
@@ -262,7 +263,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_ipv6_network_is_one_source_but_mapped_ipv4_addresses_are_not() {
+    fn sources_group_ipv6_networks_but_not_mapped_ipv4() {
         let source = |address: &str| source_of(address.parse().unwrap());
         assert_eq!(source("2001:db8:0:1::1"), source("2001:db8:0:1:ffff::2"));
         assert_ne!(source("2001:db8:0:1::1"), source("2001:db8:0:2::1"));

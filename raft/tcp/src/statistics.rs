@@ -1,11 +1,11 @@
-//! The statistics of the transport.
+//! Transport statistics.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering},
     time::Duration,
 };
 
-/// Defines an enum of reasons, with a number for counting and a label for metrics.
+/// Defines an enum of reasons, each with a numeric code and a metric label.
 macro_rules! reasons {
     ($(#[$about:meta])* $vis:vis $name:ident { $($(#[$doc:meta])* $variant:ident = $code:literal $label:literal,)+ }) => {
         $(#[$about])*
@@ -23,7 +23,7 @@ macro_rules! reasons {
                 match self { $(Self::$variant => $label,)+ }
             }
 
-            /// Returns the number of the reason, which is used in hellos and for counting.
+            /// Returns the reason's numeric code, which is used in hellos and as a counter index.
             pub(super) const fn code(self) -> u8 {
                 match self { $(Self::$variant => $code,)+ }
             }
@@ -32,21 +32,22 @@ macro_rules! reasons {
 }
 
 reasons! {
-    /// Why a connection was refused or failed. The numbers are those in the answer to a hello.
+    /// The reason a connection was refused or failed. Each reason has a numeric code that is sent in the
+    /// handshake response.
     pub ConnectionRefusal {
-        /// Nothing answers at the address.
+        /// The TCP connection could not be established.
         ConnectFailed = 0 "connect_failed",
         /// The reason is not known to this release.
         Unknown = 1 "unknown",
         /// The connection broke during the handshake.
         Broken = 2 "broken",
-        /// The other side did not introduce itself in time.
+        /// The handshake timed out.
         TimedOut = 3 "timed_out",
         /// The other side does not speak this protocol.
         WrongProtocol = 4 "wrong_protocol",
-        /// The hello was damaged on the network.
+        /// The hello was corrupted in transit.
         Corrupt = 5 "corrupt",
-        /// The releases support no common version of the protocol.
+        /// The two sides have no protocol version in common.
         Version = 6 "version",
         /// The nodes belong to different clusters.
         Cluster = 7 "cluster",
@@ -58,21 +59,19 @@ reasons! {
         IncarnationNotSaved = 10 "incarnation_not_saved",
         /// The node did not prove its identity.
         Certificate = 11 "certificate",
-        /// Two processes run with the node's id and data.
+        /// Two processes are running with the same node ID and data.
         DuplicateNode = 12 "duplicate_node",
         /// The nodes have different secrets.
         Secret = 13 "secret",
-        /// The nodes use different protections. For example, only one of them uses a secret or TLS.
+        /// The nodes use different security modes. For example, only one of them uses a secret or TLS.
         SecurityMode = 14 "security_mode",
         /// The node was removed from the cluster, and the other side refuses it.
         Removed = 15 "removed",
         /// The other side does not belong to a cluster yet.
         NotReady = 16 "not_ready",
-        /// The node belongs to a cluster that has ended, and whose state the other side's cluster has taken
-        /// over.
+        /// The node belongs to a retired cluster whose state the other side's cluster took over.
         Predecessor = 17 "predecessor",
-        /// The caller has tried to connect as a node with the secret or the certificate of an admin or a
-        /// client.
+        /// The caller tried to connect as a node using admin or client credentials.
         Role = 18 "role",
     }
 }
@@ -86,54 +85,56 @@ reasons! {
         Disconnected = 1 "disconnected",
         /// The message is larger than the peer accepts.
         TooLarge = 2 "too_large",
-        /// The message is a snapshot of an earlier term, and the node offers one of a newer term.
+        /// The message is a snapshot that was superseded by one from a newer term.
         Superseded = 3 "superseded",
     }
 }
 
 impl ConnectionRefusal {
-    /// Returns the reason with this number, from the answer to a hello.
+    /// Decodes the reason code from a handshake response.
     pub(super) fn of(code: u8) -> Self {
         Self::ALL.iter().copied().find(|reason| reason.code() == code).unwrap_or(Self::Unknown)
     }
 
-    /// Returns how long connections must fail for this reason until there is a warning. Some reasons may only
-    /// mean that one of the two nodes is starting.
+    /// Returns how long connections must keep failing for this reason before a warning is logged. Some
+    /// reasons may just mean that one of the nodes is starting.
     pub(super) const fn delay(self) -> Duration {
         let may_be_starting =
             matches!(self, Self::ConnectFailed | Self::Broken | Self::TimedOut | Self::NotReady);
         Duration::from_secs(if may_be_starting { 5 } else { 0 })
     }
 
-    /// Returns an explanation for the operator of the refused node, and what to do.
+    /// Returns an explanation and remedy for the operator of the refused node.
     pub(super) const fn advice(self) -> &'static str {
         match self {
             Self::Incarnation => {
-                "it knows this node with another incarnation, so this node has lost its data; remove it from the \
-                 cluster, and add it under a new id"
+                "this node has lost its data (its incarnation changed); remove it from the cluster and add \
+                 it under a new ID"
             }
-            Self::Version => "the releases support no common version of the protocol; run releases that do",
-            Self::Cluster => "it belongs to another cluster; correct the address or the cluster's id",
+            Self::Version => "no common protocol version; run releases that support the same version",
+            Self::Cluster => "it belongs to another cluster; correct the address or the cluster ID",
             Self::OtherNode => {
-                "it is another node, or has the same id as this one; correct the address or the id"
+                "it is not the expected node, or has the same ID as this one; correct the address or the \
+                 node ID"
             }
-            Self::Certificate => "the certificate is not for this node; issue one that is",
+            Self::Certificate => "the certificate is not valid for this node; issue one that is",
             Self::DuplicateNode => {
-                "another process runs with the same id and data, perhaps from a copy of this node's directory; stop \
-                 one of the two"
+                "another process is running with the same ID and data, possibly from a copy of this node's \
+                 directory; stop one of the two"
             }
-            Self::Role => "the secret or the certificate is not that of a server; give this node one that is",
+            Self::Role => "the secret or certificate does not have the server role; give this node server credentials",
             Self::Secret => {
-                "it has another secret; give all servers the same one, and derive those of admins and clients from it"
+                "the secrets do not match; use the same secret on all servers, and derive admin and client \
+                 secrets from it"
             }
             Self::SecurityMode => {
-                "it uses another kind of protection; give all nodes of the cluster the same secret, or run all with \
-                 TLS"
+                "the security modes do not match; use the same mode (shared secret or TLS) on all nodes"
             }
             Self::Removed => "this node was removed from the cluster; stop it",
             Self::Predecessor => {
-                "a new cluster has taken over the state of this node's, after a restore or because a majority was \
-                 lost; stop this node, put its directory aside, and start it with `join` and an empty one"
+                "a new cluster has taken over the state of this node's cluster after a restore or quorum \
+                 loss; stop this node, move its data directory aside, and start it with `join` and an \
+                 empty directory"
             }
             Self::NotReady => "it is still starting, or does not belong to a cluster yet",
             Self::IncarnationNotSaved => "it cannot store this node's incarnation; check its disk",
@@ -142,12 +143,12 @@ impl ConnectionRefusal {
             | Self::Broken
             | Self::TimedOut
             | Self::WrongProtocol
-            | Self::Corrupt => "its log says why",
+            | Self::Corrupt => "see the peer's log for the reason",
         }
     }
 }
 
-/// Counters for all reasons of a kind.
+/// One counter per reason code.
 #[derive(Default)]
 pub(super) struct CountsByReason([AtomicU64; ConnectionRefusal::ALL.len()]);
 
@@ -162,8 +163,7 @@ impl CountsByReason {
     }
 }
 
-/// Defines a struct of counters, each with the name and the help text of its metric. `ALL` lists them for the
-/// page of metrics.
+/// Defines a struct of counters, each with a metric name and help string. `ALL` lists them for export.
 macro_rules! counters {
     ($(#[$about:meta])* $name:ident { $($field:ident: $metric:literal $help:literal,)+ } and { $($other:tt)* }) => {
         $(#[$about])*
@@ -181,12 +181,12 @@ counters! {
     PeerCounters {
         connections: "quorate_tcp_connections" "Successful attempts to connect to the peer",
         failed_attempts: "quorate_tcp_failed_attempts" "Failed attempts to connect to the peer",
-        messages_sent: "quorate_tcp_messages_sent" "Messages sent to the peer, without snapshots",
+        messages_sent: "quorate_tcp_messages_sent" "Messages sent to the peer, excluding snapshots",
         bytes_sent: "quorate_tcp_sent_bytes" "Bytes sent to the peer",
-        messages_received: "quorate_tcp_messages_received" "Messages received from the peer, without snapshots",
+        messages_received: "quorate_tcp_messages_received" "Messages received from the peer, excluding snapshots",
         bytes_received: "quorate_tcp_received_bytes" "Bytes received from the peer",
         snapshots_sent: "quorate_tcp_snapshots_sent" "Snapshots that the peer has acknowledged",
-        snapshots_failed: "quorate_tcp_snapshots_failed" "How often sending a snapshot to the peer was interrupted",
+        snapshots_failed: "quorate_tcp_snapshots_failed" "Failed snapshot transfers to the peer",
         snapshots_received: "quorate_tcp_snapshots_received" "Snapshots received from the peer",
     } and {
         pub(super) dropped: CountsByReason,
@@ -198,10 +198,10 @@ counters! {
     /// The counters of the whole transport.
     Counters {
         accepted: "quorate_tcp_accepted" "Accepted connections",
-        unauthenticated_closed: "quorate_tcp_unauthenticated_closed" "Connections that were closed because too many callers had not introduced themselves",
-        connections_refused: "quorate_tcp_incoming_closed" "Connections that were closed because there were too many from peers",
+        unauthenticated_closed: "quorate_tcp_unauthenticated_closed" "Connections closed because too many handshakes were pending",
+        connections_refused: "quorate_tcp_incoming_closed" "Connections closed because the peer connection limit was reached",
         unattached: "quorate_tcp_messages_unattached" "Messages that were dropped because no inbox was attached",
-        unaddressed: "quorate_tcp_messages_unaddressed" "Messages that were dropped because their node has no known address",
+        unaddressed: "quorate_tcp_messages_unaddressed" "Messages dropped because the recipient's address is unknown",
         malformed: "quorate_tcp_malformed" "Connections that were closed because of invalid data",
     } and {
         pub(super) refused: CountsByReason,

@@ -1,4 +1,4 @@
-//! Starts the threads of the transport, handles their panics, and waits for their end.
+//! Spawns the transport's threads, handles their panics, and waits for them to exit.
 
 use std::{
     io,
@@ -24,13 +24,13 @@ use crate::{
 pub(super) struct Threads {
     logger: Logger,
     running: Mutex<Vec<ThreadId>>,
-    /// Notified when a thread ends, and when all must stop.
+    /// Notified when a thread exits, and on shutdown.
     changed: Condvar,
     stopping: AtomicBool,
     pub(super) panics: AtomicU64,
 }
 
-/// Removes its thread from the list when it is dropped, also after a panic.
+/// Removes the current thread from the list on drop, even after a panic.
 struct Running<'a>(&'a Threads);
 
 impl Drop for Running<'_> {
@@ -52,14 +52,14 @@ impl Threads {
         }
     }
 
-    /// Runs `body` in a thread with this name. A panic is logged and counted, and ends the thread.
+    /// Runs `body` on a new thread called `name`. A panic is logged and counted, and terminates the thread.
     pub(super) fn spawn(
         self: &Arc<Self>,
         name: String,
         body: impl FnOnce() + Send + 'static,
     ) -> io::Result<()> {
         let threads = Arc::clone(self);
-        // Keep the list locked until the thread is on it, so that the thread cannot remove itself before.
+        // Hold the lock until the thread is on the list, so that it cannot try to remove itself first.
         let mut running = self.running.lock();
         let watched = {
             let name = name.clone();
@@ -73,7 +73,7 @@ impl Threads {
         Ok(())
     }
 
-    /// Runs `body` in a thread with this name. If it panics, it is started again, until it returns.
+    /// Runs `body` on a new thread called `name`, restarting it after each panic until it returns.
     pub(super) fn supervise(
         self: &Arc<Self>,
         name: String,
@@ -88,14 +88,14 @@ impl Threads {
         })
     }
 
-    /// Runs `body`. Returns `None` if it has panicked.
+    /// Runs `body`. Returns `None` if it panics.
     pub(super) fn catch<T>(&self, name: &str, body: impl FnOnce() -> T) -> Option<T> {
         let payload = match catch_unwind(AssertUnwindSafe(body)) {
             Ok(value) => return Some(value),
             Err(payload) => payload,
         };
         self.panics.fetch_add(1, Ordering::Relaxed);
-        error!(self.logger, "a network thread has panicked: please report this"; "thread" => name,
+        error!(self.logger, "a network thread panicked; please report this bug"; "thread" => name,
             "panic" => panic_message(&*payload));
         None
     }
@@ -117,8 +117,7 @@ impl Threads {
         was_running
     }
 
-    /// Waits for at most `at_most` until all threads except the caller's have ended. Returns the number of
-    /// threads that are still running.
+    /// Waits up to `at_most` for all other threads to exit. Returns the number still running.
     pub(super) fn wait(&self, at_most: Duration) -> usize {
         let own = thread::current().id();
 
@@ -138,12 +137,12 @@ mod tests {
     }
 
     #[test]
-    fn a_thread_that_panics_is_run_again_and_counted() {
+    fn panicking_thread_is_restarted_and_counted() {
         let threads = threads();
         let runs = Arc::new(AtomicU64::new(0));
         let backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(2), 1);
         let counted = Arc::clone(&runs);
-        let body = move || assert!(counted.fetch_add(1, Ordering::Relaxed) >= 2, "twice it goes wrong");
+        let body = move || assert!(counted.fetch_add(1, Ordering::Relaxed) >= 2, "the first two runs panic");
         threads.supervise("supervised".to_owned(), backoff, body).unwrap();
         assert_eq!(threads.wait(Duration::from_secs(60)), 0);
         assert_eq!((runs.load(Ordering::Relaxed), threads.panics.load(Ordering::Relaxed)), (3, 2));
@@ -160,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_thread_does_not_wait_for_itself() {
+    fn wait_excludes_calling_thread() {
         let threads = threads();
         let own = Arc::clone(&threads);
         let (answer, answered) = crossbeam_channel::bounded(1);

@@ -63,7 +63,7 @@ fn a_directory_that_is_in_use_or_that_of_another_cluster_is_rejected() {
     let mut second = Lone::on(&directory);
     let rejection = second.call(&init(&["n1"]));
     assert_eq!(rejection["code"], 13);
-    assert!(rejection["text"].as_str().is_some_and(|text| text.contains("is in use")), "{rejection}");
+    assert!(rejection["text"].as_str().is_some_and(|text| text.contains("is already in use")), "{rejection}");
 
     drop(node);
     let rejection = second.call(&init(&["n1", "n2"]));
@@ -92,7 +92,7 @@ fn a_node_whose_log_is_corrupt_takes_no_part() {
     let mut node = Lone::on(&directory);
     let rejection = node.call(&init(&["n1"]));
     assert_eq!(rejection["code"], 13);
-    assert!(rejection["text"].as_str().is_some_and(|text| text.contains("damaged")), "{rejection}");
+    assert!(rejection["text"].as_str().is_some_and(|text| text.contains("is corrupt at offset")), "{rejection}");
     node.ask(&read("a key to look for"));
     node.assert_silent();
 }

@@ -1,4 +1,4 @@
-//! Tests with servers that identify each other by certificates.
+//! Tests against servers that authenticate with certificates.
 
 use quorate::tcp::Tls;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
@@ -32,7 +32,7 @@ fn cli_authenticates_with_a_certificate() {
     };
     let certificate =
         ["--authority", "authority", "--certificate", "admin.quorate", "--key", "admin.quorate.key"];
-    wait_until("it answers and leads", || status(&certificate).code == 0);
+    wait_until("the server responds and is the leader", || status(&certificate).code == 0);
     let client = status(&[
         "--authority",
         "authority",

@@ -1,10 +1,10 @@
-//! Tests the commands for the directories of servers.
+//! Tests the commands that work on data directories.
 
 use std::os::unix::fs::FileExt as _;
 
 use super::*;
 
-/// Flips a bit in the first entry with a command in the log of a stopped server.
+/// Flips a bit in the first command entry of a stopped server's log.
 fn corrupt_command(directory: &std::path::Path) {
     let segment = directory.join("log/segment-0000000000000001");
     let file = std::fs::OpenOptions::new().read(true).write(true).open(segment).unwrap();
@@ -13,7 +13,7 @@ fn corrupt_command(directory: &std::path::Path) {
         file.read_exact_at(&mut byte, offset).unwrap();
         file.write_all_at(&[byte[0] ^ 1], offset).unwrap();
     };
-    // The data zone begins after an eighth of the file.
+    // The data zone starts one eighth of the way into the file.
     let start = file.metadata().unwrap().len() / 8;
     let found = (start..start + 4096).step_by(16).any(|offset| {
         flip(offset);
@@ -28,7 +28,7 @@ fn corrupt_command(directory: &std::path::Path) {
 }
 
 #[test]
-fn inspect_reports_a_lost_identity_beside_a_good_log() {
+fn inspect_reports_corrupt_identity_with_intact_log() {
     let mut cluster = Cluster::of(1);
     let directory = cluster.directory(&cluster.addresses[0]);
     cluster.servers.clear();
@@ -46,12 +46,12 @@ fn inspect_distinguishes_an_intact_log_from_a_corrupt_one() {
     let running = inspect(&[]);
     assert_eq!(running.code, 0, "{running:?}");
     assert!(
-        running.output.contains("in use, or left by a crash\ngroup g0 as n1: entries 1 to "),
+        running.output.contains("in use, or not closed cleanly\ngroup g0 as n1: entries 1 to "),
         "{running:?}"
     );
 
     cluster.servers.clear();
-    // A server with a durable state machine has such a directory.
+    // Mimic the directory of an on-disk state machine.
     std::fs::create_dir_all(directory.join("states/1-1")).unwrap();
     let closed = inspect(&["--json"]);
     let json: serde_json::Value = serde_json::from_str(&closed.output).unwrap();
@@ -61,24 +61,24 @@ fn inspect_distinguishes_an_intact_log_from_a_corrupt_one() {
     );
     assert_eq!(json["states"][0], "states/1-1");
     let with_state = inspect(&[]);
-    assert!(with_state.output.contains("states/1-1\n  a state on disk, not checked"), "{with_state:?}");
+    assert!(with_state.output.contains("states/1-1\n  on-disk state machine, not checked"), "{with_state:?}");
 
     let segment = PathBuf::from(json["segments"][0]["path"].as_str().unwrap());
     let file = std::fs::OpenOptions::new().write(true).open(&segment).unwrap();
     let intact = std::fs::read(&segment).unwrap();
-    // This is in the first record, which has a copy in the other zone.
+    // Offset 82 is in the first record, which has a copy in the other zone.
     file.write_all_at(b"~", 82).unwrap();
     let copy = inspect(&[]);
     assert!(
-        copy.code == 5 && copy.output.contains("offset 64: a record cannot be read here, but its copy can"),
+        copy.code == 5 && copy.output.contains("offset 64: one copy of a record is unreadable, but the other is intact"),
         "{copy:?}"
     );
 
     file.write_all_at(&intact[82..83], 82).unwrap();
     corrupt_command(&directory);
     let corrupt = inspect(&[]);
-    assert!(corrupt.code == 5 && corrupt.output.contains("  DAMAGED: entry "), "{corrupt:?}");
-    assert!(corrupt.output.contains("  closed\n"), "it reads on: {corrupt:?}");
+    assert!(corrupt.code == 5 && corrupt.output.contains("  CORRUPT: entry "), "{corrupt:?}");
+    assert!(corrupt.output.contains("  closed\n"), "inspection must continue: {corrupt:?}");
     let json: serde_json::Value = serde_json::from_str(&inspect(&["--json"]).output).unwrap();
     assert!(
         json["corruption"][0]["offset"].is_u64() && json["log"]["groups"][1]["corrupt"][0]["first"].is_u64(),
@@ -86,18 +86,18 @@ fn inspect_distinguishes_an_intact_log_from_a_corrupt_one() {
     );
 
     file.set_len(8192).unwrap();
-    let cut_short = inspect(&[]);
-    assert!(cut_short.code == 5 && cut_short.output.contains("this log cannot be opened: "), "{cut_short:?}");
+    let truncated = inspect(&[]);
+    assert!(truncated.code == 5 && truncated.output.contains("this log cannot be opened: "), "{truncated:?}");
 
     let nothing = run(Command::new(COMMAND).arg("inspect").arg(cluster.data.path()));
-    assert!(nothing.code == 1 && nothing.errors.contains("holds no log"), "{nothing:?}");
+    assert!(nothing.code == 1 && nothing.errors.contains("no log found"), "{nothing:?}");
 }
 
 #[test]
 fn cluster_is_recovered_from_one_of_three_data_directories() {
     let mut cluster = Cluster::of(3);
     cluster.servers[0].call(()).unwrap();
-    wait_until("all have applied the same", || {
+    wait_until("all servers have the same applied index", || {
         let ids: Vec<_> = cluster.servers.iter().map(|server| server.server_status().main.applied).collect();
         ids.iter().all(|id| *id == ids[0])
     });
@@ -108,14 +108,14 @@ fn cluster_is_recovered_from_one_of_three_data_directories() {
         run(Command::new(COMMAND).arg("recover").args(arguments).args(more).arg("--into").arg(&new))
     };
     let all = recover(&[&first, &second, &third], &[]);
-    assert!(all.code == 2 && all.output.contains("first start them as they are"), "{all:?}");
+    assert!(all.code == 2 && all.output.contains("try starting them as they are"), "{all:?}");
 
     std::fs::remove_dir_all(&first).unwrap();
     std::fs::remove_dir_all(&second).unwrap();
     let shown = run(Command::new(COMMAND).arg("recover").arg(&third));
     assert!(shown.code == 0 && shown.output.contains("nothing was changed"), "{shown:?}");
-    let unasked = recover(&[&third], &[]);
-    assert!(unasked.code == 2 && unasked.errors.contains("may still serve clients"), "{unasked:?}");
+    let unconfirmed = recover(&[&third], &[]);
+    assert!(unconfirmed.code == 2 && unconfirmed.errors.contains("may still serve clients"), "{unconfirmed:?}");
     assert!(!new.exists());
 
     corrupt_command(&third);
@@ -128,11 +128,11 @@ fn cluster_is_recovered_from_one_of_three_data_directories() {
     let address = &free_addresses(1)[0];
     let builder = Server::builder(&new).listen(address).secret_file(cluster.secret_file()).unwrap();
     cluster.servers.push(builder.start(()).unwrap());
-    wait_until("it leads a cluster of its own", || cluster.run_against(address, &["status"]).code == 0);
+    wait_until("the recovered cluster is healthy", || cluster.run_against(address, &["status"]).code == 0);
 }
 
 #[test]
-fn a_new_cluster_begins_with_a_backup() {
+fn restore_creates_new_cluster_from_backup() {
     let cluster = Cluster::of(3);
     let orders: Vec<_> = cluster
         .servers
@@ -167,7 +167,7 @@ fn a_new_cluster_begins_with_a_backup() {
     assert!(corrupt.code == 5 && corrupt.output.contains("checksum"), "{corrupt:?}");
 }
 
-/// Runs a script with the command as `$QUORATE`, in the cluster's directory.
+/// Runs a shell script in the cluster's directory, with `$QUORATE` set to the CLI binary.
 fn script(cluster: &Cluster, script: &str) -> Ran {
     let mut shell = Command::new("sh");
     shell.args(["-ec", script]).current_dir(cluster.data.path()).env("QUORATE", COMMAND);
@@ -175,13 +175,13 @@ fn script(cluster: &Cluster, script: &str) -> Ran {
 }
 
 #[test]
-fn a_closed_output_does_not_change_the_exit_code() {
-    let line = "echo x > damaged; { sleep 1; $QUORATE inspect --json damaged || echo code $? >&2; } | true";
+fn closed_stdout_preserves_exit_code() {
+    let line = "echo x > corrupt; { sleep 1; $QUORATE inspect --json corrupt || echo code $? >&2; } | true";
     assert_eq!(script(&Cluster::of(1), line).errors, "code 5\n");
 }
 
 #[test]
-fn backups_go_through_pipes() {
+fn backup_and_restore_support_pipes() {
     let cluster = Cluster::of(1);
     for line in [
         "$QUORATE backup - | $QUORATE restore - one",
@@ -196,22 +196,22 @@ fn backups_go_through_pipes() {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn a_backup_can_be_checked_with_tar_and_b2sum() {
+fn backup_is_verifiable_with_tar_and_b2sum() {
     let ran = script(&Cluster::of(1), "$QUORATE backup - | tar x; cat 1/state.* | b2sum; cat manifest.json");
     let (hash, manifest) = ran.output.split_once("  -\n").unwrap_or_else(|| panic!("{ran:?}"));
     assert_eq!(serde_json::from_str::<serde_json::Value>(manifest).unwrap()["groups"][1]["blake2b"], hash);
 }
 
 #[test]
-fn a_backup_that_times_out_leaves_only_the_earlier_file() {
+fn backup_timeout_leaves_only_previous_file() {
     let mut cluster = Cluster::of(3);
     cluster.servers.truncate(1);
     let backups = tempfile::tempdir().unwrap();
     let file = backups.path().join("backup");
     std::fs::write(&file, "earlier").unwrap();
-    wait_until("a backup has begun before its timeout", || {
+    wait_until("a backup starts before its timeout", || {
         let ran = cluster.run(&["backup", file.to_str().unwrap(), "--timeout", "2s"]);
-        ran.errors.contains("at the --timeout (the backup")
+        ran.errors.contains("--timeout expired (the backup")
     });
     assert_eq!(std::fs::read_dir(&backups).unwrap().count(), 1);
     assert_eq!(std::fs::read_to_string(file).unwrap(), "earlier");

@@ -1,4 +1,4 @@
-//! Runs the command as a process, like an operator, with running servers.
+//! Runs the CLI as a subprocess against live servers, as an operator would.
 
 #![expect(clippy::unwrap_used, clippy::panic, reason = "a test that cannot continue has failed")]
 
@@ -24,7 +24,7 @@ use std::{
 
 use quorate::{Server, ServerBuilder};
 
-/// How long a test waits for something that must happen.
+/// How long a test waits for an expected event.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 const SECRET: &str = "0123456789abcdef0123456789abcdef";
@@ -45,7 +45,7 @@ struct Ran {
 }
 
 impl Cluster {
-    /// Starts a cluster with so many servers.
+    /// Starts a cluster of `size` servers.
     fn of(size: usize) -> Self {
         let data = tempfile::tempdir().unwrap();
         let mut secret = std::fs::OpenOptions::new();
@@ -61,7 +61,7 @@ impl Cluster {
             })
             .collect();
         cluster.servers = starting.into_iter().map(|server| server.join().unwrap()).collect();
-        cluster.wait_until_all_is_well();
+        cluster.wait_until_healthy();
         cluster
     }
 
@@ -91,9 +91,8 @@ impl Cluster {
         run(Command::new(COMMAND).args(arguments).args(["--server", server, "--secret-file"]).arg(secret))
     }
 
-    /// Waits until the cluster is healthy.
-    fn wait_until_all_is_well(&self) {
-        wait_until("all is well", || self.run(&["status"]).code == 0);
+    fn wait_until_healthy(&self) {
+        wait_until("the cluster is healthy", || self.run(&["status"]).code == 0);
     }
 }
 
@@ -110,8 +109,8 @@ fn run(command: &mut Command) -> Ran {
     Ran { code: status.code().unwrap(), output: text(stdout), errors: text(stderr) }
 }
 
-/// Returns addresses on which no process listens, in the order of the node ids that the initial members get.
-/// On Linux, each call uses another loopback address, so that tests do not reach each other's servers.
+/// Returns unused addresses, sorted in the order in which initial members get their node IDs. On Linux, each
+/// call uses a different loopback address, so that tests cannot reach each other's servers.
 fn free_addresses(count: usize) -> Vec<String> {
     static CALLS: AtomicU8 = AtomicU8::new(1);
     let ip = if cfg!(target_os = "linux") {
@@ -127,15 +126,15 @@ fn free_addresses(count: usize) -> Vec<String> {
     addresses
 }
 
-fn wait_until(what: &str, mut is_so: impl FnMut() -> bool) {
+fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + TIMEOUT;
-    while !is_so() {
-        assert!(Instant::now() < deadline, "waited in vain until {what}");
+    while !condition() {
+        assert!(Instant::now() < deadline, "timed out waiting until {what}");
         thread::sleep(Duration::from_millis(50));
     }
 }
 
-/// Replaces each `{n}` in the text by this address, so that the text is the same in every run.
+/// Replaces the nth address in `text` with `{n}`, so that the output is the same in every run.
 fn with_names(text: &str, addresses: &[String]) -> String {
     let named = |text: String, (place, address): (usize, &String)| {
         text.replace(address.as_str(), &format!("{{{}}}", place + 1))

@@ -5,7 +5,7 @@ use std::{fs, os::unix::fs::PermissionsExt as _};
 use super::*;
 
 #[test]
-fn secrets_are_created_and_derived_and_status_needs_the_admin_role() {
+fn derived_secrets_enforce_roles() {
     let data = tempfile::tempdir().unwrap();
     let quorate = |line: &str| run(Command::new(COMMAND).current_dir(data.path()).args(line.split(' ')));
     let lines = [

@@ -1,4 +1,4 @@
-//! Tests what an operator sees and does when a command fails.
+//! Tests how an operator diagnoses and skips a command that fails to apply.
 
 use quorate::Replicated;
 use serde::{Deserialize, Serialize};
@@ -28,20 +28,20 @@ impl Replicated for Shares {
 }
 
 #[test]
-fn status_shows_a_command_that_has_failed_and_skip_ends_the_problem() {
+fn failed_command_is_reported_until_skipped() {
     let cluster = Cluster::of(1);
     let group = cluster.servers[0].group("shares").start(Shares(100)).unwrap().with_timeout(TIMEOUT);
     group.call(Divide { among: 0 }).unwrap_err();
-    wait_until("the status has the failure", || group.status().unwrap().failure.is_some());
+    wait_until("the status reports the failure", || group.status().unwrap().failure.is_some());
     let index = group.status().unwrap().failure.unwrap().index.0;
 
     let status = cluster.run(&["status"]);
     assert_eq!(status.code, 5, "{status:?}");
     for expected in [
-        &format!("the group shares has stopped applying at index {index} of the log: `apply` has failed"),
+        &format!("the group shares has stopped applying commands at index {index}: `apply` failed"),
         "attempt to divide by zero",
         &format!("`quorate skip {index} --group shares`"),
-        &format!("the command at index {index} of the group shares: {{\"among\":0}}"),
+        &format!("command at index {index} in group shares: {{\"among\":0}}"),
     ] {
         assert!(status.output.contains(expected), "{expected} is missing in {status:?}");
     }
@@ -60,8 +60,8 @@ fn status_shows_a_command_that_has_failed_and_skip_ends_the_problem() {
     assert_eq!(restore(&["--accept-loss"]).code, 0);
 
     let skip = |index: u64, more: &[&str]| cluster.run(&[&["skip", &index.to_string()], more].concat());
-    let unasked = skip(index, &["--group", "shares"]);
-    assert!(unasked.code == 2 && unasked.errors.contains("{\"among\":0}"), "{unasked:?}");
+    let unconfirmed = skip(index, &["--group", "shares"]);
+    assert!(unconfirmed.code == 2 && unconfirmed.errors.contains("{\"among\":0}"), "{unconfirmed:?}");
     let earlier = skip(index - 1, &["--group", "shares", "--yes"]);
     assert!(earlier.code == 1 && earlier.errors.contains("n1 has applied index"), "{earlier:?}");
     for _ in 0..2 {
@@ -69,5 +69,5 @@ fn status_shows_a_command_that_has_failed_and_skip_ends_the_problem() {
         assert_eq!(ran.code, 0, "{ran:?}");
     }
     assert_eq!(group.call(Divide { among: 4 }), Ok(25));
-    cluster.wait_until_all_is_well();
+    cluster.wait_until_healthy();
 }

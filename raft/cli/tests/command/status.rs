@@ -1,4 +1,4 @@
-//! Tests what the command shows about a cluster.
+//! Tests the output of `status`, `members` and `groups`.
 
 use serde_json::Value;
 
@@ -9,7 +9,7 @@ fn json(ran: &Ran) -> Value {
 }
 
 #[test]
-fn status_shows_all_servers_and_what_is_wrong() {
+fn status_shows_servers_and_problems() {
     let mut cluster = Cluster::of(3);
     let healthy = cluster.run(&["status"]);
     assert_eq!((healthy.code, healthy.errors.as_str()), (0, ""), "{healthy:?}");
@@ -23,7 +23,7 @@ fn status_shows_all_servers_and_what_is_wrong() {
     for (place, address) in cluster.addresses.iter().enumerate() {
         assert!(lines[4 + place].starts_with(&format!("  n{}      {address}", place + 1)), "{healthy:?}");
     }
-    assert_eq!(lines[1], "The cluster can take 1 more failure");
+    assert_eq!(lines[1], "The cluster can tolerate 1 more failure");
 
     let report = json(&cluster.run(&["status", "--json"]));
     assert_eq!(report["health"]["problems"], Value::Array(Vec::new()));
@@ -32,33 +32,33 @@ fn status_shows_all_servers_and_what_is_wrong() {
     assert_eq!(report["servers"]["2"]["main"]["members"].as_array().unwrap().len(), 3);
 
     drop(cluster.servers.pop());
-    wait_until("the others miss the third server", || {
+    wait_until("the third server is reported as unreachable", || {
         let ran = cluster.run(&["status"]);
         ran.code == 5
-            && ran.output.contains("The cluster can take no more failures")
-            && ran.output.contains("! no answer from n3")
-            && ran.output.contains(" says: n3 does not answer")
+            && ran.output.contains("The cluster can tolerate no more failures")
+            && ran.output.contains("! no response from n3")
+            && ran.output.contains(" says: n3 is not responding")
     });
     let report = json(&cluster.run(&["status", "--json"]));
-    assert!(report["unreachable"]["3"].as_str().unwrap().contains("nobody answers there"));
+    assert!(report["unreachable"]["3"].as_str().unwrap().contains("connection failed"));
     assert_eq!(report["servers"]["3"], Value::Null);
 
     let unsafe_removal = cluster.run(&["remove", "n2", "--yes"]);
     assert!(
-        unsafe_removal.code == 1 && unsafe_removal.errors.contains("first start n3, or remove it"),
+        unsafe_removal.code == 1 && unsafe_removal.errors.contains("start n3 first"),
         "{unsafe_removal:?}"
     );
 
     drop(cluster.servers.pop());
-    wait_until("the last server knows no leader", || {
+    wait_until("the last server has no leader", || {
         let ran = cluster.run(&["status"]);
         ran.output.contains(", no leader\n")
-            && ran.output.matches("there is no leader, so commands are refused").count() == 1
+            && ran.output.matches("there is no leader, so commands are rejected").count() == 1
     });
     let transfer = cluster.run(&["transfer", "n1"]);
     assert_eq!(transfer.code, 3, "{transfer:?}");
     assert!(
-        transfer.errors.contains(&format!("{}: it knows no leader", cluster.addresses[0])),
+        transfer.errors.contains(&format!("{}: no known leader", cluster.addresses[0])),
         "{transfer:?}"
     );
 }
@@ -88,7 +88,7 @@ fn members_and_groups_commands_list_the_replicas() {
 }
 
 #[test]
-fn a_command_for_another_cluster_is_not_carried_out() {
+fn wrong_cluster_id_is_rejected() {
     let cluster = Cluster::of(1);
     let id = format!("{:016x}", cluster.servers[0].cluster_id());
     assert!(cluster.run(&["status", "--cluster-id", &id]).output.starts_with(&format!("cluster {id}:")));

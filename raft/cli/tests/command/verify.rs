@@ -24,17 +24,17 @@ impl Replicated for Dice {
 }
 
 #[test]
-fn replicas_that_differ_are_a_problem_until_they_are_rebuilt() {
+fn diverged_replicas_are_reported_until_rebuilt() {
     let cluster = Cluster::of(3);
     let start = |server: &Server<()>| server.group("dice").start(Dice(0)).unwrap().with_timeout(TIMEOUT);
     let groups: Vec<_> = cluster.servers.iter().map(start).collect();
-    wait_until("all are equal", || cluster.run(&["verify"]).output == "the replicas of 2 groups are equal\n");
+    wait_until("all replicas match", || cluster.run(&["verify"]).output == "the replicas of 2 groups are equal\n");
 
     groups[0].call(()).unwrap();
-    let difference = "the replicas of the group dice differ (n1 | n2 | n3) since an entry from ";
+    let difference = "the replicas of the group dice differ (n1 | n2 | n3), starting in entries ";
     for command in ["verify", "status"] {
-        // The servers compare the digests themselves, a moment later.
-        wait_until("it is a problem", || {
+        // `status` lags slightly, because the servers compare digests in the background.
+        wait_until("the divergence is reported", || {
             command == "verify" || cluster.run(&[command]).output.contains(difference)
         });
         let ran = cluster.run(&[command]);
@@ -50,15 +50,15 @@ fn replicas_that_differ_are_a_problem_until_they_are_rebuilt() {
     let rebuild = |server, yes: &[&str]| {
         cluster.run(&[&["rebuild", server, "--from", "n1", "--group", "dice"], yes].concat())
     };
-    assert_eq!(rebuild("n2", &[]).code, 2, "it asks first");
+    assert_eq!(rebuild("n2", &[]).code, 2, "rebuild must require confirmation");
     for server in ["n2", "n3"] {
         let ran = rebuild(server, &["--yes"]);
         assert_eq!(
             ran.output,
-            format!("rebuilt the replica of the group dice on {server} from n1\n"),
+            format!("rebuilt the replica of group dice on {server} from n1\n"),
             "{ran:?}"
         );
     }
-    cluster.wait_until_all_is_well();
+    cluster.wait_until_healthy();
     assert_eq!(cluster.run(&["verify"]).code, 0);
 }

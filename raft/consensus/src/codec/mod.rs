@@ -1,4 +1,4 @@
-//! The rules that decoded values must obey, and the implementations of serde's traits.
+//! Validation of decoded values, and serde support.
 //!
 //! The features `prost` and `serde` both call `validate`, so they accept the same values.
 
@@ -6,32 +6,32 @@
 pub(crate) mod serde;
 pub(crate) mod validate;
 
-/// Why a message or a part of a log could not be decoded.
+/// An error decoding a message or persistent state.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 #[cfg_attr(not(feature = "prost"), allow(dead_code, unreachable_pub, reason = "only `wire` exports it"))]
 pub enum WireError {
     /// The bytes are not valid protobuf, or are incomplete.
     #[cfg(feature = "prost")]
-    #[error("not a message: {0}")]
+    #[error("malformed message: {0}")]
     Malformed(prost::DecodeError),
-    /// The type of the message does not exist, or nodes do not send it to each other.
-    #[error("messages of type {0} are not sent between nodes")]
+    /// The message type is unknown, or is never sent between nodes.
+    #[error("unsupported message type {0}")]
     UnknownType(i32),
-    /// The type of an entry does not exist.
-    #[error("there is no entry type {0}")]
+    /// The entry type is unknown.
+    #[error("unknown entry type {0}")]
     UnknownEntryType(i32),
-    /// The type of a membership change, or of its transition, does not exist.
-    #[error("there is no membership change of type {0}")]
+    /// The membership change type or transition is unknown.
+    #[error("unknown membership change type {0}")]
     UnknownChangeType(i32),
-    /// The sender, the receiver or a member is node 0, which stands for no node.
-    #[error("the sender, the receiver or a member is node 0: number nodes from 1")]
+    /// The sender, the receiver or a member has the reserved node ID 0.
+    #[error("sender, receiver or member has node ID 0; node IDs must start at 1")]
     ZeroId,
     /// The entries are not contiguous.
     #[error(transparent)]
     NotContiguous(#[from] crate::NotContiguous),
     /// A required field is missing, or has the wrong size.
-    #[error("a {message} message needs {field}")]
+    #[error("{message} message is missing {field}")]
     Missing {
         /// The type of the message.
         message: &'static str,

@@ -1,7 +1,7 @@
-//! The implementations of serde's traits that cannot be derived, and the checks for fields of derived ones.
+//! Hand-written serde implementations, and field validators for the derived ones.
 //!
-//! Fields name the functions here in `deserialize_with`. So a value is checked wherever it is deserialized,
-//! alone or inside another one.
+//! The validators are attached with `deserialize_with`, so a value is checked whether it is deserialized on
+//! its own or nested in another.
 
 use alloc::{boxed::Box, vec::Vec};
 
@@ -25,7 +25,7 @@ pub(crate) fn vote<'de, D: Deserializer<'de>>(input: D) -> Result<Option<NodeId>
     Ok(Option::deserialize(input)?.and_then(|node| validate::node(node).ok()))
 }
 
-/// An index that is 0 if there is none.
+/// Encodes an optional index, using 0 for `None`.
 pub(crate) mod optional_index {
     use super::{Deserialize as _, Deserializer, Serialize as _, Serializer};
     use crate::LogIndex;
@@ -69,7 +69,7 @@ impl<'de> Deserialize<'de> for Proposal {
     fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
         let RawProposal { kind, context, mut data } = RawProposal::deserialize(input)?;
         if kind == EntryKind::ConfChange {
-            let change = ConfChange::from_data(&data).ok_or_else(|| D::Error::custom("malformed change"))?;
+            let change = ConfChange::from_data(&data).ok_or_else(|| D::Error::custom("malformed membership change"))?;
             let base = change.base.map(|base| validate::with_voter(*base).map(Box::new));
             data = ConfChange { base: base.transpose().map_err(D::Error::custom)?, ..change }.to_data();
         }
@@ -77,8 +77,7 @@ impl<'de> Deserialize<'de> for Proposal {
     }
 }
 
-/// An entry is serialized as a pair of its id and a [`Proposal`], which does not depend on its layout in
-/// memory.
+/// Serializes an entry as its ID and a [`Proposal`], so the format is independent of the in-memory layout.
 impl Serialize for Entry {
     fn serialize<S: Serializer>(&self, output: S) -> Result<S::Ok, S::Error> {
         let kind = self.kind();
@@ -112,7 +111,7 @@ impl<'de> Deserialize<'de> for Context {
     }
 }
 
-/// Reads all contents into memory, and fails if they cannot be read.
+/// Reads the whole snapshot into memory. Fails if it cannot be read.
 impl Serialize for SnapshotData {
     fn serialize<S: Serializer>(&self, output: S) -> Result<S::Ok, S::Error> {
         output.serialize_bytes(&self.to_bytes().map_err(S::Error::custom)?)

@@ -1,4 +1,4 @@
-//! Tests that protobuf, JSON and postcard restore the same values, and refuse the same ones.
+//! Tests that protobuf, JSON and postcard accept and reject the same values.
 
 #![expect(clippy::unwrap_used, reason = "a test should fail at once if an assumption is wrong")]
 
@@ -14,7 +14,8 @@ use crate::{
     wire::{self, WireError, tests as any_valid, tests::sent},
 };
 
-/// Returns what JSON and postcard make of `value`, after checking that they agree. `None` if they refuse it.
+/// Round-trips `value` through JSON and postcard, and checks that they agree. Returns `None` if they reject
+/// it.
 #[track_caller]
 fn through_serde<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: &T) -> Option<T> {
     let json = serde_json::from_str(&serde_json::to_string(value).unwrap()).ok();
@@ -22,11 +23,11 @@ fn through_serde<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: &T)
     json
 }
 
-/// A value that `wire` can encode by itself.
+/// A type that `wire` can encode as a top-level value.
 trait Encoded: Serialize + DeserializeOwned + PartialEq + Debug {
     fn through_wire(&self) -> Result<Self, WireError>;
 
-    /// Returns what all three formats make of the value, after checking that they agree.
+    /// Round-trips the value through all three formats, and checks that they agree.
     #[track_caller]
     fn decoded(&self) -> Option<Self> {
         let decoded = self.through_wire().ok();
@@ -115,7 +116,8 @@ fn proposal_of(data: Bytes) -> Proposal {
     Proposal { kind: EntryKind::ConfChange, ..Proposal::command(data) }
 }
 
-/// Checks that a change with this data is refused in an entry, in an append and in a forwarded proposal.
+/// Checks that a membership change with this data is rejected in an entry, an append and a forwarded
+/// proposal.
 #[track_caller]
 fn assert_change_is_rejected(data: Bytes) {
     let proposal = proposal_of(data);
@@ -151,7 +153,7 @@ fn entries_that_resemble_markers_round_trip() {
 }
 
 #[test]
-fn the_state_of_a_joining_node_round_trips() {
+fn joining_node_state_round_trips() {
     assert_eq!(Membership::default().decoded(), Some(Membership::default()));
     assert_eq!(HardState::default().decoded(), Some(HardState::default()));
     assert_eq!(Entry::noop(EntryId::ZERO).decoded(), Some(Entry::noop(EntryId::ZERO)));
@@ -189,12 +191,12 @@ fn snapshots_and_changes_need_a_voter() {
 }
 
 #[test]
-fn a_snapshot_needs_an_index() {
+fn snapshot_needs_an_index() {
     assert_eq!(Snapshot { last: EntryId::new(3, 0), ..snapshot_of(voter()) }.decoded(), None);
 }
 
 #[test]
-fn a_malformed_change_is_rejected() {
+fn malformed_change_is_rejected() {
     assert_change_is_rejected("what".into());
 }
 
@@ -207,12 +209,12 @@ fn entries_that_are_not_contiguous_are_rejected() {
             postcard::from_bytes::<Entries>(&postcard::to_extend(&entries, Vec::new()).unwrap()).is_err()
         );
 
-        // `Entries` cannot hold them, so each is appended to the encoded message by itself.
+        // `Entries` cannot hold non-contiguous entries, so append them to the encoded message by hand.
         let append = Message::AppendRequest { previous: ID, entries: Entries::EMPTY, commit: ID.index };
         let mut buffer = BytesMut::new();
         wire::encode(&sent(append), &mut buffer).unwrap();
         for entry in entries {
-            // Field 7 with its length.
+            // Field 7, length-delimited.
             let encoded = wire::encode_entry(&entry);
             buffer.extend([7 << 3 | 2, u8::try_from(encoded.len()).unwrap()].iter().chain(&encoded));
         }
@@ -230,7 +232,7 @@ fn members_are_sorted_and_deduplicated() {
     let entry = |ids| proposal_of(change_of(with(ids)).to_data()).into_entry(ID);
     assert_eq!(entry(&[3, 2, 3]).decoded(), Some(entry(&[2, 3])));
 
-    // `Voters` cannot hold an unsorted list, so these inputs are written by hand.
+    // `MajorityConfig` cannot hold an unsorted list, so these inputs are written by hand.
     let sorted = Membership::of_voters([2, 3].map(NodeId));
     assert_eq!(serde_json::from_str::<MajorityConfig>("[3,2,3]").unwrap(), sorted.voters.incoming);
     assert_eq!(wire::decode_membership(Bytes::from_static(&[0x0a, 3, 3, 2, 3])), Ok(sorted));
@@ -247,7 +249,7 @@ fn zero_means_none_in_a_vote_and_in_a_commit_index() {
 /// A follower that has lost entries proposes a no-op with a context. It must not reach the state machine as a
 /// command.
 #[test]
-fn a_forwarded_noop_stays_a_noop() {
+fn forwarded_noop_stays_a_noop() {
     for context in [Context::NONE, ForwardId { origin: NodeId(1), sequence: 7 }.to_context()] {
         let proposals = vec![Proposal { kind: EntryKind::Noop, context, data: Bytes::new() }];
         let propose = sent(Message::Propose { proposals, order: None });

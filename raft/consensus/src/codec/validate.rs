@@ -1,4 +1,4 @@
-//! Checks decoded values, and brings them into the form that the rest of the crate relies on.
+//! Validates and normalizes decoded values.
 //!
 //! `Entries::try_from` checks that entries are contiguous.
 
@@ -7,7 +7,7 @@ use alloc::{collections::BTreeSet, vec::Vec};
 use super::WireError;
 use crate::{EntryId, LogIndex, Membership, NodeId};
 
-/// Refuses node 0, which stands for no node.
+/// Rejects node ID 0, which means "no node".
 pub(crate) fn node(node: NodeId) -> Result<NodeId, WireError> {
     if node.0 == 0 { Err(WireError::ZeroId) } else { Ok(node) }
 }
@@ -22,19 +22,19 @@ pub(crate) fn committed(id: EntryId) -> Option<EntryId> {
     (id.index > LogIndex::ZERO).then_some(id)
 }
 
-/// Checks a membership. It may be empty, as that of a node that has yet to join is.
+/// Validates a membership. It may be empty, as on a node that has not joined yet.
 pub(crate) fn membership(raw: Membership) -> Result<Membership, WireError> {
     nodes(raw.voters.nodes().collect())?;
     Ok(Membership { learners: nodes(raw.learners)?, learners_next: nodes(raw.learners_next)?, ..raw })
 }
 
-/// Checks the id of the last entry in a snapshot.
+/// Validates the ID of a snapshot's last entry.
 pub(crate) fn snapshot_last(last: EntryId) -> Result<EntryId, WireError> {
     let field = "the index of the snapshot's last entry";
     committed(last).ok_or(WireError::Missing { message: "snapshot_request", field })
 }
 
-/// Checks the membership in a snapshot, or the one to which a change applies. Both must have a voter.
+/// Validates a snapshot's membership or a change's base membership. Both must have a voter.
 pub(crate) fn with_voter(raw: Membership) -> Result<Membership, WireError> {
     if raw.voters.incoming.nodes().is_empty() {
         return Err(WireError::Missing { message: "membership", field: "a voter" });

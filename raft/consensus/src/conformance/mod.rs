@@ -1,17 +1,16 @@
-//! Checks whether your own storage fulfills the contracts of [`Storage`](crate::Storage) and
-//! [`StorageWriter`].
+//! Tests a storage implementation against the [`Storage`](crate::Storage) and [`StorageWriter`] contracts.
 //!
-//! This module needs the feature `conformance`.
+//! Requires the `conformance` feature.
 //!
-//! It takes one line in a test. For a storage that keeps nothing when it is dropped:
+//! For volatile storage, the test is a single line:
 //!
 //! ```
 //! # use quorate_consensus::MemStorage;
 //! quorate_consensus::conformance::check(MemStorage::with_membership).unwrap();
 //! ```
 //!
-//! For a durable storage, the closure gets a name. If it is called again with the same name, it must open the
-//! same storage again:
+//! For durable storage, the closure also receives a name. When called again with the same name, it must
+//! reopen the same storage:
 //!
 //! ```
 //! # use std::collections::HashMap;
@@ -24,13 +23,13 @@
 //! quorate_consensus::conformance::check_durable(&mut open).unwrap();
 //! ```
 //!
-//! Every rule of the contract is checked with a new storage. The result lists all rules that are broken, and
-//! what was seen instead. If the storage panics, the rule that was being checked counts as broken. Terms and
-//! commit indexes never go down in these checks, and committed entries are never replaced. Some checks make
-//! calls that a storage must refuse.
+//! Each rule is checked against a fresh storage instance. The result lists every violated rule and the
+//! observed behavior. A panic counts as a violation of the current rule. The checks never decrease the term
+//! or the commit index, and never overwrite committed entries. Some make invalid calls that the storage must
+//! reject.
 //!
-//! These checks do not simulate power failures, full disks or damage. Use
-//! `SimulatedFileSystem` of the crate `quorate-simulator` for that.
+//! These checks do not simulate power failures, full disks or corruption. For that, use `SimulatedFileSystem`
+//! from the `quorate-simulator` crate.
 
 mod comparison;
 mod reading;
@@ -50,23 +49,22 @@ use subject::Subject;
 
 use crate::{Membership, StorageWriter};
 
-/// Checks a storage that keeps nothing when it is dropped. `new` creates an empty one, for a cluster with
-/// these initial members.
+/// Checks a volatile storage implementation. `new` creates an empty instance with the given initial members.
 ///
 /// # Errors
-/// Returns the rules that the storage breaks. `unwrap` prints them in a readable form.
+/// Returns the violated rules. `unwrap` prints them in a readable form.
 pub fn check<W: StorageWriter>(mut new: impl FnMut(Membership) -> W) -> Result<(), Violations> {
     run(false, &mut |_, initial_members| new(initial_members))
 }
 
-/// Checks a durable storage. `open` opens the storage with this name, or creates it for a cluster with these
-/// initial members. The name is short and can be used for a directory.
+/// Checks a durable storage implementation. `open` opens the named instance, or creates it with the given
+/// initial members. The name is short and is a valid directory name.
 ///
-/// A storage is opened again only after the earlier one and all its readers were dropped. It must then keep
-/// the members with which it was created, even if others are passed.
+/// An instance is reopened only after it and all its readers are dropped. It must then keep the members it
+/// was created with, even if different ones are passed.
 ///
 /// # Errors
-/// Returns the rules that the storage breaks. `unwrap` prints them in a readable form.
+/// Returns the violated rules. `unwrap` prints them in a readable form.
 pub fn check_durable<W: StorageWriter>(
     mut open: impl FnMut(&str, Membership) -> W,
 ) -> Result<(), Violations> {
@@ -83,7 +81,7 @@ fn run<W: StorageWriter>(
     let common = [reading::rules(), writing::rules(), snapshots::rules(), restarts::rules()];
     let rules: Vec<_> = common.into_iter().chain(is_durable.then(reopening::rules)).flatten().collect();
     let mut broken = Vec::new();
-    for (number, Rule(words, check)) in rules.iter().enumerate() {
+    for (number, Rule(rule, check)) in rules.iter().enumerate() {
         let mut subject = Subject::new(format!("{:02}", number + 1), is_durable, open);
         let finding = catch_unwind(AssertUnwindSafe(|| check(&mut subject)));
         let difference = match finding {
@@ -91,12 +89,12 @@ fn run<W: StorageWriter>(
             Ok(Err(difference)) => difference,
             Err(payload) => Difference::panicked(payload.as_ref()),
         };
-        broken.push(Violation { words, seen: difference.to_string() });
+        broken.push(Violation { rule, observed: difference.to_string() });
     }
     if broken.is_empty() { Ok(()) } else { Err(Violations { rules: broken, checked: rules.len() }) }
 }
 
-/// The rules of the contract that a storage breaks.
+/// The contract rules that a storage implementation violates.
 #[derive(thiserror::Error)]
 pub struct Violations {
     rules: Vec<Violation>,
@@ -105,17 +103,17 @@ pub struct Violations {
 
 crate::debug_with_message!(Violations);
 
-/// A rule of the contract, and what was seen instead.
+/// A violated rule and the observed behavior.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Violation {
-    /// The rule.
-    pub words: &'static str,
-    /// What was seen.
-    pub seen: String,
+    /// The violated rule.
+    pub rule: &'static str,
+    /// The observed behavior.
+    pub observed: String,
 }
 
 impl Violations {
-    /// Returns the broken rules, in the order in which they were checked. There is at least one.
+    /// Returns the violations in the order they were found. Never empty.
     #[must_use]
     pub fn rules(&self) -> &[Violation] {
         &self.rules
@@ -124,9 +122,9 @@ impl Violations {
 
 impl fmt::Display for Violations {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "the storage breaks {} of {} sentences:", self.rules.len(), self.checked)?;
-        for rule in &self.rules {
-            writeln!(f, "- {}\n    {}", rule.words, rule.seen)?;
+        writeln!(f, "storage violates {} of {} rules:", self.rules.len(), self.checked)?;
+        for violation in &self.rules {
+            writeln!(f, "- {}\n    {}", violation.rule, violation.observed)?;
         }
         Ok(())
     }

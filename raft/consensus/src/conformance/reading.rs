@@ -1,4 +1,4 @@
-//! The rules of the contract for reading.
+//! Storage contract rules for reads.
 
 use crate::{Entries, Entry, HardState, LogIndex, Storage, StorageWriter, Term};
 
@@ -10,21 +10,21 @@ use super::{
 
 pub(super) fn rules<W: StorageWriter>() -> Vec<Rule<W>> {
     vec![
-        Rule("a new log is empty: it begins at 1, ends at 0, and has the initial members", new_log),
+        Rule("a new log is empty, with first index 1, last index 0 and the initial members", new_log),
         Rule("a new log has no snapshot: `snapshot` returns `None`", no_snapshot),
-        Rule("`entries` gives those from `first` to `last`, both included", bounds),
-        Rule("`entries` gives as many as weigh no more than `max_bytes`", weight),
-        Rule("`entries` gives at least one, however heavy", at_least_one),
-        Rule("`entries` is `Compacted` if `first` is before the log's first", entries_before_first),
-        Rule("`entries` is `Unavailable` if `first` is after the log's last", entries_after_last),
-        Rule("`term` knows every entry, and the one before the first", terms),
-        Rule("`term` is `Compacted` before that", term_before_first),
-        Rule("`term` is `Unavailable` after the log's last", term_after_last),
-        Rule("an entry comes back as it was written: id, kind, context and data", contents),
+        Rule("`entries` returns the range from `first` to `last`, inclusive", bounds),
+        Rule("`entries` returns as many entries as fit in `max_bytes`", size_limit),
+        Rule("`entries` returns at least one entry, regardless of size", at_least_one),
+        Rule("`entries` returns `Compacted` if `first` is before the first index", entries_before_first),
+        Rule("`entries` returns `Unavailable` if `first` is after the last index", entries_after_last),
+        Rule("`term` succeeds for every entry and for `first_index - 1`", terms),
+        Rule("`term` returns `Compacted` before `first_index - 1`", term_before_first),
+        Rule("`term` returns `Unavailable` after the last index", term_after_last),
+        Rule("an entry round-trips with its ID, kind, context and data", contents),
     ]
 }
 
-/// Creates a log that begins after a snapshot, at index 4, and ends at index 8.
+/// Creates a compacted log with entries 4 to 8.
 fn compacted_log<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding<W> {
     let mut storage = subject.with_committed_log(&[1, 1, 2, 2, 2, 3, 3, 3], 3)?;
     compact(&mut storage, &snapshot(2, 3), 0)?;
@@ -51,12 +51,12 @@ fn bounds<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
         [(1, 5, "1@1 2@1 3@2 4@2 5@3"), (1, 1, "1@1"), (2, 4, "2@1 3@2 4@2"), (3, 3, "3@2"), (5, 5, "5@3")]
     {
         let found = ids(&reader.entries(LogIndex(first), LogIndex(last), usize::MAX)?)?;
-        same(&format!("the answer from {first} to {last}"), &found.as_str(), &expected)?;
+        same(&format!("the result for entries {first} to {last}"), &found.as_str(), &expected)?;
     }
     Ok(())
 }
 
-fn weight<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
+fn size_limit<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
     let terms = [1, 1, 2, 2, 3, 3];
     let reader = subject.with_log(&terms)?.reader();
     let sizes: Vec<_> = run(0, &terms).iter().map(Entry::size).collect();
@@ -64,7 +64,7 @@ fn weight<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
         let bytes: usize = sizes[..count].iter().sum();
         for (max_bytes, expected) in [(bytes, count), (bytes - 1, (count - 1).max(1))] {
             let found = reader.entries(LogIndex(1), LogIndex(6), max_bytes)?.len();
-            same(&format!("the number of entries in {max_bytes} bytes"), &found, &expected)?;
+            same(&format!("the entry count with `max_bytes` = {max_bytes}"), &found, &expected)?;
         }
     }
     Ok(())
@@ -74,8 +74,8 @@ fn at_least_one<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
     let reader = subject.with_log(&[1, 1, 2, 2])?.reader();
     for index in 1..=4 {
         let found = reader.entries(LogIndex(index), LogIndex(4), 0)?;
-        same("what fits into 0 bytes", &found.first_id().map(|id| id.index), &Some(LogIndex(index)))?;
-        same("the number of entries in 0 bytes", &found.len(), &1)?;
+        same("the first index returned with `max_bytes` = 0", &found.first_id().map(|id| id.index), &Some(LogIndex(index)))?;
+        same("the number of entries returned with `max_bytes` = 0", &found.len(), &1)?;
     }
     Ok(())
 }
@@ -84,9 +84,9 @@ fn entries_before_first<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Findi
     let reader = compacted_log(subject)?.reader();
     let before = reader.first_index()?.previous();
     let ask = |first, last| reader.entries(first, last, usize::MAX);
-    compacted("the answer before the log's first", ask(before, before))?;
-    compacted("an answer that begins before the log's first", ask(before, LogIndex(8)))?;
-    compacted("an answer that begins at 0", ask(LogIndex(0), LogIndex(8)))
+    compacted("the entry before the first index", ask(before, before))?;
+    compacted("a range that starts before the first index", ask(before, LogIndex(8)))?;
+    compacted("a range that starts at index 0", ask(LogIndex(0), LogIndex(8)))
 }
 
 fn entries_after_last<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
@@ -98,16 +98,16 @@ fn entries_after_last<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding
     drop(empty);
     let reader = compacted_log(subject)?.reader();
     unavailable("the entry after the last", ask(&reader, 9))?;
-    unavailable("an entry far behind the last", ask(&reader, LogIndex::LAST.0))
+    unavailable("an entry far beyond the last index", ask(&reader, LogIndex::LAST.0))
 }
 
 fn terms<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
     let reader = compacted_log(subject)?.reader();
     for (index, term) in (3..).zip([2, 2, 2, 3, 3, 3]) {
-        same(&format!("the term of {index}"), &reader.term(LogIndex(index))?, &Term(term))?;
+        same(&format!("the term at index {index}"), &reader.term(LogIndex(index))?, &Term(term))?;
     }
     let before = reader.first_index()?.previous();
-    holds(reader.term(before).is_ok(), || format!("the term of {before}, before the first, is not known"))
+    holds(reader.term(before).is_ok(), || format!("cannot read the term at {before} (`first_index - 1`)"))
 }
 
 fn term_before_first<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
@@ -116,17 +116,17 @@ fn term_before_first<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding 
     let reader = storage.reader();
     let first = reader.first_index()?;
     match first.0.checked_sub(2) {
-        Some(index) => compacted("the term two before the first", reader.term(LogIndex(index))),
+        Some(index) => compacted("the term at `first_index - 2`", reader.term(LogIndex(index))),
         // Nothing was compacted, and there is no entry before index 0.
         None => Ok(()),
     }
 }
 
 fn term_after_last<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
-    unavailable("the term of 1 in an empty log", subject.open().reader().term(LogIndex(1)))?;
+    unavailable("the term at index 1 of an empty log", subject.open().reader().term(LogIndex(1)))?;
     let reader = compacted_log(subject)?.reader();
-    unavailable("the term after the last", reader.term(LogIndex(9)))?;
-    unavailable("a term far behind the last", reader.term(LogIndex::LAST))
+    unavailable("the term at `last_index + 1`", reader.term(LogIndex(9)))?;
+    unavailable("the term far beyond the last index", reader.term(LogIndex::LAST))
 }
 
 fn contents<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {

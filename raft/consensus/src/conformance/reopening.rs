@@ -1,4 +1,4 @@
-//! The rules of the contract for durable storages, which are opened again.
+//! Storage contract rules for reopening durable storage.
 
 use crate::{HardState, LogIndex, Storage, StorageWriter, Term};
 
@@ -10,15 +10,15 @@ use super::{
 
 pub(super) fn rules<W: StorageWriter>() -> Vec<Rule<W>> {
     vec![
-        Rule("entries and hard state are there when it is opened again", written),
-        Rule("term and vote are there when it is opened again, also without entries", vote),
-        Rule("replaced entries do not come back when it is opened again", replaced),
-        Rule("a snapshot from the leader, and what followed it, is there when it is opened again", installed),
-        Rule("what was dropped does not come back, and what was kept is there", compaction),
-        Rule("a saved snapshot that was not put in force leaves no trace", saved),
-        Rule("what was staged and not synced is there whole, or not at all", staged),
-        Rule("opening it changes nothing", opening),
-        Rule("it goes on where it was, however often it is opened", goes_on),
+        Rule("entries and hard state survive reopening", written),
+        Rule("term and vote survive reopening, even without entries", vote),
+        Rule("overwritten entries do not reappear after reopening", replaced),
+        Rule("an installed snapshot and the entries after it survive reopening", installed),
+        Rule("after reopening, compacted entries are gone and retained entries remain", compaction),
+        Rule("a saved snapshot that was never passed to `compact` leaves no trace", saved),
+        Rule("a staged but unsynced write survives either completely or not at all", staged),
+        Rule("opening the storage does not change its contents", opening),
+        Rule("the log resumes where it left off after every reopening", resumes),
     ]
 }
 
@@ -70,7 +70,7 @@ fn compaction<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
     let reader = subject.reopen(storage).reader();
     same("the log", &log(&reader)?.as_str(), &"4@2 5@3 6@3")?;
     same("the term before the first entry", &reader.term(LogIndex(3))?, &Term(2))?;
-    compacted("the term of the one before", reader.term(LogIndex(2)))?;
+    compacted("the term at `first_index - 2`", reader.term(LogIndex(2)))?;
     same_snapshot("the snapshot", reader.snapshot()?.as_ref(), &made)
 }
 
@@ -99,7 +99,7 @@ fn staged<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
         ("10@4", hard_state(4, None, 9)),
     ];
     let is_possible = possible.iter().any(|(log, hard_state)| found == ((*log).to_owned(), *hard_state));
-    holds(is_possible, || format!("{found:?} is none of what there was at any time: {possible:?}"))
+    holds(is_possible, || format!("{found:?} is not one of the valid states: {possible:?}"))
 }
 
 fn opening<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
@@ -116,7 +116,7 @@ fn opening<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
     Ok(())
 }
 
-fn goes_on<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
+fn resumes<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
     let mut storage = subject.with_committed_log(&[1], 1)?;
     for index in 2..=12 {
         storage = subject.reopen(storage);

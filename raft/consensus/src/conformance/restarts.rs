@@ -1,5 +1,4 @@
-//! The rules of the contract for the state with which a node starts. A durable storage is also opened again
-//! for them.
+//! Storage contract rules for a node's startup state. These checks also reopen durable storage.
 
 use crate::{
     ChangeStep, ConfChange, Config, Entries, EntryId, EntryKind, HardState, LogIndex, Membership, NodeId,
@@ -14,14 +13,14 @@ use super::{
 
 pub(super) fn rules<W: StorageWriter>() -> Vec<Rule<W>> {
     vec![
-        Rule("`RaftState` describes the snapshot, or else has the initial members", raft_state),
+        Rule("`RaftState` describes the snapshot, or the initial members if there is none", raft_state),
         Rule("`has_lost_entries` is stored with the rest of the hard state", lost_entries),
-        Rule("a node that starts with `Config::applied` finds the members in the log", node),
+        Rule("a node started with `Config::applied` recovers the membership from the log", node),
     ]
 }
 
 fn raft_state<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
-    // A node that joins a running cluster begins without members.
+    // A node that joins a running cluster starts with an empty membership.
     for members in [initial_members(), Membership::default()] {
         let mut storage = subject.create(members.clone());
         let mut check = |storage: W, when: &str, made: Option<&Snapshot>| -> Finding<W> {
@@ -29,10 +28,10 @@ fn raft_state<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
             let storage = subject.reopen(storage);
             has_state(&storage.reader(), &format!("{when} and a restart"), made, &members).map(|()| storage)
         };
-        storage = check(storage, "after its creation", None)?;
+        storage = check(storage, "after creation", None)?;
         write(&mut storage, &ready(0, &[1; 6], Some(hard_state(1, None, 6))))?;
-        storage = check(storage, "after a committed change of membership", None)?;
-        // These snapshots were not saved before, like those from `RawNode::create_snapshot`.
+        storage = check(storage, "after a committed membership change", None)?;
+        // Like the result of `RawNode::create_snapshot`, these snapshots bypass the snapshot saver.
         let plain = |term, index| Snapshot { membership: initial_members(), ..snapshot(term, index) };
         for (made, keep) in [(plain(1, 2), 0), (snapshot(1, 5), 2)] {
             storage.compact(made.clone(), keep)?;
@@ -51,7 +50,7 @@ fn has_state(reader: &impl Storage, when: &str, made: Option<&Snapshot>, initial
     }
     let state = reader.initial_state()?;
     same(&format!("`snapshot_index` {when}"), &state.snapshot_index, &LogIndex::ZERO)?;
-    same(&format!("the members {when}"), &state.membership, initial)
+    same(&format!("the membership {when}"), &state.membership, initial)
 }
 
 fn lost_entries<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {

@@ -1,4 +1,4 @@
-//! The storage under test, and the data that is written to it.
+//! The storage under test, and test data.
 
 use crate::{
     Bytes, ChangeStep, ConfChange, Context, Entries, Entry, EntryId, EntryKind, HardState, LogIndex,
@@ -7,7 +7,7 @@ use crate::{
 
 use super::comparison::Finding;
 
-/// The name of a storage, and the function that opens it.
+/// The storage under test: its name and the function that opens it.
 pub(super) struct Subject<'a, W> {
     place: String,
     is_durable: bool,
@@ -28,13 +28,13 @@ impl<'a, W: StorageWriter> Subject<'a, W> {
         (self.open)(&self.place, initial_members())
     }
 
-    /// Creates another storage, with these initial members. Later calls open that one.
+    /// Creates a fresh storage instance with these initial members. Later calls open the new instance.
     pub(super) fn create(&mut self, members: Membership) -> W {
         self.place.push('x');
         (self.open)(&self.place, members)
     }
 
-    /// Closes a durable storage and opens it again. Any other storage stays open.
+    /// Closes and reopens durable storage. Volatile storage stays open.
     pub(super) fn reopen(&mut self, storage: W) -> W {
         if !self.is_durable {
             return storage;
@@ -43,7 +43,7 @@ impl<'a, W: StorageWriter> Subject<'a, W> {
         self.open()
     }
 
-    /// Creates a storage with entries of these terms, beginning at index 1, and a matching hard state.
+    /// Creates storage with one entry per element of `terms`, starting at index 1, and a matching hard state.
     pub(super) fn with_log(&mut self, terms: &[u64]) -> Finding<W> {
         self.with_committed_log(terms, 0)
     }
@@ -62,7 +62,7 @@ pub(super) fn initial_members() -> Membership {
     Membership::of_voters([1, 2, 3].map(NodeId))
 }
 
-/// Returns a membership in the middle of a change, in which no field is empty.
+/// Returns a joint configuration with every field populated.
 pub(super) fn joint() -> Membership {
     let mut membership = Membership::of_voters([2, 3, 4].map(NodeId));
     membership.voters.outgoing = MajorityConfig::new(vec![NodeId(1), NodeId(2), NodeId(5)]);
@@ -72,7 +72,7 @@ pub(super) fn joint() -> Membership {
     membership
 }
 
-/// Returns the entry with this id. The id decides its contents. All kinds and many sizes occur.
+/// Returns an entry whose contents derive from its ID, covering all kinds and many sizes.
 pub(super) fn entry(id: EntryId) -> Entry {
     let mut proposal = Proposal::command(id.to_string().into());
     match id.index.0 % 5 {
@@ -90,10 +90,10 @@ pub(super) fn entry(id: EntryId) -> Entry {
     proposal.into_entry(id)
 }
 
-/// Returns entries of these terms. The first one has the index after `before`.
+/// Returns entries with these terms, starting after index `before`.
 pub(super) fn run(before: u64, terms: &[u64]) -> Entries {
     let ids = (before + 1..).zip(terms).map(|(index, term)| EntryId::new(*term, index));
-    // The conversion succeeds because the terms in these checks never go down.
+    // The conversion cannot fail because terms in these checks never decrease.
     Entries::try_from(ids.map(entry).collect::<Vec<_>>()).unwrap_or_default()
 }
 
@@ -101,13 +101,13 @@ pub(super) fn hard_state(term: u64, vote: Option<u64>, commit: u64) -> HardState
     HardState { term: Term(term), vote: vote.map(NodeId), commit: LogIndex(commit), ..HardState::default() }
 }
 
-/// Returns a snapshot up to this entry. Its membership differs from that of the initial members.
+/// Returns a snapshot up to this entry. Its membership differs from the initial one.
 pub(super) fn snapshot(term: u64, index: u64) -> Snapshot {
     let last = EntryId::new(term, index);
     Snapshot { last, membership: joint(), data: format!("state as of {last}").repeat(400).into() }
 }
 
-/// Returns a `Ready` with entries of these terms, beginning after index `before`.
+/// Returns a `Ready` whose entries have these terms and start after index `before`.
 pub(super) fn ready(before: u64, terms: &[u64], hard_state: Option<HardState>) -> Ready {
     let entries = if terms.is_empty() { Vec::new() } else { vec![run(before, terms)] };
     Ready { entries, hard_state, must_sync: true, ..Ready::default() }
@@ -124,7 +124,7 @@ pub(super) fn write<W: StorageWriter>(storage: &mut W, ready: &Ready) -> Finding
     Ok(storage.write(ready)?)
 }
 
-/// Saves a snapshot, written in pieces as a state machine does, and returns the result.
+/// Saves and returns a snapshot, writing it in chunks as a state machine would.
 pub(super) fn save<W: StorageWriter>(storage: &W, snapshot: &Snapshot) -> Finding<Snapshot> {
     let data = snapshot.data.to_bytes()?;
     let write: WriteSnapshotFn =

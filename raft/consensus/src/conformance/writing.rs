@@ -1,4 +1,4 @@
-//! The rules of the contract for writing.
+//! Storage contract rules for writes.
 
 use crate::{HardState, LogIndex, Ready, Storage, StorageWriter, Term};
 
@@ -10,19 +10,19 @@ use super::{
 
 pub(super) fn rules<W: StorageWriter>() -> Vec<Rule<W>> {
     vec![
-        Rule("what was synced can be read, also by readers made before", readers),
-        Rule("entries replace whatever the log holds from the first of them on", replaced_tail),
+        Rule("synced writes are visible to both new and existing readers", readers),
+        Rule("new entries overwrite the log tail, starting at their first index", replaced_tail),
         Rule("entries may replace the whole log", replaced_log),
-        Rule("the runs of a Ready are appended in their order", runs),
-        Rule("several Readys may be staged before one `sync`, in their order", several_staged),
-        Rule("term, vote and commit are those last written, each of them", hard_states),
-        Rule("what a Ready does not have is left as it is", parts),
-        Rule("what need not be synced is written with the next that must", unsynced),
-        Rule("syncing what is synced changes nothing", nothing_staged),
-        Rule("`term` and `initial_state` show a write as soon as `sync` returns", visible),
-        Rule("`stage` refuses entries that would leave a gap", gaps),
-        Rule("writing a Ready twice is harmless, or an error", twice),
-        Rule("a small log has room, and `reclaim_space` loses nothing", room),
+        Rule("the entry batches of a Ready are appended in order", runs),
+        Rule("several Readys may be staged before one `sync`, and take effect in order", several_staged),
+        Rule("term, vote and commit each have the last value written", hard_states),
+        Rule("state that is absent from a Ready stays unchanged", parts),
+        Rule("a write without `must_sync` is persisted by the next synced write", unsynced),
+        Rule("a redundant `sync` changes nothing", nothing_staged),
+        Rule("`term` and `initial_state` reflect a write as soon as `sync` returns", visible),
+        Rule("`stage` rejects entries that would leave a gap", gaps),
+        Rule("writing a Ready twice is either idempotent or an error", twice),
+        Rule("`check_space` succeeds for a small log, and `reclaim_space` loses nothing", room),
     ]
 }
 
@@ -30,7 +30,7 @@ fn readers<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
     let mut storage = subject.open();
     let before = storage.reader();
     write(&mut storage, &ready(0, &[1, 1], Some(hard_state(1, Some(2), 0))))?;
-    same("the log, for a reader made before the write", &log(&before)?.as_str(), &"1@1 2@1")?;
+    same("the log seen by an existing reader", &log(&before)?.as_str(), &"1@1 2@1")?;
     write(&mut storage, &ready(2, &[2], None))?;
     for reader in [before, storage.reader()] {
         same("the log", &log(&reader)?.as_str(), &"1@1 2@1 3@2")?;
@@ -117,8 +117,8 @@ fn nothing_staged<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
     same("the hard state", &reader.initial_state()?.hard_state, &hard_state(2, Some(1), 1))
 }
 
-/// The node asks these two when a write is reported, and stops if they do not show it. It makes no other call
-/// before.
+/// When a write is reported durable, the node calls `term` and `initial_state` before any other method, and
+/// stops if they do not reflect the write.
 fn visible<W: StorageWriter>(subject: &mut Subject<'_, W>) -> Finding {
     let mut storage = subject.open();
     let reader = storage.reader();

@@ -1,5 +1,4 @@
-//! Hands out committed entries to be applied, and keeps track of those that the state machine has not applied
-//! yet.
+//! Dispatches committed entries to the state machine, and tracks them until they are applied.
 
 use alloc::{boxed::Box, vec::Vec};
 
@@ -22,19 +21,19 @@ impl Log {
         self.applying < self.applicable() && !is_behind && self.restoring.is_none() && !self.awaits_retry
     }
 
-    /// Has the next `Ready` try again to read an entry that could not be read.
+    /// Lets the next `Ready` retry a failed storage read.
     pub(crate) fn retry_storage(&mut self) {
         self.awaits_retry = false;
     }
 
-    /// Whether a snapshot is durable, and waits to be handed to the state machine. If it were restored
-    /// before, a crash could leave the state machine ahead of its log. It also waits for an earlier one, so
-    /// that snapshots do not pile up in front of a slow state machine.
+    /// Whether a snapshot is ready to be restored. The snapshot must be durable first, or a crash could leave
+    /// the state machine ahead of its log. Any earlier restore must also have completed, so that snapshots do
+    /// not queue up for a slow state machine.
     pub(crate) fn has_restore(&self) -> bool {
         self.restore.is_some() && !self.is_installing() && self.applied >= self.last_restore
     }
 
-    /// Hands out that snapshot.
+    /// Dispatches the pending snapshot to the state machine.
     pub(crate) fn take_restore(&mut self) -> Option<Box<Snapshot>> {
         let snapshot = self.restore.take()?;
         self.applying = snapshot.last.index;
@@ -48,8 +47,8 @@ impl Log {
         self.restoring.is_some()
     }
 
-    /// Hands out the next committed entries: at most `max_bytes`, but at least one. They are added to
-    /// `entries`. If they cannot be read, none of them counts as handed out.
+    /// Appends the next committed entries to `entries` and marks them as dispatched: at most `max_bytes`, but
+    /// at least one entry. If the read fails, none are marked.
     pub(crate) fn take_applicable(
         &mut self,
         max_bytes: usize,
@@ -70,7 +69,7 @@ impl Log {
             let mut run = if self.memory.holds(first) {
                 self.memory.run_at(first).slice(first, applicable)
             } else if bytes > 0 {
-                // Heartbeats may wait while storage is read, so each `Ready` reads only one chunk.
+                // Storage reads can delay heartbeats, so each `Ready` reads only one chunk.
                 break;
             } else {
                 let last = applicable.min(self.memory.base().index);
@@ -83,7 +82,7 @@ impl Log {
                 }
             };
             let mut weight = run.bytes();
-            // A run that is too large is cut, but the first one keeps at least one entry.
+            // Stop at the size limit, but always return at least one entry.
             if weight > bytes_left {
                 if bytes > 0 {
                     break;
@@ -91,10 +90,10 @@ impl Log {
                 run = run.prefix_of_bytes(bytes_left);
                 weight = run.bytes();
             }
-            // A state machine that misses an entry differs from all others from then on.
-            debug_assert_eq!(run.first_index(), Some(first), "the next entry to apply is {first}");
+            // Skipping an entry would make the state machine diverge permanently.
+            debug_assert_eq!(run.first_index(), Some(first), "the next entry to apply must be {first}");
             let Some(last) = run.last_index() else { break };
-            debug_assert!(last <= applicable, "entry {last} may not be applied yet, only up to {applicable}");
+            debug_assert!(last <= applicable, "entry {last} is beyond the last applicable index {applicable}");
             self.applying = last;
             if let Some(command) = run.iter().rfind(|entry| entry.kind() == EntryKind::Normal) {
                 self.last_work = command.id.index;
@@ -104,7 +103,7 @@ impl Log {
         }
         debug_assert!(
             self.applying > before || self.awaits_retry,
-            "there are entries to apply after {before}, and none was handed out"
+            "entries after {before} are ready to apply, but none were dispatched"
         );
         if self.applying > before {
             self.record_applying(bytes);
@@ -112,15 +111,14 @@ impl Log {
         Ok(())
     }
 
-    /// Limits the memory of entries that wait for a slow state machine. They are read back from storage.
+    /// Bounds the memory used by a slow state machine's backlog. Evicted entries are read back from storage.
     #[cold]
     fn release_backlog(&mut self) {
         self.memory.release(self.applicable(), self.max_applying_bytes.max(self.max_bytes_in_memory));
     }
 
-    /// Handles `error`, with which the next entries could not be read. If storage has compacted them, for
-    /// example because one was damaged, the state machine is restored from the stored snapshot instead.
-    /// Returns that snapshot.
+    /// Handles an `error` from reading the next entries to apply. If storage compacted them, for example
+    /// because one was corrupt, schedules a restore from the stored snapshot and returns that snapshot.
     #[cold]
     pub(crate) fn restore_stored(&mut self, error: StorageError) -> Result<Snapshot, StorageError> {
         let StorageError::Compacted(_) = error else { return Err(error) };
@@ -132,28 +130,28 @@ impl Log {
         Ok(snapshot)
     }
 
-    /// Records that the latest entries, of `bytes` in all, were handed out to be applied.
+    /// Records that a batch of `bytes` bytes was dispatched to the state machine.
     fn record_applying(&mut self, bytes: usize) {
         let last = self.applying;
         debug_assert!(
             self.batches.back().is_none_or(|(before, _)| *before < last),
-            "the batch up to {last} does not follow the one before it"
+            "batch ending at {last} does not follow the previous batch"
         );
         self.batches.push_back((last, bytes));
         self.applying_bytes += bytes;
     }
 
-    /// Returns how far the log is applied if the state machine has done its work up to `index`.
+    /// Returns the effective applied index once the state machine reaches `index`. Trailing entries that need
+    /// no state machine work count as applied.
     pub(crate) fn applied_with(&self, index: LogIndex) -> LogIndex {
         if index >= self.last_work { self.applying } else { index }
     }
 
-    /// The state machine has applied everything up to `index`. Releases the memory of entries that are not
-    /// needed any more.
+    /// Advances the applied index to `index`, and frees entries that are no longer needed.
     pub(crate) fn on_applied(&mut self, index: LogIndex) {
         debug_assert!(
             index <= self.applying,
-            "{index} is applied, and only {} was handed out",
+            "applied index {index} is beyond applying index {}",
             self.applying
         );
         self.applied = self.applied.max(index);
@@ -172,26 +170,26 @@ impl Log {
         self.memory.release(keep_after, self.max_bytes_in_memory);
     }
 
-    /// Drops the entries up to `last` from memory, as far as they are applied and durable.
+    /// Evicts applied, durable entries up to `last` from memory.
     pub(crate) fn release(&mut self, last: LogIndex) {
         self.memory.compact(last.min(self.applied).min(self.durable()));
     }
 
-    /// Checks that the batches are those that were handed out and are not applied yet.
+    /// Checks that `batches` tracks the dispatched but unapplied entries.
     pub(super) fn check_batches(&self) {
         let applied = self.applied;
         let applying = self.applying;
         let bytes: usize = self.batches.iter().map(|(_, bytes)| bytes).sum();
         assert!(
             bytes == self.applying_bytes,
-            "the batches have {bytes} bytes, and {} were counted",
+            "batches total {bytes} bytes, but applying_bytes is {}",
             self.applying_bytes
         );
         if let (Some((first, _)), Some((last, _))) = (self.batches.front(), self.batches.back()) {
-            assert!(*first > applied, "the batch up to {first} is applied, as everything up to {applied}");
+            assert!(*first > applied, "batch ending at {first} is still pending at applied index {applied}");
             assert!(
                 *last <= applying,
-                "the batch up to {last} was handed out, and only {applying} counts as such"
+                "batch ending at {last} is beyond applying index {applying}"
             );
         }
     }

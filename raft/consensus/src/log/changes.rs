@@ -1,4 +1,4 @@
-//! Keeps track of the changes of membership in the log.
+//! Tracks the membership changes in the log.
 
 use alloc::vec::Vec;
 
@@ -11,12 +11,13 @@ use crate::{
 };
 
 impl Log {
-    /// The index of the latest change. It may be 0 if the snapshot contains all changes.
+    /// The index of the latest membership change. May be 0 if the snapshot covers all changes.
     pub(crate) fn latest_change(&self) -> LogIndex {
         self.changes.last().copied().unwrap_or_default()
     }
 
-    /// Whether a change is committed, and not in effect yet. Then this node does not know all voters.
+    /// Whether a membership change is committed but not yet in effect, so this node's voter set is out of
+    /// date.
     pub(crate) fn has_unapplied_change(&self) -> bool {
         self.changes.iter().any(|change| self.applying < *change && *change <= self.committed)
     }
@@ -28,7 +29,8 @@ impl Log {
         self.changes.push(index);
     }
 
-    /// Returns the membership as of the durable entry at `index`, or that of `stored` if it is later.
+    /// Returns the membership as of the durable entry at `index`, or the `stored` membership if that is
+    /// newer.
     pub(crate) fn membership_at<E>(&self, index: LogIndex, stored: RaftState) -> Result<Membership, E>
     where
         E: From<StorageError> + From<UsageError>,
@@ -45,7 +47,8 @@ impl Log {
     }
 }
 
-/// Returns the indexes of the changes that storage has after `snapshot`, and checks that they can be read.
+/// Returns the indexes of the stored membership changes after `snapshot`, and checks that they can be
+/// decoded.
 pub(super) fn find_stored(
     storage: &dyn Storage,
     snapshot: LogIndex,

@@ -1,4 +1,4 @@
-//! The part of a log that is in memory, as shared runs that follow one another.
+//! The in-memory tail of the log, stored as contiguous, shared runs of entries.
 
 use alloc::{collections::VecDeque, vec::Vec};
 use core::mem::take;
@@ -9,12 +9,12 @@ use crate::{
     types::{EntryId, LogIndex, Term},
 };
 
-/// The largest number of entries for which an open run reserves memory in advance.
+/// The maximum capacity, in entries, to preallocate for an open run.
 const MAX_USUAL_LENGTH: usize = 256;
 
-/// Runs of entries without gaps. The last one may be open, so that a leader can append to it.
+/// Contiguous runs of entries. The last run may be open, meaning that the leader can still append to it.
 pub(crate) struct InMemoryLog {
-    /// The last entry before these runs.
+    /// The entry just before the first in-memory entry.
     base: EntryId,
     /// The closed runs, oldest first. None of them is empty.
     closed: VecDeque<Entries>,
@@ -22,7 +22,7 @@ pub(crate) struct InMemoryLog {
     closed_last: EntryId,
     closed_bytes: usize,
     open: Vec<Entry>,
-    /// The number of entries for which the next open run reserves memory.
+    /// The capacity, in entries, to preallocate for the next open run.
     usual_length: usize,
     last: EntryId,
 }
@@ -41,7 +41,7 @@ impl InMemoryLog {
         }
     }
 
-    /// The last entry before these runs.
+    /// The entry just before the first in-memory entry.
     pub(crate) fn base(&self) -> EntryId {
         self.base
     }
@@ -57,7 +57,7 @@ impl InMemoryLog {
 
     /// The term of the entry at `index`, if that is in memory or is the base.
     pub(crate) fn term(&self, index: LogIndex) -> Option<Term> {
-        // Usually the entry is one of these, and no run has to be searched.
+        // Fast path: most lookups hit one of these cached IDs.
         for known in [self.last, self.closed_last, self.base] {
             if index == known.index {
                 return Some(known.term);
@@ -79,7 +79,7 @@ impl InMemoryLog {
         debug_assert!(entry.id.index == self.last.index.next(), "{} does not follow {}", entry.id, self.last);
         debug_assert!(
             entry.id.term >= self.last.term,
-            "the term goes back from {} to {}",
+            "term regressed from {} to {}",
             self.last,
             entry.id
         );
@@ -110,7 +110,7 @@ impl InMemoryLog {
         self.push_run(run);
         debug_assert!(
             self.closed_last == last,
-            "{last} was closed, and the closed runs end at {}",
+            "closed runs end at {}, expected {last}",
             self.closed_last
         );
     }
@@ -118,7 +118,7 @@ impl InMemoryLog {
     fn push_run(&mut self, run: Entries) {
         debug_assert!(
             self.open.is_empty(),
-            "a run is added while {} entries wait in the open one",
+            "cannot add a run while the open run holds {} entries",
             self.open.len()
         );
         if let Some(last) = run.last_id() {
@@ -140,7 +140,7 @@ impl InMemoryLog {
         self.closed_last = self.closed.back().and_then(Entries::last_id).unwrap_or(self.base);
     }
 
-    /// Replaces everything after `previous` by `entries`.
+    /// Replaces everything after `previous` with `entries`.
     #[inline]
     pub(crate) fn replace_tail(&mut self, previous: EntryId, entries: Entries) {
         self.close();
@@ -150,8 +150,8 @@ impl InMemoryLog {
         self.push_run(entries);
     }
 
-    /// Removes everything after `previous`. If that is before the base, entries that are only in storage are
-    /// replaced too.
+    /// Truncates the log after `previous`. If `previous` is before the base, this also supersedes entries
+    /// that are only in storage.
     fn truncate_after(&mut self, previous: EntryId) {
         while self.closed_last.index > previous.index
             && let Some(run) = self.closed.pop_back()
@@ -167,18 +167,18 @@ impl InMemoryLog {
         self.last = previous;
         debug_assert!(
             self.closed_last == previous,
-            "cut after {previous}, and the runs end at {}",
+            "truncated after {previous}, but the closed runs end at {}",
             self.closed_last
         );
         self.check_bytes();
     }
 
-    /// Returns the position of the closed run that has `index`.
+    /// Returns the position of the closed run that contains `index`.
     fn position(&self, index: LogIndex) -> usize {
         self.closed.partition_point(|run| run.last_index() < Some(index))
     }
 
-    /// Returns the closed run that has `index`.
+    /// Returns the closed run that contains `index`.
     #[inline]
     pub(crate) fn run_at(&self, index: LogIndex) -> &Entries {
         // There may be thousands of runs, and almost all accesses are to the latest one.
@@ -189,13 +189,13 @@ impl InMemoryLog {
         run
     }
 
-    /// Returns the closed entries in `first..=last`, in one part for each run.
+    /// Returns the closed entries in `first..=last`, one slice per run.
     pub(crate) fn between(&self, first: LogIndex, last: LogIndex) -> impl Iterator<Item = Entries> {
         let runs = self.closed.range(self.position(first)..);
         runs.map(move |run| run.slice(first, last)).take_while(|run| !run.is_empty())
     }
 
-    /// Adds the closed entries from `first` on to `entries`, in one part for each run.
+    /// Appends the closed entries starting at `first` to `entries`, one slice per run.
     pub(crate) fn add_since(&self, first: LogIndex, entries: &mut Vec<Entries>) {
         match self.closed.back() {
             Some(latest) if latest.first_index() == Some(first) => entries.push(latest.clone()),
@@ -203,10 +203,11 @@ impl InMemoryLog {
         }
     }
 
-    /// Returns closed entries from `first` on as one run, of at most `max_bytes` but at least one entry.
+    /// Returns closed entries starting at `first` as a single run: at most `max_bytes`, but at least one
+    /// entry.
     ///
-    /// Usually these are a part of one run, and nothing is copied. When a follower catches up over many small
-    /// runs, they are copied into one larger run. Only the entries are copied, and not their payloads.
+    /// The result is usually a zero-copy slice of one run. When a follower catches up across many small runs,
+    /// they are merged, which copies the entries but not their payloads.
     pub(crate) fn gather(&self, first: LogIndex, max_bytes: usize) -> Entries {
         let run = self.run_at(first).slice(first, self.closed_last.index);
         if run.last_index() == Some(self.closed_last.index) || run.bytes() > max_bytes {
@@ -251,47 +252,46 @@ impl InMemoryLog {
             else {
                 break;
             };
-            debug_assert!(last.index > self.base.index, "run {last} is released after {}", self.base);
+            debug_assert!(last.index > self.base.index, "released run ends at {last}, not after base {}", self.base);
             self.base = last;
             self.closed_bytes -= self.closed.pop_front().map_or(0, |run| run.bytes());
         }
-        // There may be many runs, and this is called often, so only the case in which the sum is obvious is
-        // checked.
+        // Summing all runs is too expensive on this hot path, so only check the empty case.
         debug_assert!(
             !self.closed.is_empty() || self.closed_bytes == 0,
-            "there are no closed runs, and {} bytes are left",
+            "closed_bytes is {}, but there are no closed runs",
             self.closed_bytes
         );
     }
 
-    /// Checks that the counted size of the closed runs is the sum of their sizes.
+    /// Checks that `closed_bytes` equals the total size of the closed runs.
     fn check_bytes(&self) {
         debug_assert_eq!(
             self.closed_bytes,
             self.closed.iter().map(Entries::bytes).sum::<usize>(),
-            "the size of the closed runs was miscounted"
+            "closed_bytes does not match the closed runs"
         );
     }
 
-    /// Checks that the runs follow one another without gaps, from the base to the last entry.
+    /// Checks that the runs are contiguous from the base to the last entry.
     pub(crate) fn check(&self) {
         let Self { base, closed, closed_last, last, .. } = self;
         assert!(
             base.index <= closed_last.index,
-            "the runs begin after {base}, and end before that at {closed_last}"
+            "closed runs end at {closed_last}, before base {base}"
         );
-        assert!(base.term <= closed_last.term, "the term goes back from {base} to {closed_last}");
-        assert!(closed_last.term <= last.term, "the term goes back from {closed_last} to {last}");
+        assert!(base.term <= closed_last.term, "term regressed from {base} to {closed_last}");
+        assert!(closed_last.term <= last.term, "term regressed from {closed_last} to {last}");
         let open = last.index.0 - closed_last.index.0;
         assert!(
             open == self.open.len() as u64,
-            "{open} entries follow {closed_last}, and {} are open",
+            "{open} entries follow {closed_last}, but the open run has {}",
             self.open.len()
         );
         let end = closed.back().map_or(Some(*base), Entries::last_id);
-        assert!(end == Some(*closed_last), "the latest run ends at {end:?}, and not at {closed_last}");
+        assert!(end == Some(*closed_last), "last closed run ends at {end:?}, expected {closed_last}");
         let first = closed.front().and_then(Entries::first_index).unwrap_or(base.index.next());
-        assert!(first == base.index.next(), "the first run begins at {first}, and not after {base}");
+        assert!(first == base.index.next(), "first run starts at {first}, not directly after base {base}");
     }
 }
 
@@ -368,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn compaction_cuts_within_a_run() {
+    fn compaction_splits_a_run() {
         let mut runs = three_runs();
         runs.compact(LogIndex(12));
         assert_eq!(runs.base(), EntryId::new(1, 12));
@@ -381,17 +381,18 @@ mod tests {
     /// stored in the same buffer.
     /// <https://github.com/etcd-io/etcd/issues/7746>
     #[test]
-    fn h6_release_drops_the_oldest_entries_up_to_the_limit() {
+    fn release_drops_oldest_entries_up_to_limit() {
         let mut runs = three_runs();
         runs.release(LogIndex(14), 0);
-        assert_eq!(runs.base(), EntryId::new(2, 14), "15 and on are still needed");
+        assert_eq!(runs.base(), EntryId::new(2, 14), "entries from 15 onward are still needed");
         let mut roomy = three_runs();
         roomy.release(LogIndex(17), usize::MAX);
         assert_eq!(roomy.base(), EntryId::new(1, 10));
     }
 
+    /// Regression test for known bug H6.
     #[test]
-    fn h6_released_entries_are_freed() {
+    fn released_entries_are_freed() {
         let payload = Arc::new([0_u8; 1_000]);
         let mut runs = InMemoryLog::after(EntryId::ZERO);
         for index in 1..=10 {

@@ -1,5 +1,4 @@
-//! The log of a node: what is in storage, what is not written yet, and how far the log is durable, committed
-//! and applied.
+//! The Raft log: stored and unwritten entries, and the durable, commit and applied indexes.
 //!
 //! ```text
 //!   storage only         in memory (also in storage)        in memory only
@@ -8,11 +7,10 @@
 //! ```
 //!
 //! `applied ≤ applying ≤ min(committed, durable)`, and `committed ≤ last`. A leader may commit entries that
-//! are not durable here, if they are durable on a quorum of other nodes. Recent entries stay in memory as
-//! shared [runs](in_memory), so that writing, sending and applying them copies nothing. [`unstable`] tracks
-//! which of them are being written, and [`applying`] which of them the state machine has not applied yet.
-//! `Log::check` states what is true of these positions. If the state machine is far behind, its next entries
-//! are in storage only.
+//! are not locally durable if a quorum of other nodes has persisted them. Recent entries stay in memory as
+//! shared [runs](in_memory), so they are written, sent and applied without copying. [`unstable`] tracks
+//! in-flight writes, and [`applying`] tracks entries that are not yet applied. `Log::check` lists the
+//! invariants for these indexes. If the state machine is far behind, its next entries are in storage only.
 
 mod applying;
 mod changes;
@@ -33,27 +31,26 @@ use super::{
 };
 use in_memory::InMemoryLog;
 
-/// How much of the log is read at a time. This way, a long log that waits to be applied is never in memory as
-/// a whole.
+/// The maximum size of one storage read, so that a large apply backlog is never loaded into memory all at
+/// once.
 const CHUNK_BYTES: usize = 1 << 20;
 
-// The fields are in memory in this order, as those of `Raft`, with those first that every commit touches.
+// As in `Raft`, the layout is fixed so that the fields touched by every commit come first.
 #[repr(C)]
 pub(super) struct Log {
     memory: InMemoryLog,
     writes: Unstable,
-    /// The indexes of the changes of membership, in order. Those in the snapshot may be missing.
+    /// The indexes of membership changes, in order. Changes covered by the snapshot may be missing.
     changes: Vec<LogIndex>,
     committed: LogIndex,
-    /// The last entry that a `Ready` has handed out to be applied, by itself or in a snapshot.
+    /// The last entry dispatched to the state machine, either directly or as part of a snapshot.
     applying: LogIndex,
     applied: LogIndex,
-    /// The last command or snapshot that was handed out. The entries after it give the state machine no work.
+    /// The index of the last dispatched command or snapshot. Later entries need no state machine work.
     last_work: LogIndex,
-    /// The batches that were handed out and are not applied yet, oldest first: the last entry and the size of
-    /// each.
+    /// The last index and size of each dispatched but unapplied batch, oldest first.
     batches: VecDeque<(LogIndex, usize)>,
-    /// The size of all these batches.
+    /// The total size of `batches`.
     applying_bytes: usize,
     max_applying_bytes: usize,
     max_bytes_in_memory: usize,
@@ -64,10 +61,10 @@ pub(super) struct Log {
     installing: Option<EntryId>,
     /// A snapshot that a `Ready` will hand to the state machine, as soon as it is durable.
     restore: Option<Box<Snapshot>>,
-    /// The last entry of that snapshot, until the state machine is restored from it. Entries that were handed
-    /// out before may still be applied meanwhile. Those after the snapshot have to wait.
+    /// The last index of the snapshot being restored. Previously dispatched entries may still be applied in
+    /// the meantime, but entries after the snapshot must wait.
     restoring: Option<LogIndex>,
-    /// The last entry of the snapshot that was handed out last.
+    /// The last index of the most recently dispatched snapshot.
     last_restore: LogIndex,
     /// Whether the next entry to apply could not be read in this tick.
     awaits_retry: bool,
@@ -75,7 +72,7 @@ pub(super) struct Log {
 }
 
 impl Log {
-    /// Creates the log from what `storage` has. `initial` is its [`Storage::initial_state`].
+    /// Loads the log from `storage`. `initial` is its [`Storage::initial_state`].
     pub(super) fn new(
         storage: Box<dyn Storage>,
         config: &Config,
@@ -142,12 +139,12 @@ impl Log {
         self.applied
     }
 
-    /// The last entry that was handed out to be applied.
+    /// The last entry dispatched to the state machine.
     pub(super) fn applying(&self) -> LogIndex {
         self.applying
     }
 
-    /// How far the log is durable on this node.
+    /// The last index that is durable on this node.
     pub(super) fn durable(&self) -> LogIndex {
         self.writes.durable()
     }
@@ -185,8 +182,8 @@ impl Log {
         Ok(id == self.last_id() || self.term(id.index)? == Some(id.term))
     }
 
-    /// Returns the last entry up to `index` with a term of at most `term`. If another log has `term` at
-    /// `index`, the two can be equal up to this entry at most. Entries that were compacted are not searched.
+    /// Returns the last entry at or before `index` whose term is at most `term`. A log that has `term` at
+    /// `index` cannot match this log beyond that entry. Compacted entries are not searched.
     pub(super) fn last_at_most(&self, index: LogIndex, term: Term) -> Result<EntryId, StorageError> {
         let index = index.min(self.last_index());
         // Usually the term at `index` is old enough, and no search is needed.
@@ -194,8 +191,8 @@ impl Log {
         if guess.is_none_or(|found| found <= term) {
             return Ok(EntryId { term: guess.unwrap_or_default(), index });
         }
-        // Terms never decrease along a log. The entries from `high` on are too new. The one at `low` is not,
-        // or cannot be read.
+        // Binary search, since terms never decrease. Invariant: the term at `high` is too new, and the term
+        // at `low` is old enough or unknown.
         let mut high = index;
         let mut low = self.first_index()?.previous().previous().min(high.previous());
         while low.next() < high {
@@ -211,11 +208,11 @@ impl Log {
     }
 
     /// Appends a proposal as an entry of `term`.
-    // Inlining it saves 2 % of the instructions for an entry in large batches.
+    // Inlining saves 2% of the per-entry instructions in large batches.
     #[inline(always)]
     pub(super) fn propose(&mut self, term: Term, proposal: Proposal) -> EntryId {
         let last = self.last_id();
-        debug_assert!(term == last.term, "term {term} was not opened: the last entry is {last}");
+        debug_assert!(term == last.term, "term {term} has no initial no-op: the last entry is {last}");
         let id = EntryId { term, index: last.index.next() };
         let is_change = proposal.kind == EntryKind::ConfChange;
         self.memory.push(proposal.into_entry(id));
@@ -225,18 +222,17 @@ impl Log {
         id
     }
 
-    /// Appends the no-op entry that opens `term`.
+    /// Appends the leader's initial no-op entry for `term`.
     pub(super) fn open_term(&mut self, term: Term) -> EntryId {
         let last = self.last_id();
         // Only the leader of a term creates entries in it, and this node has just become the leader.
-        debug_assert!(last.term < term, "the last entry {last} is of term {term} already");
+        debug_assert!(last.term < term, "last entry {last} is not older than new term {term}");
         let id = EntryId { term, index: last.index.next() };
         self.memory.push(Entry::noop(id));
         id
     }
 
-    /// Compares `entries`, which follow `previous`, with this log. Returns the last entry up to which they
-    /// are equal.
+    /// Compares `entries`, which follow `previous`, with this log. Returns the last matching entry.
     pub(super) fn last_common(&self, previous: EntryId, entries: &Entries) -> Result<EntryId, StorageError> {
         let mut common = previous;
         debug_assert!(previous.index <= self.last_index(), "the log ends before {previous}");
@@ -252,18 +248,18 @@ impl Log {
         Ok(common)
     }
 
-    /// Replaces everything after `previous` by `entries`. This log has `previous`, and nothing after it is
-    /// committed.
+    /// Replaces everything after `previous` with `entries`. The log must contain `previous`, and nothing
+    /// after it may be committed.
     pub(super) fn replace_tail(&mut self, previous: EntryId, entries: Entries) {
         let committed = self.committed;
         assert!(
             previous.index >= committed,
-            "the log is committed up to {committed}, and replaced after {previous}"
+            "cannot truncate after {previous}: the commit index is {committed}"
         );
         debug_assert!(previous.index <= self.last_index(), "the log ends before {previous}");
         let first = entries.first_id().unwrap_or_default();
         debug_assert!(first.index == previous.index.next(), "there is a gap between {previous} and {first}");
-        debug_assert!(first.term >= previous.term, "the term goes back from {previous} to {first}");
+        debug_assert!(first.term >= previous.term, "term regressed from {previous} to {first}");
         if previous != self.last_id() {
             self.writes.truncate(previous.index.next());
             self.changes.retain(|change| *change <= previous.index);
@@ -286,11 +282,11 @@ impl Log {
         advanced
     }
 
-    /// Replaces the log by `snapshot`, whose last entry is after the commit index.
+    /// Replaces the log with `snapshot`, which must be ahead of the commit index.
     pub(super) fn install(&mut self, snapshot: Box<Snapshot>) {
         let last = snapshot.last;
         let committed = self.committed;
-        assert!(last.index > committed, "the snapshot of {last} is not beyond the commit index {committed}");
+        assert!(last.index > committed, "snapshot at {last} is not beyond the commit index {committed}");
         self.memory = InMemoryLog::after(last);
         self.writes.install(last.index);
         self.changes.retain(|change| *change <= last.index);
@@ -301,17 +297,17 @@ impl Log {
         self.snapshot = Some(snapshot);
     }
 
-    /// Returns entries from `first` on as one run: at most `max_bytes`, but at least one entry.
+    /// Returns entries starting at `first` as a single run: at most `max_bytes`, but at least one entry.
     ///
-    /// [`StorageError::Compacted`] if they are no longer in the log.
+    /// Fails with [`StorageError::Compacted`] if the entries are no longer in the log.
     pub(super) fn entries(&mut self, first: LogIndex, max_bytes: usize) -> Result<Entries, StorageError> {
-        debug_assert!(first <= self.last_index(), "the log ends before {first}, at {}", self.last_index());
+        debug_assert!(first <= self.last_index(), "index {first} is beyond last index {}", self.last_index());
         self.memory.close();
         if self.memory.holds(first) {
             let entries = self.memory.gather(first, max_bytes);
             debug_assert!(
                 entries.first_index() == Some(first),
-                "{entries} does not begin with entry {first}"
+                "{entries} does not start at index {first}"
             );
             return Ok(entries);
         }
@@ -325,7 +321,7 @@ impl Log {
         self.storage.snapshot()
     }
 
-    /// What storage has beside the entries.
+    /// Reads the hard state, membership and snapshot index from storage.
     pub(super) fn stored_state(&self) -> Result<RaftState, StorageError> {
         self.storage.initial_state()
     }
@@ -340,8 +336,8 @@ impl Log {
         self.snapshot.is_some() || self.writes.dispatched() < self.last_index()
     }
 
-    /// Hands out everything that is to be written with the next `Ready`. The entries are added to `entries`.
-    /// Returns the number of the write, and its snapshot.
+    /// Starts the next `Ready`'s write, appending all unwritten entries to `entries`. Returns the write
+    /// number and the snapshot to write, if any.
     pub(super) fn take_unwritten(&mut self, entries: &mut Vec<Entries>) -> (u64, Option<Box<Snapshot>>) {
         let first = self.writes.dispatched().next();
         let has_entries = first <= self.last_index();
@@ -352,7 +348,7 @@ impl Log {
             let written = entries.first().and_then(Entries::first_index);
             debug_assert!(
                 written == Some(first),
-                "the write begins at {written:?}, and {first} is not written yet"
+                "write starts at {written:?}, but the first unwritten index is {first}"
             );
         }
         let snapshot = self.snapshot.take();
@@ -373,7 +369,7 @@ impl Log {
         self.writes.are_in_progress()
     }
 
-    /// Called once for each tick. Returns since when the oldest write has been in progress, if there is one.
+    /// Called once per tick. Returns the start tick of the oldest in-flight write, if any.
     pub(super) fn tick_writes(&mut self, now: Tick) -> Option<Tick> {
         self.writes.tick(now)
     }
@@ -383,18 +379,18 @@ impl Log {
         self.writes.next_number()
     }
 
-    /// Whether storage certainly lacks a write up to `number` that is not reported yet. Later writes may have
-    /// been executed too. Entries that this log has replaced since then are not looked for.
+    /// Whether a pending write up to `number` is definitely missing from storage. Later writes may also have
+    /// been executed. Entries that have since been overwritten are not checked.
     #[inline]
     pub(super) fn storage_lacks_entries(&self, number: u64) -> bool {
         let mut ends = self.writes.ends_up_to(number);
         if !self.writes.are_replacing() {
-            // Storage refuses gaps, so its length is enough.
+            // Storage rejects gaps, so checking its last index is enough.
             return ends
                 .last()
                 .is_some_and(|last| self.storage.last_index().is_ok_and(|stored| stored < last));
         }
-        // Storage may still have the replaced entries. So compare the first and the last entry of each write.
+        // Storage may still hold the overwritten entries, so compare the first and last entry of each write.
         let lacks = |index| match self.storage.term(index) {
             Ok(term) => self.memory.term(index).is_some_and(|expected| expected != term),
             Err(error) => matches!(error, StorageError::Unavailable(_)),
@@ -406,7 +402,8 @@ impl Log {
         })
     }
 
-    /// Whether storage certainly has neither the term and the vote of `written`, nor later ones.
+    /// Whether storage is definitely missing the term and vote in `written`. A newer term or vote counts as
+    /// present.
     pub(super) fn storage_lacks_vote(&self, written: HardState) -> bool {
         self.storage.initial_state().is_ok_and(|RaftState { hard_state: stored, .. }| {
             let has_other_vote = written.vote.is_some() && stored.vote != written.vote;
@@ -414,7 +411,7 @@ impl Log {
         })
     }
 
-    /// All writes up to this number are durable. Returns whether more of the log is durable than before.
+    /// Marks all writes up to `number` as durable. Returns whether the durable index advanced.
     pub(super) fn on_persisted(&mut self, number: u64) -> bool {
         let has_advanced = self.writes.finish(number);
         if self.installing.is_some_and(|last| self.durable() >= last.index) {
@@ -423,7 +420,7 @@ impl Log {
         has_advanced
     }
 
-    /// Checks how the positions are related: see the picture at the beginning of this file.
+    /// Checks the ordering of the log indexes: see the diagram in the module docs.
     pub(super) fn check(&self) {
         let last = self.last_index();
         let base = self.memory.base();
@@ -434,11 +431,11 @@ impl Log {
         // Only committed entries are applied (Figure 2).
         assert!(
             applied <= applying,
-            "applied {applied} is beyond {applying}, the last entry handed out to be applied"
+            "applied index {applied} is beyond applying index {applying}"
         );
         assert!(
             applying <= committed,
-            "entry {applying} is handed out to be applied, and only {committed} is committed"
+            "applying index {applying} is beyond commit index {committed}"
         );
         assert!(committed <= last, "the commit index {committed} is beyond the last entry {last}");
         assert!(
@@ -448,45 +445,46 @@ impl Log {
         );
         assert!(
             self.writes.dispatched() <= last,
-            "entry {} is written, and the log ends at {last}",
+            "entry {} is being written, but the log ends at {last}",
             self.writes.dispatched()
         );
         match self.installing {
             Some(snapshot) => {
                 assert!(
                     base == snapshot,
-                    "the log begins after {base}, and not after the snapshot of {snapshot}"
+                    "log base {base} does not match the snapshot at {snapshot}"
                 );
                 assert!(
                     durable < snapshot.index,
-                    "the snapshot of {snapshot} is durable, and still counts as being written"
+                    "snapshot at {snapshot} is durable, but still marked as installing"
                 );
             }
             None => {
                 // Entries that are neither in memory nor in storage would be lost.
                 assert!(
                     base.index <= durable,
-                    "memory has the entries after {base}, and storage those up to {durable}"
+                    "in-memory entries start after {base}, but the durable index is only {durable}"
                 );
                 assert!(
                     applying <= durable,
-                    "entry {applying} is handed out to be applied, and only {durable} is durable"
+                    "applying index {applying} is beyond durable index {durable}"
                 );
                 assert!(
                     self.snapshot.is_none(),
-                    "a snapshot waits to be written, and does not count as being written"
+                    "unwritten snapshot is not marked as installing"
                 );
             }
         }
         if let Some(snapshot) = self.restoring {
             assert!(
                 applied < snapshot,
-                "{applied} is applied, and the state machine waits for the snapshot of {snapshot}"
+                "snapshot at {snapshot} is still being restored, but the applied index is {applied}"
             );
             let is_dispatched = self.restore.is_none();
             assert!(
                 if is_dispatched { applying == snapshot } else { applying < snapshot },
-                "entry {applying} is handed out, and the snapshot of {snapshot} is handed out: {is_dispatched}"
+                "applying index {applying} is inconsistent with the snapshot at {snapshot} (dispatched: \
+                 {is_dispatched})"
             );
         }
         self.memory.check();
@@ -502,9 +500,9 @@ fn stored_entries(
     last: LogIndex,
     max_bytes: usize,
 ) -> Result<Entries, StorageError> {
-    debug_assert!(first <= last, "there are no entries from {first} to {last}");
+    debug_assert!(first <= last, "empty entry range {first}..={last}");
     let entries = storage.entries(first, last, max_bytes)?;
-    // Storage may be implemented by others, so check that it has returned what was asked for.
+    // Storage may be a third-party implementation, so verify that it returned the requested range.
     match entries.first_id() {
         Some(id) if id.index == first => Ok(entries.slice(first, last).prefix_of_bytes(max_bytes)),
         _ => Err(StorageError::Unavailable(first)),
@@ -518,7 +516,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "is beyond the last entry")]
-    fn the_check_notices_a_commit_index_without_an_entry() {
+    fn check_detects_commit_index_beyond_log() {
         let storage = MemStorage::with_voters([NodeId(1)]);
         let initial = storage.initial_state().unwrap();
         let mut log = Log::new(Box::new(storage), &Config::new(NodeId(1), 0), &initial).unwrap();

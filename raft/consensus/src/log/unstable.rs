@@ -1,25 +1,26 @@
-//! Tracks which entries are being written, and how far the log is durable.
+//! Tracks in-flight log writes and the durable index.
 
 use alloc::collections::VecDeque;
 
 use crate::types::{LogIndex, Tick};
 
-/// The writes that were handed out with `Ready`s.
+/// The log writes dispatched through `Ready`s.
 ///
-/// Writes are numbered, and finish in that order. They are reported by their numbers, and not by the entries
-/// that they contain. Suppose that the end of the log is overwritten, and then overwritten again with the
-/// first entries. It has the same entry ids as at first, but the disk may be two writes behind.
+/// Writes are numbered and complete in order. Completion is reported by write number rather than entry ID to
+/// avoid an ABA problem: if the log tail is overwritten and then overwritten again with the original entries,
+/// the IDs are unchanged, but the disk may be two writes behind.
 pub(super) struct Unstable {
     next_number: u64,
-    /// The last entry that was handed out to be written.
+    /// The last entry dispatched for writing.
     dispatched: LogIndex,
-    /// The writes that are in progress and change the log, oldest first.
+    /// In-flight writes that modify the log, oldest first.
     pending: VecDeque<PendingWrite>,
     /// The log is durable up to this index.
     durable: LogIndex,
     /// The number of the latest write that replaces entries.
     replacing: u64,
-    /// The oldest write at the last tick: its number, and the tick in which it was first the oldest.
+    /// The number of the oldest in-flight write as of the last tick, and the tick at which it became the
+    /// oldest.
     oldest: (u64, Tick),
 }
 
@@ -31,7 +32,7 @@ struct PendingWrite {
 }
 
 impl Unstable {
-    /// Creates this for a log that is durable up to `last`.
+    /// Creates the tracker for a log that is durable up to `last`.
     pub(super) fn after(last: LogIndex) -> Self {
         Self {
             next_number: 1,
@@ -43,7 +44,7 @@ impl Unstable {
         }
     }
 
-    /// The number of the write that the next Ready will hand out.
+    /// The write number of the next `Ready`.
     pub(super) fn next_number(&self) -> u64 {
         self.next_number
     }
@@ -61,12 +62,12 @@ impl Unstable {
         !self.pending.is_empty()
     }
 
-    /// Whether a write that replaces entries is in progress, or will follow those that are.
+    /// Whether a write that overwrites entries is in flight, or queued behind in-flight writes.
     pub(super) fn are_replacing(&self) -> bool {
         self.pending.front().is_some_and(|write| write.number <= self.replacing)
     }
 
-    /// The entries from `index` on are replaced.
+    /// Records that the entries starting at `index` are being overwritten.
     pub(super) fn truncate(&mut self, index: LogIndex) {
         self.replacing = self.next_number;
         self.dispatched = self.dispatched.min(index.previous());
@@ -77,18 +78,17 @@ impl Unstable {
         }
     }
 
-    /// Called once for each tick. Returns since when the oldest write has been in progress, if there is one.
+    /// Called once per tick. Returns the start tick of the oldest in-flight write, if any.
     ///
-    /// Only ticks track the time. The writes themselves need not, and there may be thousands of them between
-    /// two ticks.
+    /// Time is sampled per tick rather than per write, because there may be thousands of writes per tick.
     pub(super) fn tick(&mut self, now: Tick) -> Option<Tick> {
         let number = self.pending.front()?.number;
         let (before, since) = self.oldest;
         debug_assert!(
             number >= before,
-            "write {number} is the oldest one, and write {before} was it earlier"
+            "oldest write regressed from {before} to {number}"
         );
-        debug_assert!(since <= now, "write {before} is under way since {since:?}, which is after {now:?}");
+        debug_assert!(since <= now, "write {before} started in the future: {since:?} > {now:?}");
         if before != number {
             self.oldest = (number, now);
         }
@@ -103,7 +103,7 @@ impl Unstable {
 
     /// Starts a write of all entries up to `last`, and returns its number.
     pub(super) fn begin(&mut self, last: LogIndex) -> u64 {
-        debug_assert!(last >= self.dispatched, "a write up to {last} follows one up to {}", self.dispatched);
+        debug_assert!(last >= self.dispatched, "write ends at {last}, before the previous write's end {}", self.dispatched);
         let number = self.begin_without_entries();
         self.pending.push_back(PendingWrite { number, last });
         self.dispatched = last;
@@ -117,14 +117,14 @@ impl Unstable {
         number
     }
 
-    /// The last entry of each write in progress up to this number.
+    /// The last index of each in-flight write up to `number`.
     #[inline]
     pub(super) fn ends_up_to(&self, number: u64) -> impl Iterator<Item = LogIndex> {
         self.pending.iter().take_while(move |write| write.number <= number).map(|write| write.last)
     }
 
-    /// All writes up to this number are durable. Numbers may be left out, or be reported twice. Returns
-    /// whether more of the log is durable than before.
+    /// Marks all writes up to `number` as durable. Numbers may be skipped or reported twice. Returns whether
+    /// the durable index advanced.
     pub(super) fn finish(&mut self, number: u64) -> bool {
         let before = self.durable;
         while let Some(write) = self.pending.front().filter(|write| write.number <= number) {
@@ -134,28 +134,28 @@ impl Unstable {
         self.durable > before
     }
 
-    /// Checks that the writes follow one another, between what is durable and what was handed out.
+    /// Checks that in-flight writes are ordered, and lie between the durable and dispatched indexes.
     pub(super) fn check(&self) {
         let Self { durable, dispatched, next_number, .. } = self;
         assert!(
             durable <= dispatched,
-            "{durable} is durable, and only {dispatched} was handed out to be written"
+            "durable index {durable} is beyond dispatched index {dispatched}"
         );
         let (Some(first), Some(last)) = (self.pending.front(), self.pending.back()) else { return };
         assert!(
             first.number <= last.number,
-            "write {} is under way before write {}",
+            "writes are out of order: {} precedes {}",
             first.number,
             last.number
         );
         assert!(
             last.number < *next_number,
-            "write {} is under way, and the next one is {next_number}",
+            "write {} is in flight, but the next write number is {next_number}",
             last.number
         );
         assert!(
             first.last >= *durable,
-            "write {} ends at {}, and {durable} is durable",
+            "write {} ends at {}, before durable index {durable}",
             first.number,
             first.last
         );
@@ -167,8 +167,9 @@ impl Unstable {
 mod tests {
     use super::*;
 
+    /// Regression test for known bug C4.
     #[test]
-    fn c4_an_overwritten_tail_counts_only_when_its_last_write_is_done() {
+    fn overwritten_tail_is_durable_only_after_last_write() {
         let mut writes = Unstable::after(LogIndex(5));
         let first = writes.begin(LogIndex(8));
         // Another leader replaces 7 and 8; then the first one's entries come back.
@@ -178,15 +179,16 @@ mod tests {
         let third = writes.begin(LogIndex(8));
 
         writes.finish(first);
-        assert_eq!(writes.durable(), LogIndex(6), "the disk holds 7 and 8, but will lose them once more");
+        assert_eq!(writes.durable(), LogIndex(6), "7 and 8 are on disk, but will be overwritten");
         writes.finish(second);
         assert_eq!(writes.durable(), LogIndex(6));
         writes.finish(third);
         assert_eq!(writes.durable(), LogIndex(8));
     }
 
+    /// Regression test for known bug C7.
     #[test]
-    fn c7_late_write_report_does_not_lower_the_durable_index() {
+    fn stale_write_report_does_not_lower_durable_index() {
         let mut writes = Unstable::after(LogIndex(0));
         let first = writes.begin(LogIndex(1));
         let second = writes.begin(LogIndex(2));
@@ -196,8 +198,9 @@ mod tests {
         assert_eq!(writes.durable(), LogIndex(2));
     }
 
+    /// Regression test for known bug C8.
     #[test]
-    fn c8_first_of_two_pending_snapshots_makes_nothing_durable() {
+    fn superseded_snapshot_write_makes_nothing_durable() {
         let mut writes = Unstable::after(LogIndex(3));
         writes.install(LogIndex(10));
         let first = writes.begin(LogIndex(10));

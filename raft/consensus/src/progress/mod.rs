@@ -1,5 +1,4 @@
-//! What a leader knows about each follower's log, and what it has sent to it (Figure 2, `nextIndex`,
-//! `matchIndex`).
+//! The leader's per-follower replication state (Figure 2, `nextIndex`, `matchIndex`).
 
 mod inflight;
 mod tracker;
@@ -14,36 +13,37 @@ use super::{
     types::{LogIndex, Tick},
 };
 
-/// A follower, as its leader sees it.
+/// The leader's view of one follower.
 #[derive(Clone, Debug)]
 pub(crate) struct Progress {
-    /// Up to this index, the follower's log is equal to the leader's, and durable.
+    /// The match index: the follower's log is durable and matches the leader's up to here.
     pub(crate) matched: LogIndex,
     /// The first entry of the next append.
     pub(crate) next: LogIndex,
-    /// How the leader sends appends to this follower at the moment.
+    /// The current replication mode.
     pub(crate) state: ProgressState,
-    /// The snapshot that was sent last, until appends continue after it.
+    /// The most recently sent snapshot, retained until replication resumes.
     pub(crate) snapshot: Option<Arc<Snapshot>>,
-    /// Whether the transport has reported that this snapshot has not arrived completely. The leader then
-    /// sends the same one again, and not a newer one, so that the transport can send only the missing part.
+    /// Whether the transport reported an incomplete transfer of `snapshot`. If so, the leader retries with
+    /// the same snapshot rather than a newer one, so the transport can resume.
     pub(crate) is_snapshot_partial: bool,
     /// The entry that a snapshot must contain, if the follower has ever asked for one.
     pub(crate) wanted_snapshot: LogIndex,
-    /// How often a snapshot was sent since the follower has last accepted appends, and when the next may be.
+    /// The number of snapshots sent since the follower last accepted appends. Determines the backoff in
+    /// `next_snapshot_at`.
     pub(crate) snapshot_attempts: u32,
     pub(crate) next_snapshot_at: Tick,
-    /// Whether the storage could not return the entries of the next append yet.
+    /// Whether the next append is waiting for a storage read.
     pub(crate) awaits_storage: bool,
-    /// The highest commit index that the follower was told.
+    /// The highest commit index sent to the follower.
     pub(crate) commit_sent: LogIndex,
-    /// Whether the leader has to find out what became of an append that is not answered.
+    /// Whether to check for a lost append.
     pub(crate) empty_append: EmptyAppend,
-    /// Whether the follower has answered since the last check for a quorum.
+    /// Whether the follower has responded since the last quorum check.
     pub(crate) recent_active: bool,
-    /// The latest round of heartbeats that the follower has answered, for reads (thesis §6.4).
+    /// The latest heartbeat round that the follower acknowledged. Used to confirm reads (thesis §6.4).
     pub(crate) acknowledged_round: u64,
-    /// How often the follower has lost entries while this node leads: see [`Message::VerifyMatch`].
+    /// The number of times the follower has lost entries under this leader: see [`Message::VerifyMatch`].
     ///
     /// [`Message::VerifyMatch`]: crate::Message::VerifyMatch
     pub(crate) losses: u32,
@@ -52,50 +52,49 @@ pub(crate) struct Progress {
 /// How a leader sends appends to one follower.
 #[derive(Clone, Debug)]
 pub(crate) enum ProgressState {
-    /// The leader does not know up to where the logs are equal. It sends one append at a time to find out.
+    /// The leader does not know how far the logs match, and sends one append at a time to find out.
     Probe {
-        /// The last entry of the append that was sent. The next append has to wait for its answer.
+        /// The last index of the in-flight probe. No other append is sent until the follower responds.
         sent: Option<LogIndex>,
     },
-    /// The logs are equal up to `matched`. Appends are sent without waiting for answers, as long as the
-    /// window has room.
+    /// The logs match up to `matched`. Appends are pipelined as long as the window has room.
     Replicate {
-        /// The appends that are not answered yet.
+        /// The unacknowledged appends.
         inflight: Inflight,
     },
     /// The leader has compacted the entries that the follower needs, and has sent [`Progress::snapshot`]
     /// instead. No appends are sent meanwhile.
     Snapshot {
-        /// When the snapshot was sent, or the transport last reported that it is arriving.
+        /// When the snapshot was sent or the transport last reported progress.
         heard: Tick,
     },
 }
 
-/// The progress of a snapshot for a follower, as the transport reports it to the leader.
+/// The status of a snapshot transfer, as reported to the leader by the transport.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SnapshotStatus {
-    /// More of it has arrived since the last report. The leader goes on waiting.
+    /// The transfer has made progress since the last report. The leader keeps waiting.
     InProgress,
-    /// All of it has arrived.
+    /// The snapshot was fully delivered.
     Finish,
-    /// It could not be delivered. The leader offers it again.
+    /// The transfer failed. The leader will retry.
     Failure,
 }
 
-/// Whether the leader has to find out what became of an append that a follower has not answered.
+/// Loss detection state for unacknowledged appends.
 ///
-/// If there is no answer, the append may be lost, or the acknowledgement, or the follower may still be
-/// writing. To find out, the leader sends an append without entries after the last entry that it has sent. If
-/// the follower has that entry, it acknowledges it when it is durable. If not, it rejects the append at once.
-/// So entries are sent again only if they were really lost.
+/// A missing response can mean a lost append, a lost acknowledgment, or a follower that is still writing. To
+/// tell these apart, the leader sends an empty append after the last entry it sent. A follower that has that
+/// entry acknowledges it once durable; otherwise it rejects the append immediately. Entries are thus
+/// retransmitted only if they were actually lost.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum EmptyAppend {
     /// No append is overdue.
     Unneeded,
-    /// The append up to this entry was not answered when the last regular heartbeat was sent. If the
-    /// heartbeat is answered first, the leader asks.
+    /// The append ending at this index was in flight when the last periodic heartbeat was sent. If the
+    /// heartbeat response arrives first, an empty append becomes due.
     IfHeartbeatReturns(LogIndex),
-    /// The heartbeat was answered first. The leader asks with the next `Ready`.
+    /// The heartbeat response arrived first. The next `Ready` sends an empty append.
     Due,
 }
 
@@ -136,15 +135,15 @@ impl Progress {
             && !self.awaits_storage
     }
 
-    /// Whether the follower has entries that are committed without its knowledge.
+    /// Whether the follower holds committed entries that it does not yet know are committed.
     pub(crate) fn wants_commit_notice(&self, committed: LogIndex) -> bool {
         self.commit_sent < committed.min(self.matched)
     }
 
     /// Records that an append up to `last` with `bytes` of entries was sent.
     pub(crate) fn on_append_sent(&mut self, last: LogIndex, bytes: usize) {
-        debug_assert!(self.may_append(), "an append up to {last} is sent, and has to wait: {:?}", self.state);
-        // The answer to this append tells what the leader wanted to find out.
+        debug_assert!(self.may_append(), "append ending at {last} sent while replication is paused: {:?}", self.state);
+        // The response to this append reveals any loss, so no empty append is needed.
         self.empty_append = EmptyAppend::Unneeded;
         match &mut self.state {
             ProgressState::Probe { sent } => *sent = Some(last),
@@ -158,7 +157,7 @@ impl Progress {
         }
     }
 
-    /// The follower has acknowledged everything up to `matched`. Returns whether this is more than before.
+    /// Handles an acknowledgment up to `matched`. Returns whether the match index advanced.
     pub(crate) fn on_accepted(&mut self, matched: LogIndex) -> bool {
         let has_advanced = matched > self.matched;
         self.matched = self.matched.max(matched);
@@ -169,24 +168,24 @@ impl Progress {
         has_advanced
     }
 
-    /// Whether an acknowledgement up to `matched` can be the answer to the probe. If so, the follower has the
-    /// entry before the probe.
+    /// Whether an acknowledgment up to `matched` could be the response to the probe. If so, the follower has
+    /// the entry preceding the probe.
     pub(crate) fn answers_probe(&self, matched: LogIndex) -> bool {
         matches!(self.state, ProgressState::Probe { .. }) && matched >= self.next.previous()
     }
 
-    /// The follower has rejected an append because it does not have the entry at `rejected`. The logs can be
-    /// equal up to `candidate` at most.
+    /// Handles a rejection from a follower that lacks the entry at `rejected`. `candidate` is the highest
+    /// index at which the logs could match.
     pub(crate) fn on_rejected(&mut self, rejected: LogIndex, candidate: LogIndex) -> Rejection {
         let latest = self.next.previous();
         let is_answer = match &self.state {
             ProgressState::Replicate { .. } => rejected > self.matched || rejected == latest,
-            // It answers the probe itself, or the empty append after it.
+            // The rejection may be for the probe itself or for the empty append after it.
             ProgressState::Probe { sent } => rejected == latest || *sent == Some(rejected),
             ProgressState::Snapshot { .. } => false,
         };
         if !is_answer {
-            // The rejection is probably late. If it is not, the answer to an empty append will show that.
+            // The rejection is probably stale. Send an empty append to make sure.
             if matches!(self.state, ProgressState::Replicate { .. }) {
                 self.empty_append = EmptyAppend::Due;
             }
@@ -195,26 +194,25 @@ impl Progress {
         if rejected <= self.matched {
             return Rejection::Acknowledged;
         }
-        // The leader does not go back before `matched`, because the rejection may be late.
+        // Never back up past `matched`, because the rejection may be stale.
         self.probe_from(candidate.min(rejected.previous()).max(self.matched).next());
-        // Otherwise the leader would send the same append again, for ever.
+        // `next` must decrease, or the leader would retransmit the same append forever.
         debug_assert!(
             self.next <= rejected,
-            "entry {rejected} is missing, and the next append begins at {}",
+            "follower lacks entry {rejected}, but the next index is {}",
             self.next
         );
         Rejection::Behind
     }
 
-    /// The follower has confirmed that it has lost entries. The logs can be equal up to `candidate` at most.
-    /// Returns whether this is news, and not another report of a loss that was handled already.
+    /// Handles a follower's confirmation that it lost entries. `candidate` is the highest index at which the
+    /// logs could match. Returns false if this loss was already handled.
     pub(crate) fn on_entries_lost(&mut self, losses: u32, candidate: LogIndex) -> bool {
         if losses != self.losses {
             return false;
         }
         self.losses = self.losses.wrapping_add(1);
-        // None of its acknowledgements counts any longer, because its disk may now have other entries at any
-        // index.
+        // Discard all of the follower's acknowledgments: its disk may now differ at any index.
         self.matched = LogIndex::ZERO;
         // A snapshot that is in progress replaces the follower's log anyway.
         if !matches!(self.state, ProgressState::Snapshot { .. }) {
@@ -223,7 +221,7 @@ impl Progress {
         true
     }
 
-    /// The last entry of the oldest append that is not answered.
+    /// The last index of the oldest unacknowledged append.
     pub(crate) fn oldest_unanswered(&self) -> Option<LogIndex> {
         match &self.state {
             ProgressState::Probe { sent } => *sent,
@@ -232,7 +230,7 @@ impl Progress {
         }
     }
 
-    /// A regular heartbeat is due. Notes which append is not answered at this moment.
+    /// Records the oldest unacknowledged append when a periodic heartbeat is due.
     pub(crate) fn on_heartbeat_due(&mut self) {
         // There may be several ticks before the next `Ready`.
         if self.empty_append == EmptyAppend::Due {
@@ -242,11 +240,11 @@ impl Progress {
             self.oldest_unanswered().map_or(EmptyAppend::Unneeded, EmptyAppend::IfHeartbeatReturns);
     }
 
-    /// The follower has answered a heartbeat, so the connection works. If an append was not answered when the
-    /// last regular heartbeat was due, and still is not, it is overdue.
+    /// Handles a heartbeat response, which proves that the connection works. An append that has been
+    /// unacknowledged since the last periodic heartbeat is now overdue.
     ///
-    /// The leader asks once for each regular heartbeat, and not for each answer. With many reads there are
-    /// many more heartbeats, and a follower that is still writing answers all of them.
+    /// The leader sends at most one empty append per periodic heartbeat, not one per response. Reads can
+    /// trigger many extra heartbeats, and a follower that is still writing responds to all of them.
     pub(crate) fn on_heartbeat_answered(&mut self) {
         if let EmptyAppend::IfHeartbeatReturns(append) = self.empty_append {
             let is_overdue = self.oldest_unanswered() == Some(append);
@@ -254,14 +252,14 @@ impl Progress {
         }
     }
 
-    /// Returns the last entry that was sent, if the leader has to ask now whether the follower has it.
+    /// Returns the last index sent, if an empty append is due to check that it arrived.
     pub(crate) fn take_empty_append(&mut self) -> Option<LogIndex> {
         if self.empty_append != EmptyAppend::Due {
             return None;
         }
         self.empty_append = EmptyAppend::Unneeded;
         match &mut self.state {
-            // The probe had no entries, so another probe asks the same.
+            // The probe was itself empty, so just retransmit it.
             ProgressState::Probe { sent } if sent.is_none_or(|last| last < self.next) => {
                 *sent = None;
                 None
@@ -272,7 +270,7 @@ impl Progress {
         }
     }
 
-    /// Sends one append at a time from `next` on, until the follower accepts one.
+    /// Enters probe mode at `next`: one append at a time until the follower accepts one.
     pub(crate) fn probe_from(&mut self, next: LogIndex) {
         self.next = next;
         self.empty_append = EmptyAppend::Unneeded;
@@ -280,12 +278,12 @@ impl Progress {
         self.state = ProgressState::Probe { sent: None };
     }
 
-    /// Sends nothing until the follower has answered the next regular heartbeat.
+    /// Pauses replication until the follower responds to the next periodic heartbeat.
     pub(crate) fn wait(&mut self) {
         self.state = ProgressState::Probe { sent: Some(self.next.previous()) };
     }
 
-    /// Sends nothing until the storage has the next entries.
+    /// Pauses replication until storage can return the next entries.
     pub(crate) fn await_storage(&mut self) {
         self.awaits_storage = true;
         self.empty_append = EmptyAppend::Unneeded;
@@ -297,21 +295,20 @@ impl Progress {
         self.snapshot.as_ref().map_or(self.matched, |snapshot| snapshot.last.index.max(self.matched))
     }
 
-    /// Drops a snapshot that was lost if the leader's log, which begins at `first`, does not continue after
-    /// it any more.
+    /// Drops an undelivered snapshot if the leader's log, which starts at `first`, has been compacted past
+    /// it.
     pub(crate) fn forget_outdated_snapshot(&mut self, first: LogIndex) {
         if !matches!(self.state, ProgressState::Snapshot { .. }) {
             self.snapshot.take_if(|snapshot| snapshot.last.index.next() < first);
         }
     }
 
-    /// The logs are equal up to `matched`. From now on, appends need not wait for the answers to earlier
-    /// ones.
+    /// Enters pipelined replication, once the logs are known to match up to `matched`.
     pub(crate) fn replicate(&mut self, window: Inflight) {
         self.snapshot = None;
         self.snapshot_attempts = 0;
         self.next = self.matched.next();
-        debug_assert!(window.is_empty(), "{} appends are under way before the first one", window.len());
+        debug_assert!(window.is_empty(), "new window already holds {} appends", window.len());
         self.state = ProgressState::Replicate { inflight: window };
     }
 
@@ -321,26 +318,25 @@ impl Progress {
         let matched = self.matched;
         debug_assert!(
             last.index >= matched,
-            "the follower has {matched}, and is sent the snapshot of {last}"
+            "snapshot at {last} is behind the follower's match index {matched}"
         );
         self.snapshot = Some(snapshot);
         self.is_snapshot_partial = false;
-        // The least time from one attempt to the next doubles, from none up to 127 ticks.
+        // Exponential backoff between attempts, from 0 to 127 ticks.
         self.next_snapshot_at = now + ((1 << self.snapshot_attempts.min(7)) - 1);
         self.snapshot_attempts = self.snapshot_attempts.saturating_add(1);
         self.state = ProgressState::Snapshot { heard: now };
     }
 
-    /// Called once for each tick. If the transport has reported nothing about a snapshot for too long, it
-    /// counts as lost.
+    /// Called once per tick. Fails a snapshot transfer that has reported no progress for `snapshot_ticks`.
     pub(crate) fn tick_snapshot(&mut self, now: Tick, snapshot_ticks: u32) {
         if matches!(self.state, ProgressState::Snapshot { heard } if now >= heard + snapshot_ticks) {
             self.on_snapshot_status(SnapshotStatus::Failure, now);
         }
     }
 
-    /// The transport has reported the progress of the snapshot. If it has arrived or is lost, the leader asks
-    /// the follower which entry it needs next.
+    /// Handles a snapshot status report from the transport. Returns to probing if the transfer completed or
+    /// failed.
     pub(crate) fn on_snapshot_status(&mut self, status: SnapshotStatus, now: Tick) {
         let ProgressState::Snapshot { heard } = &mut self.state else { return };
         let held = match status {
@@ -352,53 +348,52 @@ impl Progress {
             SnapshotStatus::Failure => self.matched,
         };
         self.probe_from(held.next());
-        // The leader continues when the follower has answered the snapshot itself, or the next heartbeat.
+        // Resume once the follower responds to the snapshot or to the next heartbeat.
         self.wait();
     }
 
-    /// Checks what is true of a follower at any time. `last` is the leader's last entry, and `committed` its
-    /// commit index.
+    /// Checks the invariants, given the leader's last index and commit index.
     pub(crate) fn check(&self, last: LogIndex, committed: LogIndex) {
         let Self { matched, next, commit_sent, .. } = self;
         assert!(
             *matched <= last,
-            "the follower matches up to {matched}, beyond the leader's last entry {last}"
+            "match index {matched} is beyond the leader's last index {last}"
         );
         assert!(
             next > matched,
-            "the next append begins at {next}, and the follower has everything up to {matched}"
+            "next index {next} is not after match index {matched}"
         );
         assert!(
             *next <= last.next(),
-            "the next append begins at {next}, and the leader's log ends at {last}"
+            "next index is {next}, but the leader's log ends at {last}"
         );
         assert!(
             *commit_sent <= committed,
-            "the follower was told that {commit_sent} is committed, and only {committed} is"
+            "sent commit index {commit_sent} is beyond the leader's commit index {committed}"
         );
         match &self.state {
             ProgressState::Probe { sent } => {
                 let sent = sent.unwrap_or(*next);
                 assert!(
                     sent.next() >= *next,
-                    "the probe ends at {sent}, long before the next append at {next}"
+                    "probe ends at {sent}, leaving a gap before next index {next}"
                 );
             }
             ProgressState::Replicate { inflight } => {
                 assert!(
                     self.snapshot.is_none(),
-                    "appends are sent, and a snapshot is kept in case it was lost"
+                    "snapshot is still retained in Replicate state"
                 );
                 inflight.check(*matched, *next);
             }
             ProgressState::Snapshot { .. } => {
                 assert!(
                     self.snapshot.is_some(),
-                    "a snapshot is under way, and the leader cannot send it again"
+                    "no snapshot is retained in Snapshot state"
                 );
                 assert!(
                     self.empty_append == EmptyAppend::Unneeded,
-                    "{:?}, and no append is sent during a snapshot",
+                    "empty_append is {:?} in Snapshot state",
                     self.empty_append
                 );
             }
@@ -406,15 +401,15 @@ impl Progress {
     }
 }
 
-/// What a leader learns from a rejected append.
+/// The leader's interpretation of a rejected append.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Rejection {
-    /// Nothing, because the rejection is late.
+    /// The rejection is stale and carries no information.
     Stale,
-    /// The follower's log ends earlier than the leader had assumed, or has other entries.
+    /// The follower's log is shorter than the leader assumed, or diverges.
     Behind,
-    /// The follower has acknowledged the same entry. Either the rejection is older than that acknowledgement,
-    /// or the follower has lost the entry. The rejection does not show which, so the leader has to ask.
+    /// The follower has also acknowledged the rejected entry. Either the rejection is stale or the follower
+    /// lost the entry, so the leader must ask which.
     Acknowledged,
 }
 

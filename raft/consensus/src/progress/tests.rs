@@ -1,4 +1,4 @@
-//! What a leader concludes from answers, and from silence.
+//! Tests how `Progress` reacts to follower responses and timeouts.
 
 use super::*;
 use crate::{EntryId, Membership, SnapshotData};
@@ -11,13 +11,13 @@ fn replicating(matched: u64, next: u64) -> Progress {
     progress
 }
 
-/// A regular heartbeat leaves, and is answered.
+/// Simulates a periodic heartbeat and its response.
 fn heartbeat(progress: &mut Progress) {
     progress.on_heartbeat_due();
     progress.on_heartbeat_answered();
 }
 
-/// A follower to which a snapshot up to entry 50 is on its way.
+/// Returns a follower that is receiving a snapshot at index 50.
 fn receiving() -> Progress {
     let snapshot = Snapshot {
         last: EntryId::new(1, 50),
@@ -29,21 +29,23 @@ fn receiving() -> Progress {
     progress
 }
 
+/// Regression test for known bug B13.
 #[test]
-fn b13_a_reordered_answer_leaves_next_beyond_matched() {
+fn reordered_response_keeps_next_beyond_matched() {
     let mut progress = replicating(5, 9);
     assert!(progress.on_accepted(LogIndex(8)));
-    assert!(!progress.on_accepted(LogIndex(6)), "the earlier answer comes later");
+    assert!(!progress.on_accepted(LogIndex(6)), "the acknowledgment is stale");
     assert_eq!((progress.matched, progress.next), (LogIndex(8), LogIndex(9)));
     let late = progress.on_rejected(LogIndex(7), LogIndex(2));
-    assert_eq!((late, progress.next), (Rejection::Stale, LogIndex(9)), "it is below what matches");
+    assert_eq!((late, progress.next), (Rejection::Stale, LogIndex(9)), "7 is below the match index");
 }
 
+/// Regression test for known bug H5.
 #[test]
-fn h5_unacknowledged_append_is_probed_once_per_heartbeat() {
+fn unacknowledged_append_is_probed_once_per_heartbeat() {
     let mut progress = replicating(5, 9);
     progress.on_heartbeat_answered();
-    assert_eq!(progress.take_empty_append(), None, "that heartbeat left before the append");
+    assert_eq!(progress.take_empty_append(), None, "the heartbeat was sent before the append");
     heartbeat(&mut progress);
     progress.on_heartbeat_answered();
     progress.on_heartbeat_due();
@@ -75,11 +77,11 @@ fn match_index_is_reset_when_a_follower_lost_acknowledged_entries() {
     let mut progress = replicating(5, 6);
     let before = format!("{progress:?}");
     assert_eq!(progress.on_rejected(LogIndex(5), LogIndex(2)), Rejection::Acknowledged);
-    assert_eq!(format!("{progress:?}"), before, "the rejection may be late");
+    assert_eq!(format!("{progress:?}"), before, "the rejection may be stale");
     assert!(progress.on_entries_lost(0, LogIndex(2)));
     assert_eq!((progress.matched, progress.next), (LogIndex::ZERO, LogIndex(3)));
     progress.on_accepted(LogIndex(5));
-    assert!(!progress.on_entries_lost(0, LogIndex(2)), "the same report arrives again");
+    assert!(!progress.on_entries_lost(0, LogIndex(2)), "the report is a duplicate");
     assert_eq!(progress.matched, LogIndex(5));
 }
 
@@ -104,12 +106,13 @@ fn snapshot_times_out_only_if_no_progress_is_reported() {
     assert!(matches!(progress.state, ProgressState::Probe { .. }));
 }
 
+/// Regression test for known bug D1.
 #[test]
-fn d1_a_snapshot_that_failed_is_followed_by_a_probe() {
+fn failed_snapshot_is_followed_by_probe() {
     let mut progress = receiving();
     assert!(!progress.may_append());
     progress.on_snapshot_status(SnapshotStatus::Failure, Tick(1));
     assert_eq!(progress.next, LogIndex(1));
     heartbeat(&mut progress);
-    assert_eq!((progress.take_empty_append(), progress.may_append()), (None, true), "a probe asks as much");
+    assert_eq!((progress.take_empty_append(), progress.may_append()), (None, true), "a probe is enough");
 }

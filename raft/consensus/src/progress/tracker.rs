@@ -1,4 +1,4 @@
-//! The followers of one leader.
+//! Tracks the replication progress of all followers.
 
 use alloc::vec::Vec;
 
@@ -18,8 +18,8 @@ impl ProgressTracker {
         for (node, progress) in followers {
             set.insert(node, progress);
         }
-        // The membership changes rarely, so give back the memory that is not needed. A program may have
-        // thousands of idle leaders.
+        // Membership rarely changes, and a process may host thousands of idle leaders, so release spare
+        // capacity.
         set.followers.shrink_to_fit();
         set
     }
@@ -30,7 +30,7 @@ impl ProgressTracker {
         // Check that each follower is in the set once.
         let pairs = self.followers.windows(2);
         for (before, after) in pairs.map(|pair| (pair[0].0, pair[1].0)) {
-            debug_assert!(before < after, "{after} stands after {before} in the list of followers");
+            debug_assert!(before < after, "follower list is unsorted or has duplicates: {before} precedes {after}");
         }
     }
 

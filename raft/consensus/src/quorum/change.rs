@@ -1,4 +1,4 @@
-//! Changes of membership: from one [`Membership`] to the next (§6, thesis §4.3).
+//! Membership changes: transitions from one [`Membership`] to the next (§6, thesis §4.3).
 
 use alloc::{boxed::Box, vec, vec::Vec};
 
@@ -7,7 +7,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use super::{JointConfig, MajorityConfig, Membership};
 use crate::{entry::Entry, error::UsageError, ready::AppliedConfChange, types::NodeId};
 
-/// A change of membership, as it stands in the log.
+/// A membership change, as stored in the log.
 ///
 /// A single step changes at most one voter. It can take effect at once, because every majority before it
 /// overlaps with every majority after it (thesis §4.1). Any other change goes through a joint configuration,
@@ -17,28 +17,28 @@ use crate::{entry::Entry, error::UsageError, ready::AppliedConfChange, types::No
 pub struct ConfChange {
     /// How the change takes effect.
     pub transition: Transition,
-    /// The steps of the change, in this order. If there are none, the change leaves the joint configuration.
+    /// The steps, applied in order. A change without steps leaves the joint configuration.
     pub steps: Vec<ChangeStep>,
-    /// Any bytes. The proposer gets them back when the change is applied.
+    /// Opaque bytes, returned to the proposer when the change is applied.
     pub context: Bytes,
     /// The membership to which the change applies. Leave this `None` in a proposal: the leader fills it in.
     ///
-    /// The initial members are in no entry of the log. So this is how a node that has joined with empty
-    /// storage learns who the members are. A change that a leader of raft-rs has appended does not have it,
-    /// and neither does the automatic end of a joint configuration.
+    /// No log entry records the initial members, so a node that joins with empty storage learns the
+    /// membership from this field. It is absent from changes appended by a raft-rs leader, and from the
+    /// change that automatically leaves a joint configuration.
     #[cfg_attr(feature = "serde", serde(deserialize_with = "crate::codec::serde::base"))]
     pub base: Option<Box<Membership>>,
-    /// How nodes of raft-rs see a change of a single step. Other changes are always a `ConfChangeV2`.
+    /// The raft-rs encoding to use for a single-step change. Other changes always use `ConfChangeV2`.
     pub format: ChangeFormat,
 }
 
-/// The two protobuf messages with which raft-rs encodes a change. Many of its programs understand only one.
+/// The two protobuf encodings of a membership change in raft-rs. Many raft-rs applications support only one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum ChangeFormat {
-    /// `ConfChange`. This is the default, with the id 0.
+    /// `ConfChange`. This is the default, with ID 0.
     V1 {
-        /// Any number. Neither library interprets it.
+        /// An arbitrary number, which neither Quorate nor raft-rs interprets.
         id: u64,
     },
     /// `ConfChangeV2`.
@@ -53,69 +53,69 @@ impl Default for ChangeFormat {
 
 /// Set in the first byte of an encoded change if it has a [`base`](ConfChange::base).
 const HAS_BASE: u8 = 0x80;
-/// These stand in place of the transition if a change of a single step does not have the default format.
+/// Tags that replace the transition byte for a single-step change with a non-default format.
 const SINGLE_V2: u8 = 3;
 const SINGLE_WITH_ID: u8 = 4;
 
-/// How a change leads from the old membership to the new one.
+/// How the cluster moves from the old membership to the new one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum Transition {
-    /// A single step takes effect at once. Several steps go through a joint configuration, which the leader
-    /// leaves by itself.
+    /// A single step takes effect directly. Multiple steps go through a joint configuration, which the leader
+    /// leaves automatically.
     #[default]
     Auto = 0,
-    /// Always through a joint configuration, which the leader leaves by itself.
+    /// Always uses a joint configuration, which the leader leaves automatically.
     Implicit = 1,
-    /// Always through a joint configuration, which stays in effect until [`ConfChange::leave_joint`] is
+    /// Always uses a joint configuration, which stays in effect until [`ConfChange::leave_joint`] is
     /// proposed.
     Explicit = 2,
 }
 
-/// One step of a change.
+/// One step of a membership change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum ChangeStep {
-    /// Makes a new node, or a learner, a voter.
+    /// Adds a voter, or promotes a learner.
     AddVoter(NodeId),
-    /// Makes a new node, or a voter, a learner.
+    /// Adds a learner, or demotes a voter.
     AddLearner(NodeId),
     /// Removes a node from the cluster.
     Remove(NodeId),
 }
 
-/// Why a change is not possible in the current membership.
+/// The reason a change is invalid for the current membership.
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ChangeError {
     /// A joint configuration is in effect.
-    #[error("a joint configuration is in force: leave it first")]
+    #[error("already in a joint configuration; leave it first")]
     AlreadyJoint,
     /// No joint configuration is in effect.
-    #[error("no joint configuration is in force: there is nothing to leave")]
+    #[error("there is no joint configuration to leave")]
     NotJoint,
     /// The change would leave no voters.
     #[error("the change would remove the last voter")]
     NoVoters,
-    /// The membership is empty, and the change has no [`base`](ConfChange::base) because a leader of raft-rs
-    /// has appended it. The change would make the node that it adds a cluster of its own.
-    #[error("nobody votes here yet: start this node from the initial membership, or wait for a snapshot")]
+    /// The membership is empty, and the change has no [`base`](ConfChange::base) because a raft-rs leader
+    /// appended it. Applying it would turn the added node into a separate cluster.
+    #[error("this node does not know any voters yet; start it with the initial membership")]
     NotBootstrapped,
-    /// 0 is not a valid id.
-    #[error("node 0 cannot be a member: number nodes from 1")]
+    /// 0 is not a valid node ID.
+    #[error("node 0 cannot be a member; node IDs must start at 1")]
     ZeroId,
 }
 
 crate::debug_with_message!(ChangeError: AlreadyJoint, NotJoint, NoVoters, NotBootstrapped, ZeroId);
 
 impl ConfChange {
-    /// A change of one step, which takes effect at once.
+    /// Creates a single-step change, which needs no joint configuration.
     #[must_use]
     pub fn single(step: ChangeStep) -> Self {
         Self { steps: vec![step], ..Self::default() }
     }
 
-    /// A change of several steps.
+    /// Creates a change with multiple steps.
     pub fn of(steps: impl IntoIterator<Item = ChangeStep>, transition: Transition) -> Self {
         Self { transition, steps: steps.into_iter().collect(), ..Self::default() }
     }
@@ -141,10 +141,10 @@ impl ConfChange {
         if self.is_joint() { None } else { self.steps.first().copied() }
     }
 
-    /// Encodes the change as the data of an entry: the transition or the format, the number of steps, the
-    /// kind and the node of each step, the base if there is one, and then the context.
+    /// Encodes the change as entry data: the transition or format, the step count, each step's kind and node,
+    /// the optional base, and the context.
     ///
-    /// This is not the encoding of raft-rs. `wire::decode_entry` converts an entry of that library.
+    /// This differs from the raft-rs encoding. Use `wire::decode_entry` to convert raft-rs entries.
     #[must_use]
     pub fn to_data(&self) -> Bytes {
         let mut data = BytesMut::new();
@@ -174,7 +174,7 @@ impl ConfChange {
         data.freeze()
     }
 
-    /// Decodes a change. `None` if `data` contains something else.
+    /// Decodes a change. Returns `None` if `encoded` is malformed.
     #[must_use]
     pub fn from_data(encoded: &Bytes) -> Option<Self> {
         let mut data = encoded.clone();
@@ -203,12 +203,12 @@ impl ConfChange {
             change.base = Some(Box::new(take_membership(&mut data)?));
         }
         change.context = data;
-        // Each change has only one encoding, so that its entry is the same on all nodes.
+        // Accept only the canonical encoding, so that the entry is identical on all nodes.
         (change.to_data() == encoded).then_some(change)
     }
 }
 
-/// Encodes four lists of nodes, each after its length, and then `auto_leave`.
+/// Encodes four length-prefixed node lists, followed by `auto_leave`.
 fn put_membership(data: &mut BytesMut, membership: &Membership) {
     let Membership { voters, learners, learners_next, auto_leave } = membership;
     for nodes in [voters.incoming.nodes(), voters.outgoing.nodes(), learners, learners_next] {
@@ -234,7 +234,7 @@ fn take_membership(data: &mut Bytes) -> Option<Membership> {
 }
 
 impl Membership {
-    /// Returns the membership after `change`. All nodes come to the same result, also if it is an error.
+    /// Returns the membership after `change`. The result, including any error, is the same on all nodes.
     ///
     /// # Errors
     /// [`ChangeError`] if the change is not possible in this membership.
@@ -248,16 +248,17 @@ impl Membership {
         self.after_steps(change)
     }
 
-    /// Applies the committed change in `entry`. It may come from a leader of raft-rs, which allows more.
+    /// Applies the committed change in `entry`. It may come from a raft-rs leader, which validates less
+    /// strictly.
     ///
-    /// If the change has a base, that counts instead of this membership. The two differ only on a node that
-    /// was not started with the initial members.
+    /// If the change has a base, the base is used instead of `self`. The two differ only on a node that was
+    /// not started with the initial members.
     pub(crate) fn after_committed(&self, entry: &Entry) -> Result<AppliedConfChange, UsageError> {
         let id = entry.id;
         let change = ConfChange::from_data(entry.data()).ok_or(UsageError::UnreadableChange { id })?;
         let base = change.base.as_deref().unwrap_or(self);
-        // Such voters may have elected a leader of their own. Its entries can have the same ids as those of
-        // the cluster, so no comparison of the logs would show them.
+        // A quorum of voters outside the cluster may have elected its own leader. That leader's entries could
+        // have the same IDs as the cluster's, so log matching would not detect the divergence.
         if self.is_known() && self.voters.is_quorum(|voter| !base.contains(voter)) {
             return Err(UsageError::OtherCluster { id });
         }
@@ -288,7 +289,7 @@ impl Membership {
         debug_assert!(
             next.voters.is_joint()
                 || symmetric_difference_len(&self.voters.incoming, &next.voters.incoming) <= 1,
-            "majorities of [{self}] and [{next}] need not have a node in common"
+            "majorities of [{self}] and [{next}] may not overlap"
         );
         Ok(next)
     }
@@ -307,8 +308,7 @@ impl Membership {
     fn take(&mut self, step: ChangeStep) {
         let (ChangeStep::AddVoter(node) | ChangeStep::AddLearner(node) | ChangeStep::Remove(node)) = step;
         if node.0 == 0 {
-            // 0 is not a valid id. raft-rs skips such a step and continues with the others, so this library
-            // has to do the same.
+            // 0 is not a valid ID. Skip the step and apply the others, for compatibility with raft-rs.
             return;
         }
         let mut voters = self.voters.incoming.nodes().to_vec();
@@ -317,8 +317,8 @@ impl Membership {
         self.learners_next.retain(|learner| *learner != node);
         match step {
             ChangeStep::AddVoter(_) => voters.push(node),
-            // Thesis §4.2.2: this node is still needed as one of the outgoing voters. So it becomes a learner
-            // when the joint configuration is left.
+            // Thesis §4.2.2: the node is still an outgoing voter, so its demotion is deferred until the joint
+            // configuration ends.
             ChangeStep::AddLearner(_) if self.voters.outgoing.contains(node) => self.learners_next.push(node),
             ChangeStep::AddLearner(_) => self.learners.push(node),
             ChangeStep::Remove(_) => {}

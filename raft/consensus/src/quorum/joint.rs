@@ -1,22 +1,22 @@
-//! One set of voters, or two that must both agree.
+//! Joint consensus: one voter set, or two that must both agree.
 
 use alloc::vec::Vec;
 
 use super::{MajorityConfig, VoteResult};
 use crate::types::NodeId;
 
-/// The current voters: the incoming set, and during a change of membership also the outgoing one (§6).
+/// The current voters: the incoming set, plus the outgoing set during a joint membership change (§6).
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct JointConfig {
-    /// The voters. During a change, these are the voters after it.
+    /// The voters. In a joint configuration, the new voters.
     pub incoming: MajorityConfig,
-    /// During a change, the voters before it. Otherwise this is empty.
+    /// The old voters in a joint configuration; otherwise empty.
     pub outgoing: MajorityConfig,
 }
 
 impl JointConfig {
-    /// Whether a change of membership is in progress, so that two majorities are needed.
+    /// Whether the configuration is joint, so that decisions need two majorities.
     #[must_use]
     pub fn is_joint(&self) -> bool {
         !self.outgoing.nodes().is_empty()
@@ -28,12 +28,12 @@ impl JointConfig {
         self.incoming.contains(node) || self.outgoing.contains(node)
     }
 
-    /// All voters, in the order of their ids, each once.
+    /// All voters, sorted by ID and without duplicates.
     pub fn nodes(&self) -> impl Iterator<Item = NodeId> {
         let leaving = self.outgoing.nodes().iter().filter(|node| !self.incoming.contains(**node));
         let mut all: Vec<_> = self.incoming.nodes().iter().chain(leaving).copied().collect();
         all.sort_unstable();
-        debug_assert!(all.windows(2).all(|pair| pair[0] < pair[1]), "a voter is named twice: {all:?}");
+        debug_assert!(all.windows(2).all(|pair| pair[0] < pair[1]), "duplicate voter in {all:?}");
         all.into_iter()
     }
 
@@ -44,14 +44,14 @@ impl JointConfig {
         match (incoming, outgoing) {
             (Some(incoming), Some(outgoing)) => incoming.min(outgoing),
             (Some(agreed), None) | (None, Some(agreed)) => agreed,
-            // Deviation: an empty set agrees to everything, but a cluster without voters must not commit
+            // Deviation: an empty set trivially agrees, but a cluster without voters must not commit
             // anything.
             (None, None) => 0,
         }
     }
 
-    /// The state of an election. It is won if both sets have a majority, and lost if one of them cannot have
-    /// one any more.
+    /// Tallies an election. It is won with a majority in both sets, and lost once either majority is out of
+    /// reach.
     pub(crate) fn vote_result(&self, mut answer: impl FnMut(NodeId) -> Option<bool>) -> VoteResult {
         if self.is_quorum(|node| answer(node) == Some(true)) {
             VoteResult::Won
@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn a_voter_of_both_sets_is_named_once() {
+    fn voter_in_both_sets_is_listed_once() {
         assert_eq!(joint(&[1, 4], &[4, 2]).nodes().collect::<Vec<_>>(), [NodeId(1), NodeId(2), NodeId(4)]);
     }
 

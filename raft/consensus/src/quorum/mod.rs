@@ -1,8 +1,8 @@
-//! The membership of a cluster, and what a quorum of its voters has agreed on (§5.2, §5.3, §6).
+//! Cluster membership and quorum computation (§5.2, §5.3, §6).
 //!
-//! [`MajorityConfig`] is a set of voters, in which any majority can decide. [`JointConfig`] is one such set,
-//! or two. While a change of membership is in progress, every decision needs a majority of the old voters and
-//! a majority of the new ones. [`Membership`] adds the learners, which receive the log but do not vote.
+//! [`MajorityConfig`] is a voter set in which any majority is a quorum. [`JointConfig`] holds one or two such
+//! sets: during a joint membership change, every decision needs a majority of both the old and the new
+//! voters. [`Membership`] adds the learners, which receive the log but do not vote.
 
 mod change;
 mod joint;
@@ -19,20 +19,20 @@ use crate::types::NodeId;
 
 /// The members of a cluster, and their roles in it.
 ///
-/// Every snapshot contains the membership, because it replaces the part of the log with the changes (§7).
+/// Every snapshot includes the membership, because compaction discards the membership change entries (§7).
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[doc(alias = "ConfState")]
 pub struct Membership {
     /// The voters.
     pub voters: JointConfig,
-    /// The learners, which receive the log but do not vote, in the order of their ids (thesis §4.2.1).
+    /// The learners, sorted by ID. They receive the log but do not vote (thesis §4.2.1).
     #[cfg_attr(feature = "serde", serde(deserialize_with = "crate::codec::serde::nodes"))]
     pub learners: Vec<NodeId>,
-    /// Voters of the outgoing set that become learners when the change is over, in the order of their ids.
+    /// Outgoing voters that become learners when the joint configuration ends, sorted by ID.
     #[cfg_attr(feature = "serde", serde(deserialize_with = "crate::codec::serde::nodes"))]
     pub learners_next: Vec<NodeId>,
-    /// Whether the leader leaves the joint configuration by itself, as soon as that is committed.
+    /// Whether the leader automatically leaves the joint configuration once it is committed.
     pub auto_leave: bool,
 }
 
@@ -54,7 +54,7 @@ impl Membership {
         self.voters.contains(node) || self.learners.contains(&node)
     }
 
-    /// All members, in the order of their ids, each once.
+    /// All members, sorted by ID and without duplicates.
     pub fn members(&self) -> impl Iterator<Item = NodeId> {
         let mut all: Vec<_> = self.voters.nodes().chain(self.learners.iter().copied()).collect();
         all.sort_unstable();

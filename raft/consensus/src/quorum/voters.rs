@@ -4,10 +4,10 @@ use alloc::vec::Vec;
 
 use crate::types::NodeId;
 
-/// A set of voters, in which any majority can decide.
+/// A voter set in which any majority is a quorum.
 ///
-/// An empty set agrees to everything: every election is won. The outgoing half of a
-/// [`JointConfig`](super::JointConfig) configuration is empty unless a change of membership is in progress.
+/// An empty set trivially has a quorum, so it never blocks an election. The outgoing half of a
+/// [`JointConfig`](super::JointConfig) is empty unless a membership change is in progress.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(transparent))]
 pub struct MajorityConfig {
@@ -21,14 +21,14 @@ pub struct MajorityConfig {
 pub(crate) enum VoteResult {
     /// A majority has granted its vote.
     Won,
-    /// Too many voters have refused, so there can be no majority any more.
+    /// Too many voters rejected the candidate for it to reach a majority.
     Lost,
     /// The election is not decided yet.
     Pending,
 }
 
 impl MajorityConfig {
-    /// Up to this number of voters, no memory is allocated to count them.
+    /// The maximum number of voters that can be tallied without allocating.
     const INLINE: usize = 9;
 
     /// Creates a set of these voters. Duplicates are removed.
@@ -39,7 +39,7 @@ impl MajorityConfig {
         Self { nodes: voters }
     }
 
-    /// The voters, in the order of their ids.
+    /// The voters, sorted by ID.
     #[must_use]
     pub fn nodes(&self) -> &[NodeId] {
         &self.nodes
@@ -59,7 +59,7 @@ impl MajorityConfig {
 
     /// The highest value that a majority has reached, given the value of each voter.
     ///
-    /// `None` if there are no voters. Then this set does not limit the value.
+    /// Returns `None` for an empty set, which imposes no limit.
     pub fn quorum_value(&self, mut reached: impl FnMut(NodeId) -> u64) -> Option<u64> {
         let count = self.nodes.len();
         if count == 0 {
@@ -77,11 +77,10 @@ impl MajorityConfig {
             *value = reached(*voter);
         }
         values.sort_unstable();
-        // The values are in ascending order. So the value at `count - majority` is reached by a majority: by
-        // this voter and all after it.
+        // In ascending order, the voters from position `count - majority` onward form a majority.
         let agreed = values[count - self.majority()];
         let reached = values.iter().filter(|value| **value >= agreed).count();
-        debug_assert!(2 * reached > count, "{reached} of {count} voters have reached {agreed}");
+        debug_assert!(2 * reached > count, "only {reached} of {count} voters have reached quorum value {agreed}");
         Some(agreed)
     }
 
@@ -111,7 +110,7 @@ mod tests {
     /// <https://github.com/databendlabs/openraft/commit/beb0302b>
     /// <https://github.com/Mininglamp-OSS/octo-im/issues/43>
     #[test]
-    fn b8_one_and_two_voters_need_all_of_them() {
+    fn quorum_value_needs_strict_majority() {
         assert_eq!(voters(1).quorum_value(|_| 7), Some(7));
         assert_eq!(voters(2).quorum_value(|node| node.0), Some(1));
         assert_eq!(voters(4).quorum_value(|node| node.0), Some(2), "three of four have reached 2");
@@ -124,8 +123,9 @@ mod tests {
     }
 
     proptest! {
+        /// Regression test for known bug B8.
         #[test]
-        fn b8_quorum_value_matches_a_naive_count(values in prop::collection::vec(0_u64..6, 1..12)) {
+        fn quorum_value_matches_naive_count(values in prop::collection::vec(0_u64..6, 1..12)) {
             let voters = voters(values.len() as u64);
             let reached = |node: NodeId| values[usize::try_from(node.0).unwrap() - 1];
             let by_counting = (0..6)

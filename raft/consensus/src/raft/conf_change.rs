@@ -1,16 +1,16 @@
-//! Changes of membership: how they are proposed, and how they take effect (§6; thesis §4).
+//! Proposing and applying membership changes (§6; thesis §4).
 //!
-//! Deviation: in the paper, a change takes effect when it is appended to the log. Here, as in etcd and
-//! raft-rs, it takes effect when it is **applied**, which begins when a `Ready` hands out the committed
-//! entry. This is just as safe under two conditions: the log has at most one change that is not applied yet,
-//! and a node that has not applied a committed change does not start an election.
+//! Deviation: in the paper, a change takes effect when it is appended. Here, as in etcd and raft-rs, it takes
+//! effect when it is **applied**, that is, when a `Ready` dispatches the committed entry. This is equally
+//! safe under two conditions: the log has at most one unapplied change, and a node with a committed but
+//! unapplied change does not campaign.
 //!
-//! When the leader has applied a change, the change is not done yet. If the leader dies at that moment, the
-//! other nodes may still use the old membership, and wait for servers that were switched off. So a change
-//! counts as done when it is **settled**: after the leader has applied it, the leader appends one more entry,
-//! and that entry is committed by the new voters. Each append with that entry also says that the change is
-//! committed, and a follower writes both to disk together. So then a majority of the new voters has the new
-//! membership on disk. `docs/design.md` compares this with other ways.
+//! A change is not complete just because the leader has applied it. If the leader crashes at that point,
+//! other nodes may still use the old membership, and wait for servers that have been shut down. A change is
+//! complete once it is **settled**: after applying it, the leader appends one more entry, and the new voters
+//! commit that entry. Every append carrying that entry also carries a commit index that covers the change,
+//! and followers persist both together. A majority of the new voters then has the new membership on disk.
+//! `docs/design.md` discusses the alternatives.
 
 use alloc::boxed::Box;
 
@@ -40,9 +40,8 @@ impl Raft {
         if index > applied {
             return Err(ConfChangeError::InFlight { index, applied });
         }
-        // A leader that has committed nothing in its term does not know whether an earlier leader's change is
-        // committed. Two different changes of the same membership, each with a majority of its own, would
-        // make two clusters (thesis §4.1).
+        // Until it commits an entry in its term, a leader cannot know whether an earlier leader's change is
+        // committed. Two competing changes with disjoint majorities would cause split brain (thesis §4.1).
         if self.log.committed() < leader.first_of_term {
             return Err(ConfChangeError::TermNotCommitted);
         }
@@ -63,28 +62,28 @@ impl Raft {
         // Nodes that join with empty storage learn the members from the base.
         let data = ConfChange { base: Some(Box::new(self.membership.clone())), ..change.clone() }.to_data();
         let id = self.append_own(Proposal { kind: EntryKind::ConfChange, context, data });
-        // Two changes that are not applied could be decided by majorities that have no node in common.
+        // Two concurrent membership changes could be committed by disjoint majorities.
         debug_assert!(
             self.is_changing_membership(),
-            "the change at {id} does not keep others from being proposed"
+            "pending membership change {id} does not block further changes"
         );
         Ok(id)
     }
 
-    /// Handles a change that a follower of another library has forwarded. Followers of this library refuse
-    /// changes instead, because they could not find out what became of them.
+    /// Handles a membership change forwarded by another Raft implementation. Quorate followers reject changes
+    /// instead of forwarding them, because they could not track the outcome.
     pub(crate) fn on_forwarded_change(&mut self, from: NodeId, proposal: &Proposal) {
         let Some(change) = ConfChange::from_data(&proposal.data) else {
-            self.ignore(from, "propose", "it is no change of membership");
+            self.ignore(from, "propose", "malformed membership change");
             return;
         };
         if let Err(error) = self.propose_conf_change(proposal.context.clone(), &change) {
-            debug!(self.logger, "{error} -> refuse a change from {from}");
+            debug!(self.logger, "{error} -> reject membership change from {from}");
         }
     }
 
-    /// A leader proposes no change before this entry is applied. It is the latest change in the log, or the
-    /// last entry of earlier leaders, whatever that is.
+    /// The index that must be applied before the leader may propose a change: the latest change in the log or
+    /// the last entry from earlier terms, whichever is higher.
     fn change_barrier(&self, leader: &Leader) -> LogIndex {
         self.log.latest_change().max(leader.first_of_term.previous())
     }
@@ -94,16 +93,17 @@ impl Raft {
         self.role.as_leader().is_some_and(|leader| self.change_barrier(leader) > self.log.applied())
     }
 
-    /// Whether this node has lost its vote, or has a change in its log that may have taken it.
+    /// Whether this node is not a voter, or has a pending membership change that may remove it.
     ///
-    /// The other nodes may then have applied its removal, and forgotten its address. As a leader, it would
-    /// never learn that the change is committed or settled, and its heartbeats would prevent an election. So
-    /// it applies CheckQuorum, even if that is turned off.
+    /// Other nodes may already have applied the removal and dropped this node's address. As leader, it would
+    /// then never learn that the change is committed or settled, while its heartbeats suppress elections.
+    /// Such a leader therefore runs CheckQuorum even if that is disabled.
     pub(crate) fn may_be_removed(&self) -> bool {
         !self.membership.voters.contains(self.id) || self.log.latest_change() > self.log.applying()
     }
 
-    /// Refuses the leader of `term` if this node is a cluster of its own, so that it cannot have that leader.
+    /// Rejects the leader of `term` if this node is the sole voter of its own cluster, and so cannot have
+    /// another leader.
     pub(crate) fn require_same_cluster(&self, leader: NodeId, term: Term) -> Result<(), StepError> {
         let is_alone =
             self.vote == Some(self.id) && self.membership.voters.is_quorum(|voter| voter == self.id);
@@ -113,8 +113,9 @@ impl Raft {
         if !is_alone || may_have_changed {
             return Ok(());
         }
-        // A former voter may have led up to the current term. If only the snapshot could have its removal,
-        // it is refused in that term all the same: this node can go on without it.
+        // A removed voter may have been leader in any term up to the current one. If its removal could only
+        // be in the snapshot, reject it in the current term anyway: this node does not need it to make
+        // progress.
         let has_no_change = self.log.latest_change() == LogIndex::ZERO;
         let has_no_snapshot = self.log.stored_state()?.snapshot_index == LogIndex::ZERO;
         if term > self.term || (has_no_change && (term == self.term || has_no_snapshot)) {
@@ -123,26 +124,27 @@ impl Raft {
         Ok(())
     }
 
-    /// Puts the committed change in `entry` in effect. This is called for each change, in their order.
+    /// Applies the committed membership change in `entry`. Called for each change, in log order.
     pub(crate) fn apply_conf_change(&mut self, entry: &Entry) -> Result<AppliedConfChange, UsageError> {
-        debug_assert!(!self.log.is_restoring(), "{} would replace the membership of a snapshot", entry.id);
+        debug_assert!(!self.log.is_restoring(), "entry {} would overwrite the membership of a pending snapshot", entry.id);
         let applied = self.membership.after_committed(entry)?;
         match &applied.result {
             Ok(membership) => {
-                debug!(self.logger, "a change of membership is committed -> put it in force"; "membership" => %membership);
+                debug!(self.logger, "membership change is committed -> apply it"; "membership" => %membership);
                 self.put_in_effect(membership.clone(), entry.id.index);
             }
             Err(ChangeError::NotBootstrapped) => error!(
                 self.logger,
-                "this node does not know the members of its cluster, so it can never lead: a leader of raft-rs has \
-                 added it, and its storage was empty -> start it with the initial members in its storage"
+                "this node does not know the members of its cluster and can never become leader, because a \
+                 raft-rs leader added it with empty storage; start it with the initial members in its \
+                 storage"
             ),
             Err(_) => {}
         }
         Ok(applied)
     }
 
-    /// Creates the progress of new members, and removes that of former ones.
+    /// Starts tracking new members, and stops tracking removed ones.
     fn adjust_progress(&mut self) {
         let id = self.id;
         let next = self.log.last_index().next();
@@ -159,12 +161,11 @@ impl Raft {
         let followers = leader.progress.iter().map(|(node, _)| node);
         debug_assert!(
             followers.eq(membership.members().filter(|node| *node != id)),
-            "not every member of {membership} gets appends"
+            "tracked followers do not match membership {membership}"
         );
     }
 
-    /// Begins to use the membership as of the entry at `index`. Everything that waits for a quorum is checked
-    /// again.
+    /// Switches to the membership as of `index`, and re-evaluates everything that is waiting for a quorum.
     pub(crate) fn put_in_effect(&mut self, membership: Membership, index: LogIndex) {
         self.membership = membership;
         self.adjust_progress();
@@ -187,14 +188,14 @@ impl Raft {
         }
     }
 
-    /// The index up to which all changes of membership are settled. If this node does not lead, this is as of
-    /// the time when it last led.
+    /// The index up to which all membership changes are settled. On a non-leader, the value from when it was
+    /// last leader.
     pub(crate) fn settled(&self) -> LogIndex {
         let is_all_settled = self.role.as_leader().is_some_and(|leader| leader.settling.is_none());
         if is_all_settled { self.log.applying() } else { self.settled }
     }
 
-    /// The commit index has advanced. Checks whether this settles the latest changes.
+    /// Checks whether the new commit index settles the latest membership changes.
     pub(crate) fn finish_settling(&mut self) {
         let committed = self.log.committed();
         let Role::Leader(leader) = &mut self.role else { return };
@@ -203,18 +204,17 @@ impl Raft {
         }
         // §6: a leader that is not part of the new configuration steps down once that is committed.
         if !self.membership.voters.contains(self.id) {
-            info!(self.logger, # "election", "no longer a voter, and the new voters know it -> step down");
+            info!(self.logger, # "election", "stepping down: this node is no longer a voter, and the new voters know it");
             self.announce_commit();
             self.name_successor();
             self.become_follower(self.term, None);
         }
     }
 
-    /// Makes the leader leave a joint configuration as soon as the change into it is applied. Returns whether
-    /// that was due.
+    /// Proposes leaving an auto-leave joint configuration once it is applied. Returns whether it did so.
     ///
-    /// This is checked whenever something is applied or committed. So it does not depend on the leader that
-    /// has made the change: if that fails, the next one does it.
+    /// This runs on every commit and apply, so if the leader that proposed the change fails, its successor
+    /// completes the transition.
     pub(crate) fn leave_joint_if_due(&mut self) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         let is_due = self.membership.auto_leave
@@ -222,8 +222,8 @@ impl Raft {
             && !self.is_changing_membership()
             && self.log.committed() >= leader.first_of_term;
         if is_due {
-            debug!(self.logger, "the joint configuration is in force -> leave it");
-            // Without a base, raft-rs sees no data in this entry, so its programs expect no context.
+            debug!(self.logger, "joint configuration is applied -> leave it");
+            // Omit the base, so that raft-rs sees an empty entry and its applications expect no context.
             let data = ConfChange::leave_joint().to_data();
             self.append_own(Proposal { kind: EntryKind::ConfChange, context: Context::NONE, data });
         }

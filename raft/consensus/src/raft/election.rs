@@ -1,12 +1,12 @@
-//! Elections: who becomes the leader of a term (§5.2, §5.4.1), and pre-votes (thesis §9.6).
+//! Leader election (§5.2, §5.4.1) and pre-vote (thesis §9.6).
 //!
-//! In the order of an election: the election timer, the candidate's requests, the voters' answers, the
-//! result; and then how a leader finds out that it should step down.
+//! The code is in protocol order: the election timer, vote requests, vote responses, the tally, and finally
+//! the checks that make a leader step down.
 //!
 //! # Slow disks
 //!
 //! Deviation: the paper assumes that an fsync is much faster than an election timeout (§5.6). An election
-//! takes two in sequence, the candidate's and then a voter's. Three rules let it succeed anyway:
+//! needs two sequential fsyncs: the candidate's, then a voter's. Three rules let it succeed on slow disks:
 //!
 //! 1. The election timer does not expire while this node's vote is being written, and restarts afterwards.
 //! 2. Meanwhile the node rejects pre-votes, so that no rival disrupts the election in progress. If its disk
@@ -14,8 +14,9 @@
 //! 3. A candidate backs off if its own vote was slow, or if votes arrive after it has given up. A timeout
 //!    alone causes no backoff, so partitions and split votes do not slow down later elections.
 //!
-//! The backoff ends when the node follows a leader. The winner keeps it until one of its writes is fast, and
-//! waits longer before it takes its disk for hung. None of this affects safety or the timing of leases.
+//! The backoff resets when the node follows a leader. The winner keeps its backoff until one of its writes is
+//! fast, and in the meantime waits longer before declaring its disk stalled. None of this affects safety or
+//! lease timing.
 
 use alloc::vec::Vec;
 
@@ -29,14 +30,14 @@ use crate::{
     types::{EntryId, LogIndex, NodeId, Term},
 };
 
-/// The largest factor by which the timeout of an election grows.
+/// The maximum election timeout multiplier.
 const BACKOFF_MAX: u32 = 10;
 
-/// How many times the duration of its own fsync a candidate waits for votes. A voter may have to finish
-/// another write before it writes its vote, and the rest is a margin.
+/// How long a candidate waits for votes, as a multiple of its own fsync latency. A voter may have to finish
+/// another write before persisting its vote; the rest is margin.
 const FSYNCS_PER_VOTE: u64 = 3;
 
-/// What a candidate tells its voters about itself.
+/// The candidate's state, as sent in vote and pre-vote requests.
 #[derive(Clone, Copy)]
 pub(crate) struct Candidacy {
     pub(crate) last: EntryId,
@@ -45,9 +46,9 @@ pub(crate) struct Candidacy {
 }
 
 impl Raft {
-    /// Advances the clock of a node that does not lead by one tick.
+    /// Handles a tick on a non-leader.
     pub(crate) fn tick_election(&mut self) {
-        debug_assert!(!self.is_leader(), "the leader of term {} waits for a leader", self.term);
+        debug_assert!(!self.is_leader(), "tick_election called on the leader of term {}", self.term);
         self.take_turn_if_due();
         let factor = if self.would_disrupt_election() { self.election_backoff } else { 1 };
         let deadline = self.election_timer + self.election_timeout.saturating_mul(factor);
@@ -55,26 +56,26 @@ impl Raft {
             return;
         }
         if let Err(error) = self.campaign() {
-            debug!(self.logger, "{error} -> do not stand for election");
-            // This node cannot start an election, but its leader is silent. So it forgets that leader, and
-            // can vote for others.
+            debug!(self.logger, "{error} -> do not campaign");
+            // This node cannot campaign. Forget the unresponsive leader so that it can at least vote for
+            // others.
             self.become_follower(self.term, None);
         }
     }
 
-    /// Whether a timeout would end an election in which this node has voted. A voter that asks for pre-votes
-    /// ends nothing. A node that has not voted must not back off: each attempt of a candidate that cannot win
-    /// restarts its timer, so it would never campaign.
+    /// Whether timing out would abort an election in which this node voted. Requesting pre-votes aborts
+    /// nothing. A node that has not voted must not back off: every attempt by an unelectable candidate resets
+    /// its timer, so it would never campaign.
     fn would_disrupt_election(&self) -> bool {
         matches!(self.role, Role::Candidate(_)) || (self.vote.is_some() && !self.config.pre_vote)
     }
 
-    /// Starts an election, or first a round of pre-votes.
+    /// Starts an election, preceded by a pre-vote round if enabled.
     pub(crate) fn campaign(&mut self) -> Result<(), CampaignError> {
         self.require_electable()?;
-        // The leader's lease relies on this node not to vote for others, and a candidate votes for itself.
-        // This also matters if a change of membership has just made this node the only voter, because the
-        // leader may not have applied that change yet.
+        // The leader's lease depends on this node not voting for anyone else, including itself. This holds
+        // even if a membership change just made this node the sole voter, because the leader may not have
+        // applied that change yet.
         if self.is_bound_by_lease() {
             return Err(CampaignError::BoundByLease);
         }
@@ -86,7 +87,7 @@ impl Raft {
         Ok(())
     }
 
-    /// Thesis §3.10: starts an election because the leader has asked for it. No pre-votes are needed then.
+    /// Thesis §3.10: starts an election for a leadership transfer, skipping pre-vote.
     pub(crate) fn campaign_for_transfer(&mut self) -> Result<(), CampaignError> {
         self.require_electable()?;
         if self.is_storage_full {
@@ -111,7 +112,7 @@ impl Raft {
         if self.log.is_installing() {
             return Err(CampaignError::InstallingSnapshot);
         }
-        // Otherwise, it could be elected by voters that are no longer in the membership.
+        // With a stale membership, this node could be elected by voters that were removed.
         if self.log.has_unapplied_change() {
             return Err(CampaignError::UnappliedChange);
         }
@@ -123,10 +124,10 @@ impl Raft {
 
     fn ask_for_pre_votes(&mut self) {
         self.become_pre_candidate();
-        // `has_precedence` compares these two, to find out whether the requests are of this tick.
+        // `has_precedence` relies on this equality to detect pre-vote requests sent in the current tick.
         debug_assert!(
             self.now == self.election_timer,
-            "the timer began at {:?}, not now",
+            "election timer started at {:?}, not in the current tick",
             self.election_timer
         );
         let Candidacy { last, priority, committed } = self.candidacy();
@@ -143,7 +144,7 @@ impl Raft {
         let Candidacy { last, priority, committed } = self.candidacy();
         // The leader has chosen this node as its successor, so its priority must not matter.
         let priority = if transfer { i64::MAX } else { priority };
-        debug_assert!(self.vote == Some(self.id), "asks for votes, and has voted for {:?}", self.vote);
+        debug_assert!(self.vote == Some(self.id), "requesting votes after voting for {:?}", self.vote);
         for voter in self.other_voters() {
             // The requests wait until this node's vote for itself is durable. Otherwise, it could crash,
             // forget that vote, and vote for another candidate in the same term.
@@ -161,34 +162,35 @@ impl Raft {
         let last = self.log.last_id();
         let committed = self.last_committed();
         let index = committed.unwrap_or_default().index;
-        debug_assert!(index <= last.index, "entry {index} is committed, and the log ends at {last}");
+        debug_assert!(index <= last.index, "commit index {index} is beyond last entry {last}");
         Candidacy { last, priority: self.priority(), committed }
     }
 
-    /// A leader with a full disk could accept no proposals, so every other node is preferred. But it can lead
-    /// if there is no other choice, for example if all disks are full: then at least reads go on.
+    /// The effective election priority. A node with a full disk cannot accept proposals, so it gets the
+    /// lowest. It can still win as a last resort, for example if all disks are full, which keeps reads
+    /// available.
     fn priority(&self) -> i64 {
         if self.is_storage_full { i64::MIN } else { self.config.election_priority }
     }
 
-    /// §5.4.1: the candidate's log must be at least as up to date as the voter's. If the two are equally up
-    /// to date, the voter refuses a candidate of lower priority than its own. A node that has no vote, as far
-    /// as it knows, does not do that, because it will never be a candidate itself.
+    /// §5.4.1: the candidate's log must be at least as up to date as the voter's. On a tie, the voter rejects
+    /// a candidate with a lower priority than its own. A node that considers itself a non-voter ignores
+    /// priorities, because it will never campaign.
     pub(crate) fn accepts(&self, candidacy: Candidacy) -> bool {
         let own = self.log.last_id();
         let is_preferred = candidacy.priority >= self.priority() || !self.membership.voters.contains(self.id);
         candidacy.last > own || (candidacy.last == own && is_preferred)
     }
 
-    /// Whether this node has asked for pre-votes in the same tick as `candidate`, and has precedence because
-    /// its id is greater. This applies only if their logs and priorities are equal.
+    /// Whether this node requested pre-votes in the same tick as `candidate`, and wins the tie by having the
+    /// higher ID. Applies only if their logs and priorities are equal.
     ///
     /// Without this rule, both nodes could grant each other the pre-vote, start an election, and vote for
     /// themselves. If both votes are needed for a majority, nobody is elected, and the cluster waits for
     /// another election timeout.
     ///
-    /// The precedence ends with the tick. Otherwise, a node whose own requests are lost could keep others
-    /// from being elected. In a failover it lasts until the election timeout, because the next voter asks
+    /// Precedence lasts only for the current tick, or a node whose requests are lost could block other
+    /// candidates. During a failover it lasts until the election timeout, because the next voter campaigns
     /// only a few ticks later.
     fn has_precedence(&self, candidate: NodeId, candidacy: Candidacy) -> bool {
         let asks_now = matches!(self.role, Role::PreCandidate(_)) && self.now == self.election_timer;
@@ -196,11 +198,11 @@ impl Raft {
         (asks_now || self.is_taking_turn()) && is_caught_up && self.id > candidate
     }
 
-    /// Whether a candidate is certainly not a member: it is not in this node's membership, and it does not
-    /// know of a later one.
+    /// Whether a candidate is definitely not a member: it is absent from this node's membership, and cannot
+    /// know of a newer one.
     ///
-    /// A voter that was added recently knows that the entry which has added it is committed, and this node
-    /// has not applied that entry yet. A node that was removed, or never was a member, knows no such entry.
+    /// A newly added voter reports a commit index that covers its own addition, which this node has not
+    /// applied yet. A removed node, or one that was never a member, knows of no such entry.
     pub(crate) fn is_known_non_member(&self, candidate: NodeId, committed: Option<EntryId>) -> bool {
         let knows_more = committed.is_some_and(|committed| committed.index > self.log.applied());
         self.membership.is_known() && !knows_more && !self.membership.contains(candidate)
@@ -210,9 +212,9 @@ impl Raft {
         self.membership.voters.nodes().filter(|voter| *voter != self.id).collect()
     }
 
-    /// Whether this node has heard from its leader within an election timeout, or is a leader that a quorum
-    /// answers. Then the cluster needs no other leader (thesis §4.2.3). So a node that has only lost its own
-    /// connection gets no votes.
+    /// Whether this node heard from its leader within an election timeout, or is itself a leader with an
+    /// active quorum. If so, it denies votes, so that a partitioned node cannot disrupt the cluster (thesis
+    /// §4.2.3).
     pub(crate) fn has_active_leader(&self) -> bool {
         let follows = self.config.check_quorum
             && self.leader().is_some()
@@ -220,14 +222,13 @@ impl Raft {
         follows || self.is_bound_by_lease()
     }
 
-    /// Thesis §6.4.1: a leader's lease relies on this node not to vote for an election timeout after each
-    /// heartbeat. This also holds if this node has heard of a newer term since then, because the leader may
-    /// not have.
+    /// Thesis §6.4.1: a leader's lease depends on this node not voting for an election timeout after each
+    /// heartbeat. This holds even if this node has since seen a newer term, because the leader may not have.
     fn is_bound_by_lease(&self) -> bool {
         self.config.lease_reads && self.now < self.leader_heard + self.config.election_ticks
     }
 
-    /// Answers a pre-vote request for `term`. The term and the vote of this node do not change.
+    /// Handles a pre-vote request for `term` without changing this node's term or vote.
     pub(crate) fn on_pre_vote_request(
         &mut self,
         candidate: NodeId,
@@ -238,7 +239,7 @@ impl Raft {
         if granted { Ok(()) } else { self.learn_commit(candidate, candidacy.committed) }
     }
 
-    /// Grants or refuses a pre-vote. Returns whether it was granted.
+    /// Grants or rejects a pre-vote. Returns whether it was granted.
     pub(crate) fn answer_pre_vote(&mut self, candidate: NodeId, term: Term, candidacy: Candidacy) -> bool {
         let vote_is_free = term > self.term || self.vote == Some(candidate);
         let candidate_is_current = self.accepts(candidacy);
@@ -250,13 +251,12 @@ impl Raft {
         let is_granted = vote_is_free && candidate_is_current && may_vote;
         if is_granted {
             debug!(self.logger, "{candidate} could win term {term} -> grant pre-vote");
-            // The answer carries the term of the request. Otherwise the candidate would take it for a late
-            // answer.
+            // Respond with the request's term, or the candidate would discard the response as stale.
             self.send_in_term(candidate, term, Message::PreVoteResponse { granted: true, committed: None });
             self.on_pre_vote_granted();
         } else {
-            // A refusal carries this node's own term, so that a candidate that is behind catches up and can
-            // win the next election.
+            // A rejection carries this node's own term, so that a candidate with a stale term catches up and
+            // can win the next election.
             self.explain_rejection(candidate, candidacy);
             let committed = self.last_committed();
             self.send(candidate, Message::PreVoteResponse { granted: false, committed });
@@ -265,7 +265,7 @@ impl Raft {
         is_granted
     }
 
-    /// Answers a candidate that asks for this node's vote in the current term.
+    /// Handles a vote request for the current term.
     pub(crate) fn on_vote_request(
         &mut self,
         candidate: NodeId,
@@ -279,7 +279,7 @@ impl Raft {
         };
         // §5.4.1: the voter denies its vote if its own log is more up to date.
         let candidate_is_current = self.accepts(candidacy);
-        // If the leader itself has asked the candidate to start the election, it has no lease any more.
+        // A leader gives up its lease when it transfers leadership.
         let lease_allows = transfer || !self.is_bound_by_lease();
 
         let may_vote = lease_allows
@@ -288,12 +288,12 @@ impl Raft {
             && !self.is_known_non_member(candidate, candidacy.committed);
         let granted = vote_is_free && candidate_is_current && may_vote;
         if granted {
-            debug!(self.logger, "{candidate} asks first in term {} -> grant vote", self.term);
-            // §5.4.1: otherwise, the new leader might lack committed entries.
+            debug!(self.logger, "{candidate} asked first in term {} -> grant vote", self.term);
+            // §5.4.1: voting for a less up-to-date log could elect a leader that lacks committed entries.
             let own = self.log.last_id();
             debug_assert!(
                 candidacy.last >= own,
-                "{candidate}'s log ends at {}, and this one at {own}",
+                "voting for {candidate}, whose last entry {} is behind the local last entry {own}",
                 candidacy.last
             );
             self.vote_for(candidate);
@@ -305,7 +305,7 @@ impl Raft {
         if granted { Ok(()) } else { self.learn_commit(candidate, candidacy.committed) }
     }
 
-    /// The last committed entry. Candidates tell it to their voters, and voters tell it when they refuse.
+    /// The last committed entry, included in vote requests and rejections.
     fn last_committed(&self) -> Option<EntryId> {
         let index = self.log.committed();
         // This is only a hint, so it can be left out if storage cannot be read.
@@ -316,29 +316,29 @@ impl Raft {
         term.map(|term| EntryId { term, index })
     }
 
-    /// A candidate, or a voter that refuses, has told its last committed entry. If this node has the same
-    /// entry, its log is equal up to there, and also committed.
+    /// Advances the commit index from a vote request or rejection. If this node has the sender's last
+    /// committed entry, its log matches and is committed up to that entry.
     ///
-    /// Without this, two nodes that need each other's votes could wait for ever: the one with the longer log
-    /// cannot be a candidate, and does not learn why. For example, the longer log may be that of a leader
-    /// that has removed itself, and the other node does not know that the change is committed.
+    /// This prevents a deadlock between two nodes that need each other's votes when the one with the longer
+    /// log cannot campaign. For example, the longer log may belong to a leader that removed itself, while the
+    /// other node does not know that the removal is committed.
     pub(crate) fn learn_commit(&mut self, from: NodeId, committed: Option<EntryId>) -> Result<(), StepError> {
         let Some(committed) = committed.filter(|id| id.index > self.log.committed()) else { return Ok(()) };
         if self.is_leader() || !self.log.contains(committed)? {
             return Ok(());
         }
-        debug!(self.logger, "{from} knows entry {committed} to be committed -> commit");
+        debug!(self.logger, "{from} reports entry {committed} as committed -> commit");
         self.log.commit_to(committed.index);
         let is_campaigning = matches!(self.role, Role::PreCandidate(_) | Role::Candidate(_));
         if is_campaigning && self.log.has_unapplied_change() {
-            debug!(self.logger, "a change of membership is among it -> stand no more until it is applied");
+            debug!(self.logger, "a membership change is now committed -> stop campaigning until it is applied");
             self.become_follower(self.term, None);
         }
         Ok(())
     }
 
-    /// Continues the election if the writes up to `written` have made this node's vote durable. Returns
-    /// whether they have.
+    /// Resumes the election if the writes up to `written` made this node's vote durable. Returns whether they
+    /// did.
     #[inline]
     pub(crate) fn on_vote_persisted(&mut self, written: u64) -> bool {
         let is_durable = self.vote_write.is_some_and(|write| written >= write);
@@ -354,8 +354,8 @@ impl Raft {
                 let factor = wait_ticks.div_ceil(self.config.election_ticks.into());
                 self.back_off(u32::try_from(factor).unwrap_or(u32::MAX));
                 self.election_timer = self.now;
-                // §5.2: a candidate votes for itself. If that counted before it is durable, a sole voter could
-                // lead a term, crash, forget the term, and lead it again with other entries.
+                // §5.2: a candidate votes for itself. If the vote counted before it was durable, a sole voter
+                // could lead a term, crash, forget the term, and lead it again with different entries.
                 self.count_vote(self.id, true);
             }
             Role::Follower { leader: Some(_) } | Role::PreCandidate(_) | Role::Leader(_) => {}
@@ -363,10 +363,10 @@ impl Raft {
         true
     }
 
-    /// Handles a vote response for an election that has ended. If there is still no leader, this node gave
-    /// up too early. The backoff triples once per term, however many responses are late.
+    /// Handles a vote response for a past election. If there is still no leader, this node timed out too
+    /// early, so the backoff triples, at most once per term.
     pub(crate) fn on_late_vote_response(&mut self, voter: NodeId) {
-        self.ignore(voter, "vote_response", "its election has ended");
+        self.ignore(voter, "vote_response", "the election is over");
         if self.leader().is_none() && self.membership.voters.contains(voter) && self.backoff_term < self.term
         {
             self.backoff_term = self.term;
@@ -377,7 +377,7 @@ impl Raft {
     fn back_off(&mut self, factor: u32) {
         let factor = factor.min(BACKOFF_MAX);
         if factor > self.election_backoff {
-            debug!(self.logger, "votes are slow -> wait {factor} times as long for an election");
+            debug!(self.logger, "votes are slow -> multiply the election timeout by {factor}");
             self.election_backoff = factor;
         }
     }
@@ -388,26 +388,26 @@ impl Raft {
         if self.has_lost_entries() {
             debug!(
                 self.logger,
-                "its own log ends at {own}, and lacks what it had acknowledged -> refuse {candidate}"
+                "local log ends at {own} and has lost acknowledged entries -> reject {candidate}"
             );
         } else if self.is_known_non_member(candidate, candidacy.committed) {
-            debug!(self.logger, "{candidate} is no member -> refuse");
+            debug!(self.logger, "{candidate} is not a member -> reject");
         } else if last < own {
-            debug!(self.logger, "{candidate}'s log {last} is behind {own} -> refuse");
+            debug!(self.logger, "{candidate}'s log {last} is behind {own} -> reject");
         } else if !self.accepts(candidacy) {
-            debug!(self.logger, "{candidate}'s priority {priority} is below {} -> refuse", self.priority());
+            debug!(self.logger, "{candidate}'s priority {priority} is below {} -> reject", self.priority());
         } else if let Some(leader) = self.leader() {
-            debug!(self.logger, "{leader} leads -> refuse {candidate}");
+            debug!(self.logger, "{leader} is the leader -> reject {candidate}");
         } else if self.is_bound_by_lease() {
-            debug!(self.logger, "a leader may have a lease -> refuse {candidate}");
+            debug!(self.logger, "a leader may have a lease -> reject {candidate}");
         } else if self.has_precedence(candidate, candidacy) {
-            debug!(self.logger, "asks for pre-votes itself, with a greater id -> refuse {candidate}");
+            debug!(self.logger, "also requesting pre-votes, with a higher ID -> reject {candidate}");
         } else if let Some(voted_for) = self.vote {
-            debug!(self.logger, "has voted for {voted_for} -> refuse {candidate}");
+            debug!(self.logger, "already voted for {voted_for} -> reject {candidate}");
         } else if self.is_writing_vote() {
-            debug!(self.logger, "its last vote is not durable yet -> refuse {candidate}");
+            debug!(self.logger, "last vote is not durable yet -> reject {candidate}");
         } else {
-            debug!(self.logger, "{candidate} is behind term {} -> refuse", self.term);
+            debug!(self.logger, "{candidate} is behind term {} -> reject", self.term);
         }
     }
 
@@ -421,9 +421,9 @@ impl Raft {
         self.learn_commit(voter, committed)?;
         if granted && term != self.term.next() {
             // This grant belongs to an earlier round of pre-votes.
-            self.ignore(voter, "pre_vote_response", "it is for another term");
+            self.ignore(voter, "pre_vote_response", "term mismatch");
         } else if granted || !self.is_taking_turn() {
-            // In a failover, a voter that has refused may answer again.
+            // Rejections do not count during a failover, because the voter may still grant the request.
             self.count_pre_vote(voter, granted);
         }
         Ok(())
@@ -454,8 +454,7 @@ impl Raft {
         self.recount_votes();
     }
 
-    /// Checks whether the election is decided. This is called after each answer, and when the voters have
-    /// changed.
+    /// Checks whether the election is decided. Called after each response and whenever the voters change.
     pub(crate) fn recount_votes(&mut self) {
         match &self.role {
             Role::PreCandidate(ballot) => match ballot.result(&self.membership.voters) {
@@ -474,12 +473,12 @@ impl Raft {
 
     fn on_election_lost(&mut self) {
         let role = self.role.kind();
-        debug_assert!(!self.is_leader(), "a {role} gives up an election that it has won");
-        debug!(self.logger, "so many refuse that no quorum can be had -> give up");
+        debug_assert!(!self.is_leader(), "{role} is conceding an election that it won");
+        debug!(self.logger, "too many rejections to reach a quorum -> give up");
         self.become_follower(self.term, None);
     }
 
-    /// Thesis §6.2: a leader steps down if no quorum has answered it within an election timeout.
+    /// Thesis §6.2: a leader steps down if it has not heard from a quorum within an election timeout.
     pub(crate) fn check_quorum(&mut self) {
         let id = self.id;
         let Some(leader) = self.role.as_leader_mut() else { return };
@@ -490,13 +489,13 @@ impl Raft {
             progress.recent_active = false;
         }
         if !has_quorum {
-            slog::info!(self.logger, # "election", "no quorum was heard for an election timeout -> step down");
+            slog::info!(self.logger, # "election", "stepping down: no response from a quorum within an election timeout");
             self.become_follower(self.term, None);
         }
     }
 
-    /// A leader whose disk hangs can commit little or nothing, but its heartbeats would keep the followers
-    /// from electing another one. So it steps down.
+    /// Steps down if the leader's disk stalls. Such a leader can commit little or nothing, yet its heartbeats
+    /// would keep the followers from electing another.
     pub(crate) fn step_down_if_disk_stalls(&mut self) {
         let Role::Leader(leader) = &mut self.role else { return };
         let wrote_within_one_tick = self.log.durable() > leader.last_index_at_tick;
@@ -504,14 +503,14 @@ impl Raft {
         if wrote_within_one_tick {
             self.election_backoff = 1;
         }
-        // If even its election was slow, all disks may be, and another leader would do no better. The limit
-        // then covers at least six fsyncs, because a storage may need several for one write.
+        // If the election was already slow, all disks may be slow, and another leader would do no better. The
+        // limit then allows for at least six fsyncs, because one write may need several.
         let limit = self.config.write_stall_ticks().saturating_mul(self.election_backoff.div_ceil(2));
         let oldest = self.log.tick_writes(self.now);
         if oldest.is_some_and(|since| self.now >= since + limit) {
             slog::warn!(
                 self.logger,
-                "the disk has finished no write for {limit} ticks -> step down, so that a node with a working disk can lead; check this disk"
+                "stepping down: no disk write has completed for {limit} ticks; check this node's disk"
             );
             self.become_follower(self.term, None);
         }

@@ -1,37 +1,37 @@
-//! Failover: an election without an election timeout, after the driver has reported that the leader is down.
+//! Fast failover: when the driver reports the leader down, elect a new one without waiting for an election
+//! timeout.
 //!
-//! Deviation: in the paper, only silence shows that a leader has failed. But when a process ends, its machine
-//! closes its connections at once, so the transport knows it much earlier.
+//! Deviation: the paper detects leader failure only by timeout. But when a process exits, the operating
+//! system closes its connections immediately, so the transport finds out much sooner.
 //!
 //! # Why a false report is harmless
 //!
 //! A report is only a hint. For example, a firewall may have reset the connections of a leader that is
 //! running.
 //!
-//! 1. **The log.** The hint changes no term, no vote and no entry. The follower only does now what it would
-//!    do after its election timeout: it forgets its leader, and asks for pre-votes or grants them. So the
-//!    hint has the effect of a clock that jumps forward, and the guarantees of Raft do not depend on clocks
-//!    (§5.6).
+//! 1. **The log.** The hint changes no term, vote or entry. The follower just does early what it would do
+//!    after its election timeout: it forgets its leader, and requests or grants pre-votes. This is equivalent
+//!    to a forward clock jump, and Raft's safety does not depend on clocks (§5.6).
 //! 2. **Linearizable reads** do not depend on clocks either: a quorum confirms the leader for each of them.
-//! 3. **Lease reads** do. They rely on the followers' promise not to vote or campaign for an election
-//!    timeout. So with `Config::lease_reads`, the hint is ignored.
-//! 4. **Leadership guards** of the runtime rely on no promise of the followers. A new leader waits until the
-//!    guards of earlier ones have ended, however it was elected.
-//! 5. **A working leader stays**, unless a quorum has lost it. The follower needs the pre-votes of a quorum,
-//!    and the leader and all nodes that still hear it refuse them. The follower follows it again at its next
-//!    message.
+//! 3. **Lease reads** do depend on clocks: followers promise not to vote or campaign for an election timeout.
+//!    The hint is therefore ignored if `Config::lease_reads` is set.
+//! 4. **Leadership guards** in the runtime do not rely on any promise by followers. However it was elected, a
+//!    new leader waits for its predecessors' guards to expire.
+//! 5. **A healthy leader is not deposed** unless a quorum has lost contact with it. The follower needs a
+//!    quorum of pre-votes, and the leader and all nodes that still hear from it reject the request. The
+//!    follower resumes following on the leader's next message.
 //!
-//! # The order of campaigns
+//! # Campaign order
 //!
-//! All followers get the hint at almost the same time. If all of them campaigned, they would split their
-//! votes. So each voter has one **turn**. The one with the greatest id asks for pre-votes at once, and each
-//! of the others [`TURN_TICKS`] after the one before it.
+//! All followers get the hint at almost the same time, and would split the vote if they all campaigned.
+//! Instead, each voter gets one **turn**: the one with the highest ID requests pre-votes immediately, and the
+//! others follow at intervals of [`TURN_TICKS`].
 //!
 //! - A voter that grants a pre-vote gives up its turn.
-//! - The first request may reach a voter before that voter's own hint. The voter refuses it, but remembers
-//!   it, and answers again when the hint arrives. So the pre-candidate does not count refusals.
-//! - If a voter must refuse because its own log is longer, and no quorum is possible without it, it takes its
-//!   turn at once.
+//! - A pre-vote request may reach a voter before the hint does. The voter rejects the request but remembers
+//!   it, and responds again when the hint arrives. The pre-candidate therefore does not count rejections.
+//! - If a voter rejects a request because its own log is longer, and no quorum is possible without it, it
+//!   takes its turn immediately.
 //!
 //! If no leader is elected in this way, the random election timeouts apply as usual.
 
@@ -45,15 +45,15 @@ use crate::{
     types::{NodeId, Term, Tick},
 };
 
-/// The time between the turns of two voters. The next tick may come at once, so two ticks are at least one
-/// whole tick.
+/// The delay between voters' turns. The next tick may be imminent, so it takes two to guarantee one full tick
+/// interval.
 const TURN_TICKS: u32 = 2;
 
-/// A node's part in a failover. It ends whenever the election timer is restarted, and so with each change of
-/// the role.
+/// A node's failover state. Cleared whenever the election timer restarts, including on every role change.
 #[derive(Clone, Copy)]
 pub(crate) enum Failover {
-    /// The node has no hint yet, and has refused the pre-vote of a voter that may have one.
+    /// The leader has not been reported down here yet. This node rejected a pre-vote from a voter that may
+    /// already have that report.
     Rejected { candidate: NodeId, candidacy: Candidacy, at: Tick },
     /// The leader `down` was reported as down, and the node waits for its turn.
     Waiting { down: NodeId, turn: Tick },
@@ -62,18 +62,18 @@ pub(crate) enum Failover {
 }
 
 impl RawNode {
-    /// Reports that the process of `node` seems to have ended, for example because its connections were
-    /// closed and new ones are refused. Report this on every node that notices it, after the last message
-    /// from `node`.
+    /// Reports that `node`'s process appears to have exited, for example because its connections closed and
+    /// new ones are refused. Call this on every node that detects the failure, after stepping the last
+    /// message from `node`.
     ///
     /// If `node` is the leader, this node [forgets](Self::forget_leader) it. The voters then campaign one
-    /// after another, the first one at once. So a new leader is usually elected after two round trips,
-    /// instead of an election timeout.
+    /// after another, starting immediately, so failover usually takes two round trips instead of an election
+    /// timeout.
     ///
-    /// This is only a hint, and a false one is safe. A leader that is running is replaced only if it is
-    /// reported as down on a quorum of the voters. That needs [`pre_vote`](crate::Config::pre_vote) and
-    /// [`check_quorum`](crate::Config::check_quorum), so without them, the node does not campaign early. With
-    /// [`lease_reads`](crate::Config::lease_reads), this does nothing.
+    /// The report is only a hint, and false positives are safe: a live leader is replaced only if a quorum of
+    /// voters reports it down. This protection requires [`pre_vote`](crate::Config::pre_vote) and
+    /// [`check_quorum`](crate::Config::check_quorum), so without them the node does not campaign early. Does
+    /// nothing if [`lease_reads`](crate::Config::lease_reads) is set.
     pub fn report_down(&mut self, node: NodeId) {
         self.call(|raft| raft.report_down(node));
     }
@@ -100,7 +100,7 @@ impl Raft {
         self.take_turn_if_due();
     }
 
-    /// Asks for pre-votes if this node waits for its turn, and the turn has come.
+    /// Requests pre-votes if it is now this node's turn in a failover.
     #[inline]
     pub(crate) fn take_turn_if_due(&mut self) {
         if matches!(self.failover.as_deref(), Some(Failover::Waiting { turn, .. }) if self.now >= *turn) {
@@ -115,12 +115,12 @@ impl Raft {
         self.failover = matches!(self.role, Role::PreCandidate(_)).then(|| Box::new(Failover::Asking));
     }
 
-    /// Whether this node is a pre-candidate because it has taken its turn.
+    /// Whether this node is a pre-candidate in a failover.
     pub(crate) fn is_taking_turn(&self) -> bool {
         matches!(self.failover.as_deref(), Some(Failover::Asking))
     }
 
-    /// Leaves the election to the node to which this one has granted a pre-vote.
+    /// Withdraws from the failover after granting a pre-vote to another node.
     pub(crate) fn on_pre_vote_granted(&mut self) {
         if self.is_taking_turn() {
             self.become_follower(self.term, None);
@@ -128,7 +128,7 @@ impl Raft {
         self.failover = None;
     }
 
-    /// Continues the failover after this node has refused a pre-vote for `term`.
+    /// Updates the failover state after rejecting a pre-vote for `term`.
     pub(crate) fn on_pre_vote_rejected(&mut self, candidate: NodeId, term: Term, candidacy: Candidacy) {
         let voters = &self.membership.voters;
         if term != self.term.next() || !voters.contains(candidate) {

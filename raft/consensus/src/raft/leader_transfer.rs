@@ -1,7 +1,7 @@
-//! Transfer of leadership (thesis §3.10).
+//! Leadership transfer (thesis §3.10).
 //!
-//! This file follows the order of events: a transfer is requested, the target catches up, it receives the
-//! message to start an election, and the outcome is reported.
+//! The code is in protocol order: a transfer is requested, the target catches up, it receives `TimeoutNow`,
+//! and the outcome is reported.
 
 use slog::{debug, info};
 
@@ -13,21 +13,21 @@ use crate::{
     types::{LogIndex, NodeId, Tick},
 };
 
-/// A transfer that is in progress.
+/// A leadership transfer in progress.
 pub(crate) struct PendingTransfer {
     pub(crate) to: NodeId,
-    /// When the target has this entry, it has nearly caught up. From then on the leader refuses new
-    /// proposals, until the target has the rest too.
+    /// The index at which the target counts as nearly caught up. From then on, the leader rejects new
+    /// proposals so that the target can catch up fully.
     catch_up: LogIndex,
-    /// Whether the leader refuses new proposals.
+    /// Whether the leader is rejecting new proposals.
     pub(crate) is_closing: bool,
-    /// When the transfer has begun.
+    /// When the transfer started.
     since: Tick,
 }
 
 impl Raft {
-    /// Starts a transfer to `to`, and cancels another one that is in progress. If the leader names itself,
-    /// the transfer is only cancelled. A follower can ask its leader for a transfer to itself.
+    /// Starts a leadership transfer to `to`, canceling any other transfer in progress. Passing the leader's
+    /// own ID only cancels. A follower may pass its own ID to request leadership.
     pub(crate) fn transfer_leader(&mut self, to: NodeId) -> Result<(), TransferError> {
         let id = self.id;
         let last = self.log.last_index();
@@ -42,9 +42,9 @@ impl Raft {
             };
         };
         if to == id {
-            let is_under_way = leader.transfer.is_some();
+            let is_in_progress = leader.transfer.is_some();
             self.abort_transfer(TransferOutcome::Cancelled);
-            return if is_under_way { Ok(()) } else { Err(TransferError::AlreadyLeader) };
+            return if is_in_progress { Ok(()) } else { Err(TransferError::AlreadyLeader) };
         }
         if !self.membership.voters.contains(to) || leader.progress.of(to).is_none() {
             return Err(TransferError::NotVoter { to });
@@ -53,24 +53,24 @@ impl Raft {
             return Err(TransferError::InProgress { to });
         }
         self.abort_transfer(TransferOutcome::Cancelled);
-        debug!(self.logger, "leadership is to go to {to} -> bring it up to {last}");
+        debug!(self.logger, "transferring leadership to {to} -> replicate up to {last}");
         let Role::Leader(leader) = &mut self.role else { return Ok(()) };
         leader.transfer = Some(PendingTransfer { to, catch_up: last, is_closing: false, since: self.now });
         self.advance_transfer();
         Ok(())
     }
 
-    /// A follower asks for leadership.
+    /// Handles a follower's request for leadership.
     pub(crate) fn on_transfer_request(&mut self, from: NodeId) {
         if let Err(error) = self.transfer_leader(from) {
-            debug!(self.logger, "{error} -> refuse to hand over to {from}");
+            debug!(self.logger, "{error} -> reject leadership transfer to {from}");
         }
     }
 
-    /// Continues a transfer when the target has acknowledged more entries. If it has nearly caught up, the
-    /// leader refuses new proposals. If it has the whole log, the leader tells it to start an election.
+    /// Advances a transfer as the target acknowledges entries. Once the target has nearly caught up, the
+    /// leader rejects new proposals. Once it has the whole log, the leader sends `TimeoutNow`.
     ///
-    /// So clients can go on writing while a target that is far behind catches up. They only wait for the last
+    /// Clients can thus keep writing while a lagging target catches up, and are blocked only for the last
     /// entries.
     pub(crate) fn advance_transfer(&mut self) {
         let last = self.log.last_index();
@@ -80,17 +80,17 @@ impl Raft {
         let matched = leader.progress.of(to).map_or(LogIndex::ZERO, |progress| progress.matched);
         debug_assert!(
             matched <= last,
-            "{to} has everything up to {matched}, and the leader's log ends at {last}"
+            "match index {matched} of {to} is beyond the leader's last index {last}"
         );
         debug_assert!(
             transfer.catch_up <= last,
-            "{to} waits for {}, and the log ends at {last}",
+            "catch-up index {} for {to} is beyond last index {last}",
             transfer.catch_up
         );
         transfer.is_closing |= matched >= transfer.catch_up;
         if matched == last {
             leader.has_sent_timeout_now = true;
-            debug!(self.logger, "{to} has the whole log -> let it stand for election");
+            debug!(self.logger, "{to} has the whole log -> tell it to campaign");
             self.send(to, Message::TimeoutNow);
         }
     }
@@ -107,15 +107,15 @@ impl Raft {
         }
     }
 
-    /// The leader tells this node to start an election now.
+    /// Handles the leader's request to start an election immediately.
     pub(crate) fn on_timeout_now(&mut self, from: NodeId) {
         match self.campaign_for_transfer() {
-            Ok(()) => info!(self.logger, # "election", "{from} hands leadership over -> stand for election"),
+            Ok(()) => info!(self.logger, # "election", "starting an election: {from} is transferring leadership to this node"),
             Err(error) => debug!(self.logger, "{error} -> do not take leadership from {from}"),
         }
     }
 
-    /// Gives a transfer up that has taken longer than an election timeout.
+    /// Aborts a transfer that takes longer than an election timeout.
     pub(crate) fn tick_transfer(&mut self) {
         let Some(transfer) = self.role.as_leader().and_then(|leader| leader.transfer.as_ref()) else {
             return;
@@ -125,7 +125,7 @@ impl Raft {
         }
     }
 
-    /// Cancels a transfer if the target has lost its vote by a change of membership.
+    /// Aborts a transfer if a membership change removed the target from the voters.
     pub(crate) fn check_transfer_target(&mut self) {
         let Role::Leader(leader) = &self.role else { return };
         let is_voter = |node| self.membership.voters.contains(node);
@@ -137,13 +137,12 @@ impl Raft {
     fn abort_transfer(&mut self, outcome: TransferOutcome) {
         let Role::Leader(leader) = &mut self.role else { return };
         if let Some(PendingTransfer { to, .. }) = leader.transfer.take() {
-            debug!(self.logger, "handing over to {to} ended: {outcome} -> go on leading");
+            debug!(self.logger, "leadership transfer to {to} aborted: {outcome} -> remain leader");
             self.transfers.push(Transfer { to, outcome });
         }
     }
 
-    /// After this node has stepped down for a transfer, there is a leader again. Reports whether it is the
-    /// target.
+    /// Reports the transfer's outcome once this node has stepped down and learned who the new leader is.
     pub(crate) fn conclude_transfer(&mut self) {
         let (Some(awaited_transfer), Some(leader)) = (&self.awaited_transfer, self.leader()) else { return };
         let to = awaited_transfer.to;
@@ -153,11 +152,11 @@ impl Raft {
         self.transfers.push(Transfer { to, outcome });
     }
 
-    /// Gives up waiting for the outcome of a transfer if there is still no leader after a while.
+    /// Times out a transfer if this node stepped down and no new leader has emerged.
     pub(crate) fn tick_awaited_transfer(&mut self) {
         let Some(PendingTransfer { to, since, .. }) = self.awaited_transfer else { return };
-        debug_assert!(!self.is_leader(), "the leader waits to hear whether {to} leads");
-        debug_assert!(since <= self.now, "the transfer to {to} began at {since:?}, and it is {:?}", self.now);
+        debug_assert!(!self.is_leader(), "leader is still awaiting the outcome of an earlier transfer to {to}");
+        debug_assert!(since <= self.now, "transfer to {to} started in the future: {since:?} > {:?}", self.now);
         if self.now > since + self.config.election_ticks.saturating_mul(2) {
             self.awaited_transfer = None;
             self.transfers.push(Transfer { to, outcome: TransferOutcome::TimedOut });

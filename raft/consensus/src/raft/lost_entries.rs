@@ -1,23 +1,23 @@
-//! A node that has lost entries which it had acknowledged, because its disk was replaced by an empty one, or
-//! by an older copy.
+//! Recovery of a node that lost acknowledged entries because its disk was wiped or restored from an older
+//! copy.
 //!
-//! The leader has counted these acknowledgements, so an entry may be committed only because this node had it.
-//! If the node voted now, it could help to elect a leader without that entry. So it does not vote until it
-//! has everything again. It remembers this across restarts
+//! The leader counted this node's acknowledgments, so an entry may be committed only because this node had
+//! it. By voting now, the node could help elect a leader that lacks that entry. It therefore abstains until
+//! its log is repaired, even across restarts
 //! ([`HardState::has_lost_entries`](crate::HardState::has_lost_entries)).
 //!
-//! In the order of events:
+//! Recovery proceeds as follows:
 //!
-//! 1. The node notices the loss. Either a heartbeat says that an entry is committed here, and the log ends
-//!    before it. Or an append shows that the log has another entry there.
-//! 2. It asks the leader to append an entry for it, a **marker**. Everything that this node has ever
-//!    acknowledged is before the marker in the leader's log.
-//! 3. The leader suspects the loss when the node refuses an append after an entry that it had acknowledged.
-//!    But the network may have delayed that rejection. So the leader asks the node whether it still has the
-//!    entry ([`Message::VerifyMatch`]). If the node has not noticed the loss yet, it does now. Only if it
-//!    answers that the entry is lost, the leader discards its acknowledgements, and sends the entries again.
-//! 4. When the marker arrives, nothing is missing any more. The same is true when an entry of a later term
-//!    arrives: the leader of that term was elected without this node's vote, so it has all committed entries.
+//! 1. The node detects the loss: either a heartbeat carries a commit index beyond the end of its log, or an
+//!    append reveals a different entry at that index.
+//! 2. The node asks the leader to append a **marker** entry. Everything the node ever acknowledged precedes
+//!    the marker in the leader's log.
+//! 3. The leader suspects the loss when the node rejects an append that follows an acknowledged entry. The
+//!    rejection may just be stale, so the leader asks whether the node still has the entry
+//!    ([`Message::VerifyMatch`]). This also alerts the node if it has not detected the loss yet. Only if the
+//!    node confirms the loss does the leader reset its match index and retransmit the entries.
+//! 4. The log is repaired when the marker arrives. An entry from a later term has the same effect: that
+//!    term's leader was elected without this node's vote, so it has all committed entries.
 
 use alloc::{boxed::Box, vec};
 
@@ -32,34 +32,33 @@ use crate::{
     types::{EntryId, LogIndex, NodeId, Term, Tick},
 };
 
-/// How far this node's log is known to be equal to that of its leader.
+/// The prefix of this node's log that is known to match the leader's.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct MatchedPrefix {
-    /// Up to here, appends have shown that the logs are equal, since this node has started.
+    /// The highest index that appends have verified to match since this node started.
     pub(crate) verified: LogIndex,
-    /// Up to here, the leader has called this log committed, so it assumes that the logs are equal.
+    /// The highest commit index received from the leader, which assumes that the logs match up to there.
     pub(crate) leader_match: LogIndex,
 }
 
 impl MatchedPrefix {
-    /// An append, or a snapshot, shows that the logs are equal up to `index`.
+    /// Records that an append or a snapshot verified the log up to `index`.
     pub(crate) fn extend_to(&mut self, index: LogIndex) {
         self.verified = self.verified.max(index);
     }
 
-    /// The leader has replaced everything after `index`. It had shown that the logs are equal beyond that
-    /// only if it is faulty.
+    /// Records that the leader overwrote the log after `index`. Only a faulty leader overwrites verified
+    /// entries.
     pub(crate) fn truncate_to(&mut self, index: LogIndex) {
         self.verified = self.verified.min(index);
     }
 }
 
-/// What a node remembers about its own loss.
+/// Recovery state of a node that has lost entries.
 pub(crate) struct LostEntries {
-    /// The term in which the node has noticed the loss, or in which it has started again before the loss was
-    /// repaired.
+    /// The term in which the node detected the loss, or restarted with the loss still unrepaired.
     since: Term,
-    /// The marker that it has asked the leader for, and when it has asked.
+    /// The ID of the requested marker entry, and the time of the request.
     marker: Option<(ForwardId, Tick)>,
 }
 
@@ -84,15 +83,16 @@ impl Raft {
         if let Some(term) = self.log.term(index)? {
             debug!(
                 self.logger,
-                "{follower} rejects an entry that it has acknowledged -> ask whether it still holds it"
+                "{follower} rejected an entry that it had acknowledged -> ask whether it still has the \
+                 entry"
             );
             self.send(follower, Message::VerifyMatch { matched: EntryId { term, index }, losses });
         }
         Ok(())
     }
 
-    /// The leader says that this node has acknowledged `matched`. That was before the leader sent the
-    /// message, so it does not matter how late the message is: if the entry is missing now, it was lost.
+    /// Checks that this node still has the acknowledged entry `matched`. The acknowledgment predates the
+    /// message, so a missing entry was definitely lost, however long the message was delayed.
     pub(crate) fn on_verify_match(
         &mut self,
         leader: NodeId,
@@ -104,13 +104,12 @@ impl Raft {
         }
         self.on_loss(leader, matched.index);
         let hint = self.log.last_at_most(matched.index, matched.term)?;
-        // After this answer, the leader will not tell this node about the loss again. So the node must not
-        // forget the loss in a crash.
+        // The leader will not point out the loss again after this response, so persist the flag first.
         self.send_after_write(leader, Message::EntriesLost { hint, losses });
         Ok(())
     }
 
-    /// On a leader, handles the answer of a follower that has really lost entries.
+    /// Handles a follower's confirmation that it lost entries.
     pub(crate) fn on_entries_lost(
         &mut self,
         from: NodeId,
@@ -121,42 +120,43 @@ impl Raft {
         let Some(progress) = self.heard_from(from) else { return Ok(()) };
         let matched = progress.matched;
         if !progress.on_entries_lost(losses, candidate.index) {
-            self.ignore(from, "entries_lost", "this loss is known already");
+            self.ignore(from, "entries_lost", "loss already handled");
             return Ok(());
         }
         warn!(
             self.logger,
-            "{from} no longer holds entry {matched}, which it had acknowledged -> send it everything from {} on; \
-             see whether its disk was lost, or restored from an older copy",
+            "{from} has lost acknowledged entry {matched}, so the log is being retransmitted from index \
+             {}; check whether its disk was lost or restored from an older copy",
             candidate.index.next()
         );
         Ok(())
     }
 
-    /// The leader shows that this node has acknowledged the entry at `index`, but the log does not have it.
+    /// Handles evidence from the leader that the acknowledged entry at `index` is missing from this log.
     pub(crate) fn on_loss(&mut self, leader: NodeId, index: LogIndex) {
         debug_assert!(
             self.follows(leader),
-            "{leader} tells of a loss in term {}, and does not lead it",
+            "{leader} reported lost entries, but is not the leader of term {}",
             self.term
         );
         let committed = self.log.committed();
-        debug_assert!(index >= committed, "entry {index} counts as lost, and {committed} is committed here");
+        debug_assert!(index >= committed, "lost entry {index} is below the local commit index {committed}");
         if self.lost_entries.is_none() {
             warn!(
                 self.logger,
-                "{leader} knows that this node has acknowledged entry {index}, and the log does not hold it: the disk was \
-                 emptied, or restored from an older copy -> do not vote until the leader has sent again what is missing"
+                "entry {index}, which this node acknowledged to {leader}, is missing from the log: the \
+                 disk was wiped or restored from an older copy; not voting until the leader retransmits \
+                 the missing entries"
             );
             self.lost_entries = Some(Box::new(LostEntries::since(self.term)));
-            // This node may also have lost its vote. In this term, only the leader can have got it.
+            // The vote may have been lost too. Assume that it went to this term's leader.
             self.vote = self.vote.or(Some(leader));
             self.state_changed = true;
         }
         self.ask_for_marker();
     }
 
-    /// Asks for the marker again if there was no answer for an election timeout.
+    /// Retries the marker request after an election timeout without a response.
     pub(crate) fn tick_repair(&mut self) {
         let Some(lost) = &mut self.lost_entries else { return };
         if lost.marker.is_some_and(|(_, asked)| self.now >= asked + self.config.election_ticks) {
@@ -170,25 +170,25 @@ impl Raft {
         let Some(lost) = self.lost_entries.as_mut().filter(|lost| lost.marker.is_none()) else { return };
         debug_assert!(
             lost.since <= self.term,
-            "the loss was noticed in term {}, and it is {}",
+            "loss was detected in term {}, after current term {}",
             lost.since,
             self.term
         );
-        // The marker would overtake them, and the leader would drop them without an answer.
+        // The marker would overtake any unsent proposals, and the leader would then drop them silently.
         self.forwards.reject_unsent();
         let mut proposals = vec![Proposal::NOOP];
         lost.marker = Some((self.forwards.assign_ids(&mut proposals), self.now));
         self.send(leader, Message::Propose { proposals, order: None });
     }
 
-    /// `entries` are about to be appended, of which the last one has `last_term`. Checks whether the log is
-    /// complete again with them.
+    /// Completes recovery if `entries`, which are about to be appended and end in `last_term`, repair the
+    /// log.
     pub(crate) fn finish_repair(&mut self, last_term: Term, entries: &Entries) {
         let Some(LostEntries { since, marker }) = self.lost_entries.as_deref() else { return };
         let is_marker = |id| marker.is_some_and(|(marker, _)| marker == id);
         let mut contexts = entries.iter().filter_map(|entry| ForwardId::from_context(entry.context()));
         if last_term > *since || contexts.any(is_marker) {
-            info!(self.logger, # "resolved", "the log holds again what this node had acknowledged -> vote again");
+            info!(self.logger, # "resolved", "all acknowledged entries have been recovered; voting again");
             self.lost_entries = None;
             self.state_changed = true;
         }

@@ -1,4 +1,4 @@
-//! The state of one node, and what all parts of the protocol use: sending, the clock, the election timer.
+//! Node state, and helpers shared by all sub-protocols: sending, the clock and the election timer.
 
 pub(crate) mod commit;
 pub(crate) mod conf_change;
@@ -42,9 +42,8 @@ use role::Role;
 
 /// The state of one node.
 ///
-/// The fields are in memory in this order, with those first that every commit touches. A program may have
-/// thousands of nodes. When a node has its turn, each of its cache lines that is touched has to be fetched
-/// from main memory.
+/// The layout is fixed so that the fields touched by every commit come first. With thousands of nodes per
+/// process, each cache line that a node touches is a cache miss.
 #[repr(C)]
 pub(super) struct Raft {
     pub(super) id: NodeId,
@@ -56,26 +55,26 @@ pub(super) struct Raft {
     ///
     /// [`RawNode::set_storage_full`]: super::RawNode::set_storage_full
     pub(super) is_storage_full: bool,
-    /// This node starts an election when so many ticks have passed since `election_timer`.
+    /// The randomized election timeout, in ticks since `election_timer`.
     pub(super) election_timeout: u32,
     /// The node's clock.
     pub(super) now: Tick,
-    /// When the election timer was last reset: by a message from the leader, by a vote, or by an election of
-    /// this node's own. On a leader, this is when it last checked that a quorum still answers.
+    /// When the election timer was last reset by a leader message, a vote or a campaign. On a leader, the
+    /// time of the last quorum check.
     pub(super) election_timer: Tick,
     /// When this node last heard from a leader. The lease of that leader may depend on it.
     pub(super) leader_heard: Tick,
     pub(super) matched_prefix: MatchedPrefix,
     /// Set while the log lacks entries that this node had acknowledged.
     pub(super) lost_entries: Option<Box<LostEntries>>,
-    /// The term of a leader that lacks entries which are committed here, and its entry that has shown this.
+    /// Set when a leader lacks entries that are committed here: the leader's term and its conflicting entry.
     pub(super) divergence: Option<Box<(Term, EntryId)>>,
-    /// The number of the write that makes this node's latest vote durable, until that write is done.
+    /// The number of the pending write that persists this node's latest vote.
     pub(super) vote_write: Option<u64>,
-    /// Proposals and reads that this node has forwarded to the leader, and that have not ended.
+    /// Pending proposals and reads that this node forwarded to the leader.
     pub(super) forwards: PendingForwards,
     pub(super) reads: PendingReads,
-    /// Transfers that have ended.
+    /// Leadership transfer outcomes for the next `Ready`.
     pub(super) transfers: Vec<Transfer>,
     pub(super) outbox: Outbox,
     pub(super) log: Log,
@@ -83,11 +82,12 @@ pub(super) struct Raft {
     pub(super) config: Config,
 
     pub(super) vote: Option<NodeId>,
-    /// The factor by which slow votes have stretched the timeout of an election: see `election.rs`.
+    /// The election timeout multiplier, raised when votes are slow: see `election.rs`.
     pub(super) election_backoff: u32,
     /// The term in which a late vote last raised `election_backoff`.
     pub(super) backoff_term: Term,
-    /// Up to this index, changes of membership were settled when this node last led: see `conf_change.rs`.
+    /// The index up to which membership changes were settled when this node was last leader: see
+    /// `conf_change.rs`.
     pub(super) settled: LogIndex,
     /// The transfer that was in progress when this node stepped down. Its outcome is known when there is a
     /// leader again.
@@ -95,7 +95,7 @@ pub(super) struct Raft {
     pub(super) failover: Option<Box<Failover>>,
     pub(super) logger: Logger,
     pub(super) random: Pcg64Mcg,
-    /// How many messages were ignored because they came too late.
+    /// The number of stale messages ignored.
     pub(super) ignored: u64,
     pub(super) elections: Elections,
 }
@@ -114,8 +114,8 @@ impl Raft {
         if term < last_term {
             return Err(NewError::TermBehindLog { term, last_term });
         }
-        // A snapshot may end at the last valid index, and some entries may follow it. More than this shows
-        // that the storage is damaged.
+        // A snapshot may end at the maximum valid index and still be followed by entries, so allow some
+        // headroom. Anything beyond that indicates corruption.
         if term > Term::LAST || log.last_index().0 > LogIndex::LAST.0 / 2 * 3 {
             return Err(NewError::BeyondLast { term, last: log.last_index() });
         }
@@ -124,7 +124,7 @@ impl Raft {
             id: config.id,
             term,
             vote,
-            // The changes that the state machine contains are not handed out again.
+            // Replay the membership changes up to the applied index, since they are not dispatched again.
             membership: log.membership_at::<NewError>(config.applied, initial)?,
             log,
             settled: LogIndex::ZERO,
@@ -140,8 +140,8 @@ impl Raft {
             election_backoff: 1,
             backoff_term: Term::ZERO,
             vote_write: None,
-            // This node may have answered a heartbeat right before it restarted, and a leader's lease may
-            // depend on that answer. So it behaves as if it had just heard that leader.
+            // A leader's lease may depend on a heartbeat that this node acknowledged just before restarting,
+            // so act as if it had just heard from the leader.
             leader_heard: Tick::default(),
             forwards: PendingForwards::new(&config, random.random()),
             reads: PendingReads::starting_at(random.random()),
@@ -188,13 +188,12 @@ impl Raft {
         Leadership { term: self.term, role: self.role.kind(), leader: self.leader() }
     }
 
-    /// Whether a read, a forwarded proposal or a transfer has ended since the last `Ready`.
+    /// Whether a read, a forwarded proposal or a transfer has completed since the last `Ready`.
     pub(super) fn has_outcomes(&self) -> bool {
         self.reads.has_ended() || self.forwards.has_ended() || !self.transfers.is_empty()
     }
 
-    /// §5.2: the election timeout is drawn at random each time, so that split votes are rare and do not
-    /// repeat.
+    /// §5.2: the election timeout is randomized each time, so that split votes are rare and do not recur.
     pub(super) fn restart_election_timer(&mut self) {
         let shortest = self.config.election_ticks;
         self.failover = None;
@@ -202,23 +201,23 @@ impl Raft {
         self.election_timeout = self.random.random_range(shortest..=shortest.saturating_add(shortest - 1));
     }
 
-    /// Sends a message that may leave at once, because it promises nothing that a crash could take back.
+    /// Sends a message that does not depend on durable state, without waiting for a write.
     pub(super) fn send(&mut self, to: NodeId, message: Message) {
         self.send_in_term(to, self.term, message);
     }
 
-    /// The same for a message with another term than the current one, which only pre-votes have.
+    /// Like `send`, but with an explicit term. Only pre-votes use a term other than the current one.
     pub(super) fn send_in_term(&mut self, to: NodeId, term: Term, message: Message) {
         self.outbox.immediate.push(Envelope { from: self.id, to, term, message });
     }
 
-    /// Sends a message that promises that something is durable. It leaves when the next write is.
+    /// Sends a message that depends on durable state, once the next write is durable.
     pub(super) fn send_after_write(&mut self, to: NodeId, message: Message) {
         let envelope = Envelope { from: self.id, to, term: self.term, message };
         self.outbox.hold(self.log.next_write(), envelope);
     }
 
-    /// Ignores a message that came too late, and counts it.
+    /// Counts and logs a stale message.
     pub(super) fn ignore(&mut self, from: NodeId, message: &'static str, why: &'static str) {
         self.ignored += 1;
         slog::trace!(self.logger, "{why} -> ignore {message}"; "from" => %from, "term" => %self.term);

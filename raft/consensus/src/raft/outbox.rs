@@ -4,13 +4,13 @@ use alloc::{collections::VecDeque, vec::Vec};
 
 use crate::message::Envelope;
 
-/// The messages of a node, until the driver takes them.
+/// Buffers outgoing messages until the driver takes them.
 #[derive(Default)]
 pub(crate) struct Outbox {
     /// Messages for the next `Ready`.
     pub(crate) immediate: Vec<Envelope>,
-    /// Votes and acknowledgements, oldest first, each with the number of the write that makes it true. On a
-    /// follower, this usually is one acknowledgement.
+    /// Votes and acknowledgments, oldest first, each with the number of the write it waits for. A follower
+    /// typically holds a single acknowledgment.
     pub(crate) held: VecDeque<(u64, Envelope)>,
     /// All writes up to this number are durable.
     pub(crate) persisted: u64,
@@ -34,8 +34,8 @@ impl Outbox {
         self.held.iter().filter(move |(number, _)| *number == write).map(|(_, envelope)| envelope)
     }
 
-    /// Drops the messages for `write` that also wait for an earlier write. A leader repeats its question to a
-    /// follower whose disk hangs, and the same answers would pile up for as long as that takes.
+    /// Drops messages held for `write` that duplicate one held for an earlier write. The leader keeps probing
+    /// a follower whose disk is stalled, so identical responses would otherwise accumulate without bound.
     #[cold]
     pub(crate) fn drop_repeated(&mut self, write: u64) {
         let mut all = core::mem::take(&mut self.held);
@@ -48,13 +48,13 @@ impl Outbox {
         }
     }
 
-    /// Whether the write of a message is durable, so that it may leave.
+    /// Whether a held message can be sent because its write is durable.
     #[inline]
     pub(crate) fn has_persisted(&self) -> bool {
         self.held.front().is_some_and(|(write, _)| *write <= self.persisted)
     }
 
-    /// Takes the oldest such message.
+    /// Takes the oldest held message whose write is durable.
     #[inline]
     pub(crate) fn take_persisted(&mut self) -> Option<Envelope> {
         if self.has_persisted() { self.held.pop_front().map(|(_, envelope)| envelope) } else { None }

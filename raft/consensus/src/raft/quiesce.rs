@@ -1,8 +1,8 @@
-//! Tells whether a node is idle, so that its driver may stop ticking it.
+//! Detects when a node is idle, so that its driver can stop ticking it.
 //!
-//! A driver with many groups does not tick those in which nothing happens. For the core this is like a
-//! process that is suspended for a while: nothing changes, and afterwards the node continues. So the core
-//! only answers whether a node is idle. The driver decides when a group may pause, and what ends the pause.
+//! A driver with many groups does not tick the idle ones. To the core, this looks like a temporarily
+//! suspended process, so it only needs to report whether a node is idle. The driver decides when to quiesce
+//! and wake a group.
 
 use super::{
     Raft,
@@ -18,7 +18,7 @@ impl Raft {
     pub(crate) fn can_quiesce(&self, is_silent: impl Fn(NodeId) -> bool) -> bool {
         let last = self.log.last_index();
         let is_log_done = self.log.applied() == last && self.log.durable() == last;
-        // Each of these times out, or is tried again after a while, so it needs ticks.
+        // Each of these states has a timeout or a retry, and so needs ticks.
         let waits = self.log.has_writes_in_progress()
             || self.log.is_restoring()
             || self.vote_write.is_some()
@@ -37,17 +37,17 @@ impl Raft {
         let uncommitted = self.role.as_leader().map_or(0, |l| l.uncommitted_bytes);
         debug_assert!(
             !can_quiesce || committed == last,
-            "a node quiesces, and {committed} of {last} entries are committed"
+            "quiescing with only {committed} of {last} entries committed"
         );
         debug_assert!(
             !can_quiesce || uncommitted == 0,
-            "a leader quiesces, and {uncommitted} bytes are not committed"
+            "quiescing with {uncommitted} uncommitted bytes"
         );
         can_quiesce
     }
 
-    /// Whether all followers that answer have the whole log and know that it is committed, and are a quorum
-    /// together with this leader.
+    /// Whether all responsive followers have the whole log, know that it is committed, and form a quorum with
+    /// this leader.
     fn is_fully_replicated(
         &self,
         leader: &Leader,
@@ -64,8 +64,8 @@ impl Raft {
     }
 }
 
-/// Whether a follower has acknowledged everything up to `last`, knows that it is committed, and no answer is
-/// due.
+/// Whether a follower has acknowledged everything up to `last`, knows that it is committed, and has no
+/// appends in flight.
 fn is_caught_up(progress: &Progress, last: LogIndex) -> bool {
     progress.matched == last
         && progress.commit_sent == last
@@ -84,7 +84,7 @@ mod tests {
 
     const NOBODY: fn(NodeId) -> bool = |_| false;
 
-    /// Node 1 in a cluster of three, and what it has sent.
+    /// Node 1 of a three-node cluster, and the messages it has sent.
     struct Bench {
         node: RawNode,
         storage: MemStorage,
@@ -99,7 +99,7 @@ mod tests {
             Self { node, storage, sent: Vec::new() }
         }
 
-        /// Node 1 leads, and nobody has answered its first entry yet.
+        /// Makes node 1 the leader, with its first entry still unacknowledged.
         fn leader() -> Self {
             let mut bench = Self::new();
             bench.node.campaign().unwrap();
@@ -135,7 +135,7 @@ mod tests {
         let mut bench = Bench::leader();
         assert!(!bench.node.can_quiesce(NOBODY));
         bench.accept(2, 1);
-        assert!(!bench.node.can_quiesce(NOBODY), "node 3 has not answered");
+        assert!(!bench.node.can_quiesce(NOBODY), "node 3 has not responded");
         bench.accept(3, 1);
         assert!(bench.node.can_quiesce(NOBODY));
         bench.node.propose("more").unwrap();
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn silent_followers_are_left_out_unless_the_quorum_needs_them() {
+    fn unresponsive_followers_are_ignored_unless_needed_for_quorum() {
         let mut bench = Bench::leader();
         bench.accept(2, 1);
         assert!(bench.node.can_quiesce(|node| node == NodeId(3)));
@@ -168,7 +168,7 @@ mod tests {
         };
         let echo = bench.sent.iter().rev().find_map(echo);
         bench.hear(2, 1, Message::HeartbeatResponse { echo: echo.unwrap_or_default(), applied: None });
-        assert!(bench.node.can_quiesce(NOBODY), "the read has ended");
+        assert!(bench.node.can_quiesce(NOBODY), "the read has completed");
         bench.node.transfer_leader(NodeId(2)).unwrap();
         bench.run();
         assert!(!bench.node.can_quiesce(NOBODY));
@@ -177,7 +177,7 @@ mod tests {
     #[test]
     fn follower_can_quiesce_with_a_known_leader_and_a_committed_log() {
         let mut bench = Bench::new();
-        assert!(!bench.node.can_quiesce(NOBODY), "nobody leads");
+        assert!(!bench.node.can_quiesce(NOBODY), "there is no leader");
         let (previous, commit) = (crate::EntryId::ZERO, LogIndex(0));
         let entries =
             crate::Entries::try_from(vec![crate::Entry::command(crate::EntryId::new(1, 1), "a")]).unwrap();

@@ -1,7 +1,7 @@
-//! Log replication: how a leader makes the logs of its followers equal to its own (§5.3).
+//! Log replication: the leader makes its followers' logs match its own (§5.3).
 //!
-//! In the order of the conversation: what the leader sends, how a follower answers, and how the leader
-//! handles the answers.
+//! The code is in protocol order: the leader's requests, the follower's request handlers, then the leader's
+//! response handlers.
 
 use alloc::boxed::Box;
 
@@ -25,7 +25,7 @@ use crate::{
 };
 
 impl Raft {
-    /// Advances the clock of a leader by one tick.
+    /// Handles a tick on the leader.
     pub(crate) fn tick_leader(&mut self) {
         let now = self.now;
         if now >= self.election_timer + self.config.election_ticks {
@@ -45,21 +45,20 @@ impl Raft {
         }
         forget_outdated_snapshots(leader, &self.log);
         if now >= leader.heartbeat_sent + heartbeat_ticks {
-            // This belongs to the regular heartbeats only, and not to those for reads. The leader looks for
-            // lost appends with each regular heartbeat. Reads may cause a round of heartbeats in every tick,
-            // and would restart that search each time.
+            // Only periodic heartbeats drive lost-append detection. Reads can trigger a heartbeat round on
+            // every tick, which would keep restarting it.
             leader.heartbeat_sent = now;
             for (_, progress) in leader.progress.iter_mut() {
                 progress.on_heartbeat_due();
             }
             self.send_heartbeats();
-            // The only voter gets no answer that would complete this round.
+            // A sole voter receives no responses, so complete the round here.
             self.finish_reads();
         }
     }
 
-    /// §5.2: sends heartbeats, so that no follower starts an election. Each one also says how far the log of
-    /// its receiver is committed.
+    /// §5.2: sends heartbeats to keep followers from starting elections. Each also carries the commit index
+    /// for its receiver.
     fn send_heartbeats(&mut self) {
         let committed = self.log.committed();
         let Role::Leader(leader) = &mut self.role else { return };
@@ -70,8 +69,7 @@ impl Raft {
         let echo = leader.reads.echo();
         let leader_commit = committed.max(leader.first_of_term.previous());
         for (node, progress) in leader.progress.iter_mut() {
-            // Beyond `matched`, the log of the follower may differ from the leader's, so nothing beyond it
-            // may be called committed.
+            // Cap the commit index at `matched`, because the follower's log may diverge after it.
             let commit = committed.min(progress.matched);
             progress.commit_sent = progress.commit_sent.max(commit);
             let message = Message::Heartbeat { commit, leader_commit, echo: echo.clone() };
@@ -79,8 +77,8 @@ impl Raft {
         }
     }
 
-    /// Tells every follower how far its log is committed. A leader does this before it steps down, since it
-    /// will send no more heartbeats.
+    /// Sends followers the latest commit index. Called before stepping down, since no more heartbeats will
+    /// follow.
     pub(crate) fn announce_commit(&mut self) {
         let committed = self.log.committed();
         let Role::Leader(leader) = &mut self.role else { return };
@@ -105,13 +103,12 @@ impl Raft {
         })
     }
 
-    /// Sends every follower the entries that it lacks, as far as its window has room.
+    /// Sends each follower its missing entries, subject to flow control.
     ///
-    /// This happens once for each `Ready`. So everything that was proposed and committed since the last one
-    /// goes into one message.
+    /// Runs once per `Ready`, so all proposals and commits since the previous `Ready` are batched into one
+    /// message.
     pub(crate) fn replicate(&mut self) -> Result<(), StorageError> {
-        // Reads since the last `Ready` need a round of heartbeats, unless the regular ones were sent in the
-        // meantime.
+        // New reads need a heartbeat round, unless a periodic heartbeat has already covered them.
         if self.role.as_leader().is_some_and(|leader| leader.reads.has_unsent_round()) {
             self.send_heartbeats();
         }
@@ -141,12 +138,12 @@ impl Raft {
                 self.outbox.immediate.push(Envelope { from, to, term, message });
             }
         }
-        // Otherwise, the driver would ask for one `Ready` after another.
-        debug_assert!(!self.has_unsent(), "a follower waits for a message that is not sent");
+        // Leftover work would make the driver spin on `has_ready`.
+        debug_assert!(!self.has_unsent(), "messages remain unsent after replicate");
         Ok(())
     }
 
-    /// Handles an append: in the leader's log, `entries` follow after `previous`.
+    /// Handles an append request whose `entries` follow `previous` in the leader's log.
     pub(crate) fn on_append_request(
         &mut self,
         leader: NodeId,
@@ -160,14 +157,14 @@ impl Raft {
             let last = entries.last_id().unwrap_or(previous);
             let theirs = entries.at(committed).map_or(last, |entry| entry.id);
             self.require_same_committed(leader, theirs)?;
-            // Committed entries are the same in all logs, so the leader can go on from the commit index.
+            // Committed entries are identical in all logs, so the leader can resume from the commit index.
             if last.index <= committed {
-                debug!(self.logger, "{previous} is below the commit {committed} -> accept up to there");
+                debug!(self.logger, "{previous} is below commit index {committed} -> accept up to there");
                 self.acknowledge(leader, committed);
                 return Ok(());
             }
-            // The later entries must not be dropped. The appends after them would be rejected, and on a slow
-            // link the leader would send everything again and again.
+            // Keep the entries past the commit index. Dropping them would cause subsequent appends to be
+            // rejected, and on a slow link the leader would keep retransmitting everything.
             previous = theirs;
             entries = entries.slice(committed.next(), last.index);
         }
@@ -183,8 +180,8 @@ impl Raft {
         self.divergence = None;
         let last_new = entries.last_id().unwrap_or(previous).index;
         let common = self.log.last_common(previous, &entries)?;
-        // §5.3: only conflicting entries are removed. A request that comes late, or twice, may end before the
-        // end of this log. That is no reason to remove anything.
+        // §5.3: truncate only on conflict. A stale or duplicate request may end before this log does, and
+        // must not truncate it.
         if common.index < last_new {
             let new = if common == previous { entries } else { entries.slice(common.index.next(), last_new) };
             if self.forwards.are_awaited() {
@@ -202,42 +199,44 @@ impl Raft {
         Ok(())
     }
 
-    /// Acknowledges that this log is equal to the leader's up to `matched`.
+    /// Acknowledges that this log matches the leader's up to `matched`.
     ///
-    /// §5.3, and thesis §10.2.1: the acknowledgement is sent when the entries are durable. They may not be
-    /// durable yet even if they were in the log before.
+    /// §5.3, thesis §10.2.1: the acknowledgment is held until the entries are durable. Even entries that were
+    /// already in the log may not be durable yet.
     pub(crate) fn acknowledge(&mut self, leader: NodeId, matched: LogIndex) {
         let last = self.log.last_index();
-        debug_assert!(matched <= last, "entry {matched} is acknowledged, and the log ends at {last}");
+        debug_assert!(matched <= last, "acknowledging entry {matched}, but the log ends at {last}");
         debug_assert!(
             self.follows(leader),
-            "entry {matched} is acknowledged to {leader}, which does not lead"
+            "acknowledging entry {matched} to {leader}, which is not the leader"
         );
         self.matched_prefix.extend_to(matched);
         self.send_after_write(leader, Message::AppendAccepted { matched });
     }
 
-    /// Checks that the leader's entry `theirs` fits the committed part of this log, in which its index lies.
+    /// Checks that the leader's entry `theirs` is consistent with the committed prefix of this log. Its index
+    /// must lie within that prefix.
     ///
-    /// The entries can differ only if a node has voted for this leader after it had lost entries, and before
-    /// any leader had told it about the loss. This node cannot follow such a leader. It tells the leader
-    /// about the difference, and returns an error.
+    /// A conflict is possible only if a node voted for this leader after losing entries, and before learning
+    /// of the loss. This node cannot follow such a leader, so it reports the divergence to the leader and
+    /// returns an error.
     pub(crate) fn require_same_committed(
         &mut self,
         leader: NodeId,
         theirs: EntryId,
     ) -> Result<(), StepError> {
         let committed = self.log.committed();
-        debug_assert!(theirs.index <= committed, "{theirs} is compared, and only {committed} is committed");
-        // If that entry is compacted here, it is only known that its term is not later than that of the base.
+        debug_assert!(theirs.index <= committed, "entry {theirs} is beyond commit index {committed}");
+        // If the entry was compacted, all we know is that its term is at most the last compacted entry's
+        // term.
         let index = theirs.index.max(self.log.first_index()?.previous());
         let Some(ours) = self.log.term(index)?.map(|term| EntryId { term, index }) else { return Ok(()) };
         if ours == theirs || (index > theirs.index && ours.term >= theirs.term) {
             return Ok(());
         }
         self.divergence = Some(Box::new((self.term, theirs)));
-        // Normally the hint is not beyond the rejected index. If it is, it tells the leader that this entry
-        // is committed here.
+        // A hint beyond the rejected index never occurs otherwise, and signals that the conflicting entry is
+        // committed here.
         let rejected = ours.index.previous();
         self.send(leader, Message::AppendRejected { rejected, hint: ours });
         Err(StepError::CommittedLogDiverged { leader, theirs, ours })
@@ -254,15 +253,15 @@ impl Raft {
     }
 
     fn reject_append(&mut self, leader: NodeId, previous: EntryId) -> Result<(), StorageError> {
-        // §5.3: the hint lets the leader skip a whole conflicting term in one round trip. The leader's log up
-        // to `previous` has no entries with a later term than `previous`. So if this log has such entries
-        // there, they conflict, and the hint goes back before them.
+        // §5.3: the hint lets the leader skip a whole conflicting term in one round trip. Up to `previous`,
+        // the leader's log has no term higher than `previous.term`, so any local entries with a higher term
+        // conflict, and the hint skips them.
         let hint = self.log.last_at_most(previous.index, previous.term)?;
-        // The leader would take a later hint for a committed entry that it does not have.
-        debug_assert!(hint.index <= previous.index, "{previous} is rejected with the later hint {hint}");
+        // The leader would misread a higher hint as a committed entry that it lacks.
+        debug_assert!(hint.index <= previous.index, "hint {hint} has a higher index than rejected entry {previous}");
         debug_assert!(
             hint.term <= previous.term,
-            "{previous} is rejected with the hint {hint} of a later term"
+            "hint {hint} has a higher term than rejected entry {previous}"
         );
         debug!(self.logger, "{previous} is not in the log -> reject"; "hint" => %hint);
         self.send(leader, Message::AppendRejected { rejected: previous.index, hint });
@@ -277,11 +276,11 @@ impl Raft {
     ) -> Result<(), StepError> {
         debug_assert!(
             self.follows(leader),
-            "{leader} sends heartbeats in term {}, and does not lead it",
+            "heartbeat from {leader}, which is not the leader of term {}",
             self.term
         );
-        // Without a response, the leader sends no more entries or snapshots, which this node would only
-        // refuse.
+        // Do not respond to a diverged leader, so that it stops sending entries and snapshots that this node
+        // would reject.
         if let Some(&(_, theirs)) = self.divergence.as_deref().filter(|(term, _)| *term == self.term) {
             self.require_same_committed(leader, theirs)?;
         }
@@ -290,7 +289,7 @@ impl Raft {
         learned
     }
 
-    /// The leader says that this node's log is equal to its own up to `commit`, and committed.
+    /// Handles the leader's claim that this log matches its own and is committed up to `commit`.
     pub(crate) fn on_commit_notice(&mut self, from: NodeId, commit: LogIndex) -> Result<(), StepError> {
         let last = self.log.last_index();
         if commit > last {
@@ -305,12 +304,12 @@ impl Raft {
         Ok(())
     }
 
-    /// Asks the leader for an append, because it assumes that this log is equal to its own further than any
-    /// append has shown since this node has started.
+    /// Requests an append to verify entries that the leader assumes match, but that have not been checked
+    /// since this node started.
     ///
-    /// The logs were equal when this node acknowledged the entries. But if its disk was restored from an
-    /// older copy since then, another entry may be there now, and must not be taken for committed. The
-    /// rejection here makes the leader send an append after the last entry of this log.
+    /// The logs matched when this node acknowledged the entries. But if its disk was since restored from an
+    /// older copy, it may now hold different entries, which must not be committed. The rejection prompts the
+    /// leader to send an append that follows this log's last entry.
     fn ask_for_append(&mut self, leader: NodeId) {
         let hint = self.log.last_id();
         self.send(leader, Message::AppendRejected { rejected: hint.index.next(), hint });
@@ -323,7 +322,7 @@ impl Raft {
         }
         let now = self.now;
         let Some(progress) = self.role.progress_mut(from) else {
-            self.ignore(from, "append_accepted", "the sender is no member");
+            self.ignore(from, "append_accepted", "the sender is not a member");
             return Ok(());
         };
         progress.recent_active = true;
@@ -332,8 +331,8 @@ impl Raft {
             && progress.matched >= progress.covered();
         let can_go_on = match &progress.state {
             ProgressState::Probe { .. } => progress.answers_probe(matched),
-            // The follower may have caught up without the snapshot. If the leader still has the entries after
-            // `matched`, it can go on with appends.
+            // The follower may have caught up without the snapshot. Resume appends if the leader still has
+            // the entries after `matched`.
             ProgressState::Snapshot { .. } => progress.matched.next() >= self.log.first_index()?,
             ProgressState::Replicate { .. } => false,
         };
@@ -341,8 +340,8 @@ impl Raft {
             let window = Inflight::new(self.config.max_inflight_messages, self.config.max_inflight_bytes);
             progress.replicate(window);
         } else if has_snapshot {
-            // The log was compacted further while the snapshot was on its way, so the follower needs a newer
-            // snapshot.
+            // The log was compacted further while the snapshot was in flight, so the follower needs a newer
+            // one.
             progress.on_snapshot_status(SnapshotStatus::Finish, now);
         }
         if has_advanced {
@@ -364,17 +363,16 @@ impl Raft {
         if hint.index > rejected {
             return Err(StepError::FollowerLogDiverged { from, theirs: hint });
         }
-        // The follower has no entry with a later term than `hint.term` up to `hint.index`. So the logs can
-        // only be equal up to the leader's last entry there that has no later term either.
+        // Up to `hint.index`, the follower has no term higher than `hint.term`, so the leader can skip its
+        // own entries with higher terms.
         //
-        // For example, let the leader's log have the terms 1 1 1 4 4 5 5 6 6 6, and the follower's log the
-        // terms 1 1 1 2 2 2 3 3 3 3 3. The leader asks for entry 10 of term 6. The follower answers with the
-        // hint 10 of term 3. The leader's last entry up to there with a term of at most 3 is entry 3, so it
-        // goes on from there, and not from entry 9.
+        // For example, suppose the leader's log has terms 1 1 1 4 4 5 5 6 6 6 and the follower's has 1 1 1 2
+        // 2 2 3 3 3 3 3. The leader probes at 10@6, and the follower responds with hint 10@3. The leader's
+        // last entry with a term of at most 3 is entry 3, so it probes there next instead of at entry 9.
         let candidate = self.log.last_at_most(hint.index, hint.term)?;
         debug_assert!(
             candidate.index <= hint.index,
-            "the logs are equal up to {hint} at most, and not to {candidate}"
+            "candidate match {candidate} is beyond hint {hint}"
         );
         let Some(progress) = self.heard_from(from) else { return Ok(()) };
         let rejection = progress.on_rejected(rejected, candidate.index);
@@ -384,7 +382,7 @@ impl Raft {
                 debug!(self.logger, "{from} lacks entry {rejected} and hints {hint} -> probe from {next}");
             }
             Rejection::Acknowledged => self.verify_match(from)?,
-            Rejection::Stale => self.ignore(from, "append_rejected", "it answers an append since superseded"),
+            Rejection::Stale => self.ignore(from, "append_rejected", "stale rejection"),
         }
         Ok(())
     }
@@ -393,22 +391,22 @@ impl Raft {
         let Some(progress) = self.heard_from(from) else { return };
         progress.on_heartbeat_answered();
         self.on_round_answered(from, echo);
-        // The `TimeoutNow` message may have been lost, so send it again.
+        // Retransmit `TimeoutNow` in case it was lost.
         self.advance_transfer();
     }
 
-    /// Records that a follower has answered, and returns its progress. Returns `None` if it is not a member:
-    /// the answers of a node may arrive after it was removed.
+    /// Marks a follower as active, and returns its progress. Returns `None` for a non-member, since responses
+    /// may arrive after a node is removed.
     pub(crate) fn heard_from(&mut self, from: NodeId) -> Option<&mut Progress> {
         if self.role.progress_mut(from).is_none() {
-            self.ignore(from, "an answer", "the sender is no member");
+            self.ignore(from, "a response", "the sender is not a member");
         }
         let progress = self.role.progress_mut(from)?;
         progress.recent_active = true;
         Some(progress)
     }
 
-    /// Has the next `Ready` try again to read the entries that the storage could not return.
+    /// Lets the next `Ready` retry failed storage reads.
     pub(crate) fn retry_storage(&mut self) {
         self.log.retry_storage();
         let Some(leader) = self.role.as_leader_mut() else { return };
@@ -417,8 +415,8 @@ impl Raft {
         }
     }
 
-    /// The transport could not deliver a message to `node`. Appends that were sent without waiting for
-    /// answers are probably lost, so the leader goes back to one append at a time.
+    /// Handles a delivery failure for `node`. Pipelined appends were probably lost, so the leader falls back
+    /// to probing.
     pub(crate) fn report_unreachable(&mut self, node: NodeId) {
         let Some(progress) = self.role.progress_mut(node) else { return };
         if matches!(progress.state, ProgressState::Replicate { .. }) {
@@ -428,16 +426,16 @@ impl Raft {
     }
 }
 
-/// Creates a message that asks a follower whether it has the last entry that was sent to it: an append after
-/// that entry, without any entries of its own.
+/// Creates an empty append that checks whether the follower received the last entry sent to it.
 ///
-/// `None` if the leader is about to send entries or a snapshot, because the answer to these tells the same.
+/// Returns `None` if the leader is about to send entries or a snapshot, whose response serves the same
+/// purpose.
 fn empty_append(progress: &mut Progress, last: LogIndex, log: &Log) -> Result<Option<Message>, StorageError> {
     if progress.wants_append(last) {
         return Ok(None);
     }
     let Some(index) = progress.take_empty_append() else { return Ok(None) };
-    debug_assert!(index <= last, "entry {index} was sent, and the log ends at {last}");
+    debug_assert!(index <= last, "entry {index} was sent, but the log ends at {last}");
     let Some(term) = log.term(index)? else {
         // The entry was compacted in the meantime.
         progress.probe_from(progress.next);
@@ -451,9 +449,9 @@ fn empty_append(progress: &mut Progress, last: LogIndex, log: &Log) -> Result<Op
 struct AppendBatch {
     previous: EntryId,
     entries: Entries,
-    /// The index of its last entry, or that of `previous` if it has no entries.
+    /// The last entry's index, or `previous.index` if the batch is empty.
     last: LogIndex,
-    /// The size of its entries in bytes.
+    /// The total size of the entries in bytes.
     bytes: usize,
 }
 
@@ -462,18 +460,17 @@ impl AppendBatch {
         let first = entries.first_index().unwrap_or(previous.index.next());
         debug_assert!(
             first == previous.index.next(),
-            "the append after {previous} begins with entry {first}"
+            "append starts at {first}, not directly after {previous}"
         );
         let last = entries.last_index().unwrap_or(previous.index);
         Self { previous, last, bytes: entries.bytes(), entries }
     }
 }
 
-/// Returns the next append for a follower, or a snapshot if the log no longer has what it needs. `None` if
-/// the follower has to wait.
+/// Returns the next append for a follower, or a snapshot if the entries were compacted. Returns `None` if
+/// nothing can be sent yet.
 ///
-/// `latest` is the part of the log that was sent last. Usually all followers have the same log, so the same
-/// part is sent to each of them.
+/// `latest` caches the most recent batch, since followers usually all need the same entries.
 fn next_append(
     progress: &mut Progress,
     latest: &mut Option<AppendBatch>,
@@ -492,7 +489,7 @@ fn next_append(
         };
     }
     let Some(batch) = latest else { return snapshot_for(progress, progress.matched.next(), log, now) };
-    debug_assert!(batch.previous.index == index, "entry {} is sent, and not the next one", batch.previous);
+    debug_assert!(batch.previous.index == index, "batch follows {}, which does not match the follower's next index", batch.previous);
     progress.on_append_sent(batch.last, batch.bytes);
     let commit = log.committed();
     progress.commit_sent = progress.commit_sent.max(commit.min(batch.last));

@@ -1,8 +1,8 @@
 //! The roles of a node: follower, pre-candidate, candidate and leader, and the transitions between them
 //! (Figure 4).
 //!
-//! Each role owns its data, so that nothing is left of it when the role ends. The role, the term and the vote
-//! change only in this file, except that `on_loss` restores a lost vote. Nothing is sent here.
+//! Each role owns its state, which is dropped on a role change. The role, term and vote change only in this
+//! file, except that `on_loss` restores a lost vote. Transitions send no messages.
 
 use alloc::{boxed::Box, vec::Vec};
 
@@ -21,8 +21,8 @@ use crate::{
     types::{LogIndex, NodeId, Term, Tick},
 };
 
-// Every call to a node checks its role. `repr(u8)` gives the enum a tag that is read in one instruction.
-// Otherwise the compiler stores the tag in unused values of a field, from which it has to be decoded.
+// Every call checks the role. `repr(u8)` forces an explicit tag that loads in one instruction, instead of a
+// niche-encoded tag that must be decoded.
 #[repr(u8)]
 pub(crate) enum Role {
     Follower { leader: Option<NodeId> },
@@ -38,9 +38,9 @@ pub enum StateRole {
     Follower,
     /// Asks the voters whether they would vote for it, before it starts an election.
     PreCandidate,
-    /// Has started an election, and asks for votes.
+    /// Has started an election and is requesting votes.
     Candidate,
-    /// Was elected in this term.
+    /// Won the election for the current term.
     Leader,
 }
 
@@ -49,28 +49,26 @@ impl StateRole {
     pub const ALL: [Self; 4] = [Self::Follower, Self::PreCandidate, Self::Candidate, Self::Leader];
 }
 
-/// The data of a leader.
+/// Leader-only state.
 pub(crate) struct Leader {
     pub(crate) progress: ProgressTracker,
     pub(crate) reads: LeaderReads,
     pub(crate) accepted: AcceptedForwards,
     pub(crate) reorder_buffer: ReorderBuffer,
-    /// The transfer of leadership that is in progress.
+    /// The leadership transfer in progress.
     pub(crate) transfer: Option<PendingTransfer>,
-    /// Whether this leader has sent a `TimeoutNow` in this term. The message may arrive long after the
-    /// transfer was given up, and then the voters do not wait until a lease has ended. So from then on this
-    /// leader has no lease.
+    /// Whether this leader has sent `TimeoutNow` in this term, which forfeits its lease. The message may
+    /// arrive long after the transfer was aborted, and voters in the resulting election ignore the lease.
     pub(crate) has_sent_timeout_now: bool,
-    /// Until this entry is committed, the latest changes of membership are not settled: see `conf_change.rs`.
+    /// The entry whose commit will settle the latest membership changes: see `conf_change.rs`.
     pub(crate) settling: Option<LogIndex>,
-    /// The no-op entry with which the leader has opened its term. All later entries are of this term too, and
-    /// all earlier ones are not.
+    /// The index of this term's first entry, the leader's initial no-op.
     pub(crate) first_of_term: LogIndex,
     /// The size of all entries after `uncommitted_after`. They are not committed yet, or not durable on this
     /// node.
     pub(crate) uncommitted_bytes: usize,
     pub(crate) uncommitted_after: LogIndex,
-    /// When the last regular heartbeats were sent.
+    /// When the last periodic heartbeats were sent.
     pub(crate) heartbeat_sent: Tick,
     /// The end of the log at the previous tick, to detect a disk that is fast again.
     pub(crate) last_index_at_tick: LogIndex,
@@ -101,21 +99,20 @@ impl Role {
         if let Self::Leader(leader) = self { Some(leader) } else { None }
     }
 
-    /// On a leader, its progress for this follower.
+    /// Returns the follower's progress, if this node is the leader.
     pub(crate) fn progress_mut(&mut self, follower: NodeId) -> Option<&mut Progress> {
         self.as_leader_mut()?.progress.of_mut(follower)
     }
 }
 
-/// The answers to a candidate, or to a pre-candidate.
+/// The vote or pre-vote responses received in an election.
 #[derive(Default)]
 pub(crate) struct Ballot {
     answers: Vec<(NodeId, bool)>,
 }
 
 impl Ballot {
-    /// Records an answer. Only the first answer of a node counts, since the network may deliver it more than
-    /// once.
+    /// Records a response. Only the first from each node counts, since the network may duplicate messages.
     pub(crate) fn record(&mut self, node: NodeId, granted: bool) {
         if self.answer(node).is_none() {
             self.answers.push((node, granted));
@@ -135,15 +132,15 @@ impl Raft {
     /// Becomes a follower in `term`, which is the current term or a newer one. `leader` is its leader, if it
     /// is known.
     ///
-    /// The vote is reset only together with the term (§5.2, "at most one candidate in a given term"). So a
-    /// leader that steps down within its term still has voted for itself.
+    /// The vote is reset only when the term changes (§5.2, "at most one candidate in a given term"), so a
+    /// leader that steps down within its term keeps its vote for itself.
     pub(crate) fn become_follower(&mut self, term: Term, leader: Option<NodeId>) {
-        assert!(term >= self.term, "the term would go back from {} to {term}", self.term);
+        assert!(term >= self.term, "term would regress from {} to {term}", self.term);
         // Each term has at most one leader (§5.2, Election Safety).
         let known = if term == self.term && leader.is_some() { self.leader() } else { None };
         debug_assert!(
             known.is_none() || known == leader,
-            "{known:?} leads term {term}, and so does {leader:?}"
+            "two leaders in term {term}: {known:?} and {leader:?}"
         );
         if term > self.term {
             self.term = term;
@@ -158,10 +155,10 @@ impl Raft {
         self.restart_election_timer();
         self.conclude_transfer();
         match leader {
-            // This is not tagged as an election, because a node that was restarted learns of the old leader
-            // here too.
-            Some(leader) => info!(self.logger, # "follow", "{leader} leads term {term} -> follow"),
-            None => debug!(self.logger, "nobody is known to lead term {term} -> follow"),
+            // Not tagged "election", because this also fires when a restarted node discovers the existing
+            // leader.
+            Some(leader) => info!(self.logger, # "follow", "following leader {leader} in term {term}"),
+            None => debug!(self.logger, "no known leader in term {term} -> follow"),
         }
     }
 
@@ -174,7 +171,8 @@ impl Raft {
 
     /// Makes a follower forget its leader.
     ///
-    /// This is not possible with leases. The leader's lease relies on this node not to vote for others.
+    /// Does nothing if lease reads are enabled, because the leader's lease depends on this node not voting
+    /// for others.
     pub(crate) fn forget_leader(&mut self) {
         if self.config.lease_reads {
             return;
@@ -188,16 +186,16 @@ impl Raft {
 
     /// §5.2: a server votes for at most one candidate in a term.
     pub(crate) fn vote_for(&mut self, candidate: NodeId) {
-        debug_assert!(candidate != self.id, "{candidate} has asked itself for its vote");
+        debug_assert!(candidate != self.id, "{candidate} received its own vote request");
         let vote = self.vote.unwrap_or(candidate);
         assert!(
             vote == candidate,
-            "{vote} has the vote in term {}, and {candidate} would get it too",
+            "already voted for {vote} in term {}, cannot vote for {candidate}",
             self.term
         );
         debug_assert!(
             !self.has_lost_entries(),
-            "a node votes for {candidate}, and lacks entries that it had acknowledged"
+            "voting for {candidate} while missing acknowledged entries"
         );
         self.vote = Some(candidate);
         self.vote_write = Some(self.log.next_write());
@@ -207,34 +205,35 @@ impl Raft {
 
     /// Becomes a pre-candidate. The term and the vote stay as they are (thesis §9.6).
     pub(crate) fn become_pre_candidate(&mut self) {
-        debug_assert!(!self.is_leader(), "the leader of term {} asks for pre-votes", self.term);
+        debug_assert!(!self.is_leader(), "leader of term {} cannot become a pre-candidate", self.term);
         self.leave_role();
         self.role = Role::PreCandidate(Ballot::default());
         self.elections.pre_votes += 1;
         self.restart_election_timer();
-        debug!(self.logger, "no leader was heard in term {} -> ask for pre-votes", self.term);
+        debug!(self.logger, "no leader contact in term {} -> request pre-votes", self.term);
     }
 
     /// §5.2: a candidate increments its term, votes for itself, and resets its election timer.
     pub(crate) fn become_candidate(&mut self) {
-        debug_assert!(!self.is_leader(), "the leader of term {} asks for votes", self.term);
-        debug_assert!(self.term < Term::LAST, "term {} is the last one", self.term);
+        debug_assert!(!self.is_leader(), "leader of term {} cannot become a candidate", self.term);
+        debug_assert!(self.term < Term::LAST, "term {} cannot be incremented", self.term);
         self.leave_role();
         self.term = self.term.next();
         self.vote = Some(self.id);
         self.matched_prefix = MatchedPrefix::default();
         self.vote_write = Some(self.log.next_write());
         self.role = Role::Candidate(Ballot::default());
-        self.elections.begun += 1;
+        self.elections.started += 1;
         self.restart_election_timer();
-        debug!(self.logger, "stands for election in term {}", self.term);
+        debug!(self.logger, "starting an election in term {}", self.term);
     }
 
-    /// Becomes the leader of the current term, and opens the term with a no-op entry (§8).
+    /// Becomes the leader of the current term, and appends the initial no-op entry (§8).
     pub(crate) fn become_leader(&mut self) {
-        debug_assert!(matches!(self.role, Role::Candidate(_)), "a {} was elected", self.role.kind());
-        // A node that has not applied a committed change of membership counts the votes of the wrong voters.
-        debug_assert!(!self.log.has_unapplied_change(), "a committed change is not in effect");
+        debug_assert!(matches!(self.role, Role::Candidate(_)), "a {} cannot become leader", self.role.kind());
+        // With a committed but unapplied membership change, the votes would have been counted against the
+        // wrong voter set.
+        debug_assert!(!self.log.has_unapplied_change(), "elected with an unapplied membership change");
         self.leave_role();
         let last = self.log.last_id();
         let next = last.index.next();
@@ -242,7 +241,7 @@ impl Raft {
         let progress = ProgressTracker::new(followers.map(|node| (node, Progress::new(next))));
         debug_assert!(
             self.vote == Some(self.id),
-            "the leader of term {} has voted for {:?}",
+            "leader of term {} voted for {:?} instead of itself",
             self.term,
             self.vote
         );
@@ -254,8 +253,7 @@ impl Raft {
             reorder_buffer: ReorderBuffer::default(),
             transfer: None,
             has_sent_timeout_now: false,
-            // Every committed change that this node knows of is applied. Otherwise it would not have started
-            // the election.
+            // This node has applied every change it knows to be committed, or it could not have campaigned.
             settling: Some(opening.index),
             first_of_term: opening.index,
             uncommitted_bytes: 0,
@@ -267,17 +265,17 @@ impl Raft {
         self.elections.won += 1;
         self.conclude_transfer();
         self.restart_election_timer();
-        info!(self.logger, # "election", "a quorum voted for this node -> lead term {}", self.term; "last" => %last);
+        info!(self.logger, # "election", "elected leader in term {}", self.term; "last" => %last);
     }
 
-    /// Ends what only the present role could finish, such as the reads of a leader.
+    /// Cleans up work that only the current role could complete, such as a leader's pending reads.
     fn leave_role(&mut self) {
         self.state_changed = true;
         self.settled = self.settled();
         if let Role::Leader(leader) = &mut self.role {
             debug_assert!(
                 self.awaited_transfer.is_none(),
-                "a leader still waits for the outcome of an earlier transfer"
+                "leader is still awaiting the outcome of an earlier transfer"
             );
             for reader in leader.reads.readers() {
                 self.reads.lose(reader);
@@ -304,8 +302,9 @@ mod tests {
     use super::*;
     use crate::quorum::Membership;
 
+    /// Regression test for known bug A10.
     #[test]
-    fn a10_a_vote_that_arrives_twice_counts_once() {
+    fn ballot_counts_duplicate_vote_once() {
         let voters = Membership::of_voters((1..=5).map(NodeId)).voters;
         let mut ballot = Ballot::default();
         ballot.record(NodeId(1), true);

@@ -1,7 +1,7 @@
 //! Snapshots: how a follower catches up if the leader has compacted the entries that it needs (§7).
 //!
-//! In the order of events: the leader sends its latest snapshot, the follower installs it, and the leader's
-//! transport reports the progress.
+//! The code is in protocol order: the leader sends its latest snapshot, the follower installs it, and the
+//! leader's transport reports progress.
 
 use alloc::{boxed::Box, sync::Arc};
 
@@ -18,22 +18,23 @@ use crate::{
     types::{LogIndex, NodeId, Term, Tick},
 };
 
-/// Returns the snapshot for a follower, if it contains the entry `needed`. `None` if the follower must wait.
+/// Returns a snapshot message that covers index `needed`, or `None` if the follower must wait.
 pub(crate) fn snapshot_for(
     progress: &mut Progress,
     needed: LogIndex,
     log: &Log,
     now: Tick,
 ) -> Result<Option<Message>, StorageError> {
-    // If no snapshot is sent now, the leader tries again when the next heartbeat is answered. It sends none
-    // to a follower that does not answer.
+    // If no snapshot is sent now, retry after the next heartbeat response. Unresponsive followers get no
+    // snapshot.
     progress.probe_from(progress.next);
     progress.wait();
     if !progress.recent_active || now < progress.next_snapshot_at {
         return Ok(None);
     }
-    // If the last snapshot did not arrive, send the same one again as long as the log continues after it.
-    // Otherwise the follower may have ignored it: raft-rs does so if it is no member in the snapshot.
+    // After a failed transfer, retry with the same snapshot unless the log was compacted past it. After a
+    // successful one, use the latest: raft-rs ignores a snapshot whose membership does not include the
+    // receiver.
     progress.forget_outdated_snapshot(log.first_index()?);
     let helps = |last: LogIndex| last >= needed && last <= log.last_index();
     let snapshot = match progress.snapshot.take() {
@@ -52,8 +53,7 @@ pub(crate) fn snapshot_for(
     }
 }
 
-/// Releases snapshots that did not arrive and will not be sent again. Each of them may keep a deleted file on
-/// the disk.
+/// Releases undelivered snapshots that will not be retried, since each may pin a deleted file on disk.
 pub(crate) fn forget_outdated_snapshots(leader: &mut Leader, log: &Log) {
     for (_, progress) in leader.progress.iter_mut().filter(|(_, progress)| progress.snapshot.is_some()) {
         if let Ok(first) = log.first_index() {
@@ -63,17 +63,18 @@ pub(crate) fn forget_outdated_snapshots(leader: &mut Leader, log: &Log) {
 }
 
 impl Raft {
-    /// Handles the request of a follower of raft-rs. It repeats this after each heartbeat.
+    /// Handles a snapshot request from a raft-rs follower, which retransmits it after each heartbeat.
     pub(crate) fn on_snapshot_wanted(&mut self, from: NodeId, index: LogIndex) -> Result<(), StepError> {
         let Some(progress) = self.role.progress_mut(from) else { return Ok(()) };
         progress.recent_active = true;
-        // The follower acknowledges no later entry while it waits, so in that case the request is late.
+        // A waiting follower acknowledges nothing past `index`, so a higher match index means that the
+        // request is stale.
         if progress.matched > index || matches!(progress.state, ProgressState::Snapshot { .. }) {
             return Ok(());
         }
         if index > progress.wanted_snapshot {
             progress.wanted_snapshot = index;
-            info!(self.logger, "{from} accepts no entries until it gets a snapshot with entry {index}");
+            info!(self.logger, "{from} will not accept entries until it receives a snapshot covering index {index}");
         }
         if let Some(message) = snapshot_for(progress, index, &self.log, self.now)? {
             self.send(from, message);
@@ -97,7 +98,7 @@ impl Raft {
     ) -> Result<(), StepError> {
         debug_assert!(
             self.follows(leader),
-            "{leader} sends a snapshot, and does not lead term {}",
+            "snapshot from {leader}, which is not the leader of term {}",
             self.term
         );
         let last = snapshot.last;
@@ -108,7 +109,7 @@ impl Raft {
         if !snapshot.membership.is_known() {
             return Err(StepError::SnapshotWithoutVoters { from: leader, last });
         }
-        // A later snapshot does not show which entries it contains, so only an append can end a known
+        // A newer snapshot does not reveal which entries it covers, so only an append can clear a known
         // divergence.
         let known = self.divergence.as_deref().map(|(_, theirs)| *theirs);
         if let Some(theirs) = Some(last).filter(|last| last.index <= self.log.committed()).or(known) {
@@ -118,9 +119,9 @@ impl Raft {
             debug!(self.logger, "snapshot {last} holds nothing new -> ignore"; "commit" => %self.log.committed());
             self.log.committed()
         } else if self.log.contains(last)? {
-            // Figure 13, 6: the log has the last entry of the snapshot. So it also has all earlier ones, and
-            // they are committed.
-            debug!(self.logger, "the log holds {last} already -> only commit up to there");
+            // Figure 13, step 6: the log contains the snapshot's last entry, so it also has all earlier
+            // entries, and they are committed.
+            debug!(self.logger, "the log already contains {last} -> only commit up to there");
             self.log.commit_to(last.index);
             last.index
         } else {
@@ -131,7 +132,7 @@ impl Raft {
             self.matched_prefix.truncate_to(last.index);
             debug_assert!(
                 self.log.last_id() == last,
-                "{last} is installed, and the log ends at {}",
+                "installed snapshot at {last}, but the log ends at {}",
                 self.log.last_id()
             );
             if self.has_lost_entries() {
@@ -143,7 +144,7 @@ impl Raft {
         Ok(())
     }
 
-    /// The transport reports the progress of a snapshot for `node`.
+    /// Handles the transport's status report for a snapshot sent to `node`.
     pub(crate) fn report_snapshot(&mut self, node: NodeId, status: SnapshotStatus) {
         let now = self.now;
         if let Some(progress) = self.role.progress_mut(node) {

@@ -1,5 +1,4 @@
-//! The handling of messages: first the terms are compared, then a table says which function handles the
-//! message.
+//! Message handling: term checks, then dispatch by message type and role.
 
 use bytes::Bytes;
 use slog::{debug, warn};
@@ -12,8 +11,8 @@ use crate::{
 };
 
 impl Raft {
-    /// Handles a message from another node. No message, whatever it contains, can bring this node into an
-    /// invalid state.
+    /// Handles a message from another node. No message, however malformed, can put this node into an invalid
+    /// state.
     pub(crate) fn step(&mut self, envelope: Envelope) -> Result<(), StepError> {
         let Envelope { from, to, term, message } = envelope;
         if to != self.id || from == self.id {
@@ -37,8 +36,7 @@ impl Raft {
         }
         if term < self.term {
             self.answer_older_term(from, term, &message);
-            // Pre-votes do not raise a voter's term, so it may never be able to tell its commit index in this
-            // one.
+            // Pre-votes do not raise a voter's term, so this may be the only way to learn its commit index.
             if let Message::PreVoteResponse { committed, .. } = message
                 && self.membership.voters.contains(from)
             {
@@ -55,7 +53,7 @@ impl Raft {
             }
             debug_assert!(
                 self.follows(from),
-                "{from} leads term {term}, and this node follows {:?}",
+                "{from} is the leader of term {term}, but this node follows {:?}",
                 self.leader()
             );
             self.election_timer = self.now;
@@ -64,7 +62,7 @@ impl Raft {
         let is_pre_vote = matches!(message, Message::PreVoteRequest { .. } | Message::PreVoteResponse { .. });
         debug_assert!(
             term == self.term || is_pre_vote,
-            "a message of term {term} is handled in {}",
+            "dispatching a message from term {term} in term {}",
             self.term
         );
         self.dispatch(from, term, message)
@@ -72,7 +70,7 @@ impl Raft {
 
     /// §5.1: a node that sees a newer term updates its own and becomes a follower.
     ///
-    /// Returns whether the message is still to be handled.
+    /// Returns whether the message should still be dispatched.
     fn adopt_newer_term(&mut self, from: NodeId, term: Term, message: &Message) -> bool {
         debug_assert!(term > self.term, "term {term} is not newer than {}", self.term);
         // Pre-votes carry the term of an election that has not started. No node is in that term yet.
@@ -84,31 +82,31 @@ impl Raft {
             self.ignore(from, message.name(), why);
             return false;
         }
-        // Deviation: in the paper, a node adopts any newer term. Then a single message from a node with a
-        // damaged disk could take the cluster to the last valid term, and there could be no more elections.
-        // Here, a node that is really so far behind catches up in several steps.
+        // Deviation: in the paper, a node adopts any newer term. A single message from a node with a corrupt
+        // disk could then push the cluster to the maximum term, and prevent all further elections. We cap the
+        // increase; a node that really is that far behind catches up in several steps.
         let next = term.min(Term(self.term.0.saturating_add(Term::STEP_MAX)));
         if next < term {
             warn!(
                 self.logger,
-                "{from} claims term {term}, far beyond {} -> move on to {next} only; its disk may be damaged, or a stranger poses as \
-                 {from}",
+                "{from} sent term {term}, far beyond local term {} (its disk may be corrupt, or another \
+                 peer is impersonating it); advancing only to term {next}",
                 self.term
             );
             self.become_follower(next, None);
             return false;
         }
         let leader = message.shows_leader().then_some(from);
-        debug!(self.logger, "{from} is in term {term}, after {} -> adopt it", self.term);
+        debug!(self.logger, "{from} is in term {term}, newer than {} -> adopt it", self.term);
         self.become_follower(term, leader);
         true
     }
 
     /// Returns why this node ignores a message with a newer term, or `None` if it adopts the term.
     ///
-    /// A sender that is not in this node's membership may be a new voter, or a new leader, because this node
-    /// may not have applied the change yet that has added it (thesis §4.1). So such messages cannot always be
-    /// ignored. But there is no need to trust them as long as this node hears from a leader.
+    /// An unknown sender may be a new voter or leader, added by a change that this node has not applied yet
+    /// (thesis §4.1). Its messages therefore cannot always be ignored, but need not be trusted while this
+    /// node has an active leader.
     fn reason_to_keep_term(&self, from: NodeId, message: &Message) -> Option<&'static str> {
         if let Message::VoteRequest { transfer, committed, .. } = message {
             // The current leader may have asked the candidate to start this election.
@@ -118,22 +116,21 @@ impl Raft {
         if self.membership.contains(from) {
             return None;
         }
-        // An unknown node cannot be answering a request of this node. But if it leads, it may be a new member
-        // that was elected.
+        // A non-member cannot be responding to this node's requests, but it may be a new member that was
+        // elected leader.
         let is_ignored = !message.shows_leader() || self.has_active_leader();
-        is_ignored.then_some("the sender is no member")
+        is_ignored.then_some("the sender is not a member")
     }
 
-    /// §5.1: a request with an older term is refused; the sender learns the term from the answer.
+    /// §5.1: rejects a request with a stale term. The sender learns the current term from the response.
     fn answer_older_term(&mut self, from: NodeId, term: Term, message: &Message) {
         debug_assert!(term < self.term, "term {term} is not older than {}", self.term);
         match message {
-            // Deviation: in the paper, the answer is a failed AppendEntries response. That has fields for
-            // which there is no true value here. A heartbeat response is enough, because its envelope carries
-            // the newer term. It also helps a candidate that no leader can reach because it has moved on to a
-            // term of its own (thesis §6.2).
+            // Deviation: the paper responds with a failed AppendEntries, whose fields have no meaningful
+            // values here. A heartbeat response is enough, because its envelope carries the newer term. This
+            // also frees a candidate that is stuck in a higher term than the leader's (thesis §6.2).
             Message::AppendRequest { .. } | Message::SnapshotRequest { .. } | Message::Heartbeat { .. } => {
-                debug!(self.logger, "{from} leads term {term}, before {} -> tell it", self.term);
+                debug!(self.logger, "{from} leads term {term}, older than {} -> notify it", self.term);
                 self.send(from, Message::HeartbeatResponse { echo: Bytes::new(), applied: None });
             }
             Message::PreVoteRequest { .. } => {
@@ -158,13 +155,12 @@ impl Raft {
             | Message::TimeoutNow
             | Message::ReadIndex { .. }
             | Message::ReadIndexResponse { .. } => {
-                self.ignore(from, message.name(), "it is of an older term");
+                self.ignore(from, message.name(), "stale term");
             }
         }
     }
 
-    /// Calls the function that handles this kind of message in the current role. The message is of the
-    /// current term, unless it is about a pre-vote.
+    /// Dispatches a message by type and role. Except for pre-votes, the message is from the current term.
     fn dispatch(&mut self, from: NodeId, term: Term, message: Message) -> Result<(), StepError> {
         use StateRole::{Candidate, Follower, Leader, PreCandidate};
         let name = message.name();
@@ -179,9 +175,9 @@ impl Raft {
                 Message::VoteRequest { last, priority, committed, transfer },
                 Follower | PreCandidate | Candidate | Leader,
             ) => return self.on_vote_request(from, Candidacy { last, priority, committed }, transfer),
-            // The sender may have lost its vote since it was asked.
+            // The sender may have been removed from the voters since the request was sent.
             (Message::PreVoteResponse { .. } | Message::VoteResponse { .. }, PreCandidate | Candidate)
-                if !self.membership.voters.contains(from) => self.ignore(from, name, "the sender is no voter"),
+                if !self.membership.voters.contains(from) => self.ignore(from, name, "the sender is not a voter"),
             (Message::PreVoteResponse { granted, committed }, PreCandidate) => {
                 return self.on_pre_vote_response(from, term, granted, committed);
             }
@@ -216,7 +212,7 @@ impl Raft {
             (Message::TransferRequest, Leader) => self.on_transfer_request(from),
             (Message::TimeoutNow, Follower) => self.on_timeout_now(from),
 
-            // Late answers to requests that this node has made in another role.
+            // Stale responses to requests that this node sent in a previous role.
             (Message::VoteResponse { granted: true, .. }, Follower | PreCandidate) => self.on_late_vote_response(from),
             (Message::PreVoteResponse { .. }, Follower | Candidate | Leader)
             | (Message::VoteResponse { .. }, Follower | PreCandidate | Leader)
@@ -225,12 +221,12 @@ impl Raft {
             | (Message::TransferRequest | Message::SnapshotWanted { .. }, Follower | PreCandidate | Candidate)
             | (Message::ProposeAccepted { .. } | Message::ProposeRejected { .. }, Leader)
             | (Message::TimeoutNow | Message::ReadIndexResponse { .. }, PreCandidate | Candidate | Leader)
-            // These were handled or refused by `step` already.
+            // Already handled or rejected by `step`.
             | (Message::Propose { .. } | Message::ReadIndex { .. }, Follower | PreCandidate | Candidate | Leader)
             | (Message::AppendRequest { .. } | Message::VerifyMatch { .. }, PreCandidate | Candidate | Leader)
             | (Message::SnapshotRequest { .. }, PreCandidate | Candidate | Leader)
             | (Message::Heartbeat { .. } | Message::CommitNotice { .. }, PreCandidate | Candidate | Leader) => {
-                self.ignore(from, name, "nobody waits for it");
+                self.ignore(from, name, "not expected in this role");
             }
         }
         Ok(())
@@ -239,8 +235,7 @@ impl Raft {
     /// §5.2: a node that hears from the leader of the current term follows it.
     fn follow_leader(&mut self, from: NodeId) -> Result<(), StepError> {
         if let Some(leader) = self.leader() {
-            // Two leaders in one term could create different entries with the same id, so this message must
-            // not be accepted.
+            // Reject the message: two leaders in one term could create different entries with the same ID.
             return Err(StepError::SecondLeader { from, leader, term: self.term });
         }
         self.become_follower(self.term, Some(from));

@@ -1,4 +1,4 @@
-//! Storage in memory, for tests, benchmarks, and clusters that may lose their data.
+//! In-memory storage for tests, benchmarks and clusters that can tolerate data loss.
 
 #![allow(
     clippy::disallowed_types,
@@ -18,10 +18,10 @@ use crate::{
     types::{EntryId, LogIndex, NodeId, Term},
 };
 
-/// A log in memory. Clones are handles to the same log.
+/// An in-memory log. Clones are handles to the same log.
 ///
-/// It can be used again by another [`RawNode`](crate::RawNode), but it ends with the process. A node that
-/// starts with an empty one has forgotten its votes, and must not use its old id.
+/// The log can be reused by another [`RawNode`](crate::RawNode), but is lost when the process exits. A node
+/// that restarts with empty storage has forgotten its votes, and must not reuse its old ID.
 #[derive(Clone)]
 pub struct MemStorage {
     inner: Arc<Mutex<Inner>>,
@@ -33,7 +33,7 @@ impl fmt::Debug for MemStorage {
     }
 }
 
-// The fields are in memory in this order, with those first that every write touches.
+// The layout is fixed so that the fields touched by every write come first.
 #[repr(C)]
 struct Inner {
     hard_state: HardState,
@@ -51,8 +51,8 @@ impl Default for MemStorage {
 }
 
 impl MemStorage {
-    /// Creates empty storage, for a node that joins a running cluster. The node learns who the members are
-    /// from the first change of membership in the log, or from a snapshot.
+    /// Creates empty storage for a node that joins a running cluster. The node learns the membership from the
+    /// first membership change in the log, or from a snapshot.
     #[must_use]
     pub fn new() -> Self {
         Self::with_membership(Membership::default())
@@ -72,17 +72,16 @@ impl MemStorage {
         Self { inner: Arc::new(Mutex::new(inner)) }
     }
 
-    /// Locks the data. If another thread has panicked while it held the lock, that does not matter, because
-    /// no change is ever left half done.
+    /// Locks the data. Ignores poisoning, because no update is ever left half done.
     fn inner(&self) -> MutexGuard<'_, Inner> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Appends entries. They replace everything from the index of the first one on.
+    /// Appends entries, overwriting any existing entries at or after their first index.
     ///
     /// # Errors
-    /// [`StorageError::Unavailable`] if they would leave a gap, [`StorageError::Compacted`] if they would
-    /// replace what the snapshot holds, [`StorageError::Other`] if terms would go down.
+    /// [`StorageError::Unavailable`] if the entries would leave a gap, [`StorageError::Compacted`] if they
+    /// would overwrite compacted entries, or [`StorageError::Other`] if the term would decrease.
     pub fn append(&self, entries: &Entries) -> Result<(), StorageError> {
         self.inner().append(entries)
     }
@@ -108,7 +107,7 @@ impl Inner {
             previous = EntryId { term: self.term(index)?, index };
         }
         if first.term < previous.term {
-            let error = format!("entry {first} cannot follow one of term {}", previous.term);
+            let error = format!("entry {first} cannot follow an entry from term {}", previous.term);
             return Err(StorageError::Other(error.into()));
         }
         self.log.replace_tail(previous, entries.clone());
@@ -116,15 +115,15 @@ impl Inner {
         Ok(())
     }
 
-    /// Checks that the snapshot contains everything that is not in the log any more.
+    /// Checks that the snapshot covers all compacted entries.
     fn check(&self) {
         let base = self.log.base();
         let last = self.snapshot.as_ref().map(|snapshot| snapshot.last).unwrap_or_default();
         debug_assert!(
             base.index <= last.index,
-            "the log begins after {base}, and the snapshot ends at {last}"
+            "log starts after {base}, but the snapshot ends at {last}"
         );
-        debug_assert!(base.term <= last.term, "the log begins after {base}, and the snapshot ends at {last}");
+        debug_assert!(base.term <= last.term, "log starts after {base}, but the snapshot ends at {last}");
     }
 
     fn term(&self, index: LogIndex) -> Result<Term, StorageError> {
@@ -198,7 +197,7 @@ impl StorageWriter for MemStorage {
         Ok(())
     }
 
-    /// Nothing has to be done, since staged data are in memory already.
+    /// Does nothing, since staged data is already in memory.
     fn sync(&mut self) -> Result<(), StorageError> {
         Ok(())
     }

@@ -8,14 +8,13 @@ use crate::{quorum::Membership, types::EntryId};
 
 /// Saves snapshots of the state machine, without changing the log.
 pub trait SnapshotSaver: Send {
-    /// Writes a snapshot to disk, and makes it durable. `write` provides its contents. The snapshot replaces
-    /// a part of the log only when [`compact`](super::StorageWriter::compact) is called with the returned
-    /// value. Until then, the log stays as it was.
+    /// Durably saves a snapshot whose contents are produced by `write`. The log is unchanged until the result
+    /// is passed to [`compact`](super::StorageWriter::compact).
     ///
     /// # Errors
-    /// [`StorageError::Full`], [`StorageError::SnapshotNotSaved`], or any error if `write` has failed.
-    /// Nothing may have changed then, and the node tries again later. Otherwise, a
-    /// [fatal](StorageError::is_fatal) error stops it.
+    /// [`StorageError::Full`], [`StorageError::SnapshotNotSaved`], or any error if `write` failed. In these
+    /// cases the storage must be unchanged, and the node retries later. Otherwise, a
+    /// [fatal](StorageError::is_fatal) error stops the node.
     fn save(
         &self,
         last: EntryId,
@@ -40,9 +39,9 @@ impl SnapshotSaver for MemorySaver {
     }
 }
 
-/// Writes the state of a state machine, piece by piece, so that it need not be in memory twice. It is called
-/// on a separate thread. If it returns an error, no snapshot is created, and the log stays longer.
+/// Streams a serialized state machine, avoiding a second copy in memory. Called on a separate thread. If it
+/// fails, no snapshot is created and the log is not compacted.
 ///
-/// It may be called more than once, for example if a connection was interrupted. It must write the same bytes
-/// each time.
+/// The function may be called more than once, for example after a dropped connection, and must write the same
+/// bytes each time.
 pub type WriteSnapshotFn = Box<dyn Fn(&mut dyn Write) -> io::Result<()> + Send>;

@@ -1,4 +1,4 @@
-//! The contents of a snapshot, which may be larger than the memory.
+//! Snapshot contents, which may not fit in memory.
 
 use core::fmt;
 #[cfg(feature = "std")]
@@ -13,10 +13,10 @@ use bytes::Bytes;
 
 use super::StorageError;
 
-/// The state of a state machine as bytes, in memory or elsewhere. Clones share the bytes.
+/// A serialized state machine, held in memory or in an external source. Clones share the data.
 ///
-/// The core does not interpret them. Storage on disk returns a source that reads from its file. So a snapshot
-/// can go from one disk over the network to another disk, without ever being completely in memory.
+/// The data is opaque to the core. On-disk storage returns a file-backed source, so a snapshot can be
+/// streamed from one node's disk to another's without being fully loaded into memory.
 #[derive(Clone)]
 #[cfg_attr(feature = "serde", derive(serde::Deserialize), serde(from = "Bytes"))]
 pub struct SnapshotData(Contents);
@@ -30,24 +30,23 @@ enum Contents {
 
 /// A source for the contents of a snapshot.
 ///
-/// The contents must not change, and must be readable as long as this value exists, also when there are newer
-/// snapshots. A leader may take hours to send them over a slow network, and opens them again after each
+/// The contents must stay unchanged and readable for the lifetime of this value, even after newer snapshots
+/// are taken. A leader may take hours to send them over a slow network, and reopens them after each
 /// interruption.
 #[cfg(feature = "std")]
 pub trait SnapshotSource: Send + Sync + 'static {
     /// The size of the contents in bytes.
     fn size(&self) -> u64;
 
-    /// Reads them from the first on.
+    /// Opens a reader at the start of the contents.
     ///
     /// # Errors
-    /// If the contents cannot be opened. The reader must also return an error if it does not find what was
-    /// written.
+    /// Fails if the contents cannot be opened. The reader must also return an error if the data is corrupt.
     fn open(&self) -> io::Result<Box<dyn Read + Send>>;
 }
 
 impl SnapshotData {
-    /// Creates the contents of a snapshot from a source that is not in memory.
+    /// Creates snapshot data backed by an external source.
     #[cfg(feature = "std")]
     pub fn from_source(source: impl SnapshotSource) -> Self {
         Self(Contents::External(Arc::new(source)))
@@ -63,10 +62,10 @@ impl SnapshotData {
         }
     }
 
-    /// Reads them from the first on.
+    /// Opens a reader at the start of the contents.
     ///
     /// # Errors
-    /// If the contents cannot be read, or are damaged.
+    /// Fails if the contents are unreadable or corrupt.
     #[cfg(feature = "std")]
     pub fn open(&self) -> io::Result<Box<dyn Read + Send>> {
         match &self.0 {
@@ -78,7 +77,7 @@ impl SnapshotData {
     /// Reads all contents into memory.
     ///
     /// # Errors
-    /// [`StorageError`] if the contents cannot be read, or are damaged.
+    /// [`StorageError`] if the contents are unreadable or corrupt.
     pub fn to_bytes(&self) -> Result<Bytes, StorageError> {
         match &self.0 {
             Contents::InMemory(bytes) => Ok(bytes.clone()),
@@ -105,7 +104,7 @@ impl Default for SnapshotData {
     }
 }
 
-/// Contents that are not in memory are only equal if they have the same source.
+/// External sources are compared by identity, not by content.
 impl PartialEq for SnapshotData {
     fn eq(&self, other: &Self) -> bool {
         match (&self.0, &other.0) {
@@ -126,7 +125,7 @@ impl fmt::Debug for SnapshotData {
         match &self.0 {
             Contents::InMemory(bytes) => bytes.fmt(f),
             #[cfg(feature = "std")]
-            Contents::External(source) => write!(f, "{} bytes elsewhere", source.size()),
+            Contents::External(source) => write!(f, "{} bytes (external)", source.size()),
         }
     }
 }

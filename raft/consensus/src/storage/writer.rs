@@ -1,4 +1,4 @@
-//! The write side of a node's storage, which is used by the program that drives the core.
+//! The write side of a node's storage, used by the driver.
 
 use alloc::boxed::Box;
 
@@ -7,11 +7,10 @@ use crate::ready::Ready;
 
 /// The write side of a node's storage.
 ///
-/// A writer and the [`Storage`] of the core are two handles to the same log: the core reads what the writer
-/// has written.
+/// The writer and the core's [`Storage`] are two handles to the same log.
 ///
-/// If you implement these traits, test them with the module `conformance`, behind the feature of that name.
-/// It checks their documentation, except for what a power failure leaves behind.
+/// Test implementations with the `conformance` module (feature `conformance`). It checks the documented
+/// contract of both traits, except for behavior on power failure.
 pub trait StorageWriter: Send {
     /// The read side of the same log.
     type Reader: Storage + 'static;
@@ -19,93 +18,88 @@ pub trait StorageWriter: Send {
     /// Returns a handle through which the core reads.
     fn reader(&self) -> Self::Reader;
 
-    /// Writes [`Ready::snapshot`], [`Ready::entries`] and [`Ready::hard_state`]. They belong together: after
-    /// a crash, either all of them are there, or none. They need not be durable before [`sync`](Self::sync)
-    /// returns.
+    /// Writes [`Ready::snapshot`], [`Ready::entries`] and [`Ready::hard_state`] atomically: after a crash,
+    /// either all or none are present. They need not be durable until [`sync`](Self::sync) returns.
     ///
-    /// Several `Ready`s may be staged in their order before one `sync`. This way, a busy node writes many of
-    /// them with one flush of the disk (group commit).
+    /// Several `Ready`s may be staged in order before one `sync`, so that a busy node persists them with a
+    /// single fsync (group commit).
     ///
     /// # Errors
-    /// [`StorageError::Full`] if there is no room. Nothing has changed then, and the same `Ready` can be
-    /// staged again later, but no later one before it. After any other [`StorageError`], it is unknown what
-    /// is durable. Stop the node, and write nothing more. Entries that would leave a gap in the log are an
-    /// error too.
+    /// [`StorageError::Full`] if storage is out of space. The call then has no effect, and the same `Ready`
+    /// can be retried, but must be staged before any later one. After any other [`StorageError`], the durable
+    /// state is unknown: stop the node and do not write again. Entries that would leave a gap in the log are
+    /// also an error.
     fn stage(&mut self, ready: &Ready) -> Result<(), StorageError>;
 
-    /// Makes everything durable that was staged, and lets the reader see it. If nothing was staged, this does
-    /// nothing.
+    /// Makes all staged writes durable and visible to readers. Does nothing if none are staged.
     ///
     /// # Errors
-    /// [`StorageError::Full`] if there is no room. Nothing more is durable than before, everything stays
-    /// staged, and `sync` can be called again later. After any other [`StorageError`], it is unknown what is
-    /// durable. Stop the node, and write nothing more.
+    /// [`StorageError::Full`] if storage is out of space. The writes then remain staged but not durable, and
+    /// `sync` can be retried. After any other [`StorageError`], the durable state is unknown: stop the node
+    /// and do not write again.
     fn sync(&mut self) -> Result<(), StorageError>;
 
-    /// Writes one `Ready`: calls [`stage`](Self::stage), and also [`sync`](Self::sync) if
-    /// [`Ready::must_sync`] is set. Otherwise, the data become durable with the next `sync`.
+    /// Writes one `Ready`: calls [`stage`](Self::stage), then [`sync`](Self::sync) if [`Ready::must_sync`] is
+    /// set. Otherwise, the data becomes durable with the next `sync`.
     ///
     /// # Errors
-    /// [`StorageError`]. It does not say which of the two calls has failed, so stop the node, and write
-    /// nothing more.
+    /// [`StorageError`] from either call. There is no way to tell which one failed, so stop the node and do
+    /// not write again.
     fn write(&mut self, ready: &Ready) -> Result<(), StorageError> {
         self.stage(ready)?;
         if ready.must_sync { self.sync() } else { Ok(()) }
     }
 
-    /// Whether [`sync`](Self::sync) waits for a device. If so, the runtime calls it on a separate thread, so
-    /// that the node can receive and send meanwhile. If not, a separate thread would cost more than it saves.
+    /// Whether [`sync`](Self::sync) blocks on device I/O. If so, the runtime calls it on a separate thread,
+    /// so that the node keeps processing messages. If not, a separate thread would cost more than it saves.
     fn waits_for_device(&self) -> bool {
         true
     }
 
-    /// Checks whether there is room for new commands. If there is none, the node refuses the commands of its
-    /// clients, and everything else goes on.
+    /// Checks that there is space for new commands. If not, the node rejects client commands but otherwise
+    /// keeps running.
     ///
-    /// This is called after each batch of writes, so it must be fast. Report an error before the disk is
-    /// completely full, because elections need some room too. By default, there always is room.
+    /// Called after each batch of writes, so it must be fast. Return an error before the disk is completely
+    /// full, because elections also need space. The default implementation always succeeds.
     ///
     /// # Errors
-    /// [`StorageError::Full`], with a text that says why.
+    /// [`StorageError::Full`], with a message that explains the cause.
     fn check_space(&self) -> Result<(), StorageError> {
         Ok(())
     }
 
-    /// Tries to free some room. While there is none, this is called from time to time. It does nothing by
-    /// default.
+    /// Tries to free space. Called periodically while storage is full. Does nothing by default.
     fn reclaim_space(&mut self) {}
 
-    /// Returns a handle that saves snapshots on another thread, while this writer goes on writing.
+    /// Returns a handle that saves snapshots on another thread, concurrently with log writes.
     ///
-    /// By default, a snapshot stays in memory until [`compact`](Self::compact) is called with it. `compact`
-    /// must then make it durable. That is enough for small states. With a large one, `compact` would hold up
-    /// the log.
+    /// By default, a snapshot stays in memory until it is passed to [`compact`](Self::compact), which must
+    /// then persist it. This is fine for small state machines, but a large snapshot would block log writes.
     #[cfg(feature = "std")]
     fn snapshot_saver(&self) -> Box<dyn super::SnapshotSaver> {
         Box::new(super::saver::MemorySaver)
     }
 
-    /// For storage that several groups share. From now on, it calls `call` when a snapshot of this group
-    /// would free much room: the group's log is long, and keeps old files that no other group needs. The
-    /// group then makes a snapshot soon, even if it has nothing else to do. `call` returns at once. This
-    /// method does nothing by default.
+    /// Registers a non-blocking callback, for storage shared by several groups. The storage invokes it when
+    /// compacting this group would free significant space, because its long log pins old files that no other
+    /// group needs. The group then takes a snapshot soon, even if it is idle. Does nothing by default.
     fn on_compaction_needed(&mut self, _call: Box<dyn Fn() + Send + Sync>) {}
 
-    /// For storage that frees room by deleting entries which [`compact`](Self::compact) has kept. From now
-    /// on, it must leave them alone unless they cost more than `max_bytes` of the disk, because a follower is
-    /// catching up with them. This is called before each compaction, with 0 if there is no such follower. It
-    /// does nothing by default.
+    /// Protects the entries kept by [`compact`](Self::compact) while a follower needs them to catch up.
+    /// Storage that would delete them to free space must now retain them, unless they use more than
+    /// `max_bytes` of disk space. Called before each compaction, with 0 if no follower is catching up. Does
+    /// nothing by default.
     fn retain_kept_entries(&mut self, _max_bytes: u64) {}
 
-    /// Replaces a part of the log by `snapshot`, and makes that durable. The snapshot comes from
-    /// [`RawNode::create_snapshot`](crate::RawNode::create_snapshot), or was [saved](Self::snapshot_saver)
-    /// before. The last `keep` entries that it contains stay in the log, for followers that are a little
-    /// behind.
+    /// Durably replaces a log prefix with `snapshot`, which comes from
+    /// [`RawNode::create_snapshot`](crate::RawNode::create_snapshot) or the [snapshot
+    /// saver](Self::snapshot_saver). The last `keep` entries that it covers stay in the log, for slightly
+    /// lagging followers.
     ///
     /// # Errors
-    /// [`StorageError::Compacted`] if storage already has this snapshot or a later one, such as one that has
-    /// just come from the leader, and [`StorageError::Full`] if there is no room. Nothing has changed then.
-    /// It is an error too if the log does not have the snapshot's last entry. After a
-    /// [fatal](StorageError::is_fatal) one, stop the node, and write nothing more.
+    /// [`StorageError::Compacted`] if storage already has this snapshot or a newer one, such as one just
+    /// received from the leader, or [`StorageError::Full`] if it is out of space. In both cases the call has
+    /// no effect. Also fails if the log does not contain the snapshot's last entry. After a
+    /// [fatal](StorageError::is_fatal) error, stop the node and do not write again.
     fn compact(&mut self, snapshot: Snapshot, keep: u64) -> Result<(), StorageError>;
 }

@@ -1,4 +1,4 @@
-//! Converts messages from the wire format, and checks them.
+//! Converts messages from the wire format, and validates them.
 
 use alloc::{boxed::Box, vec::Vec};
 
@@ -124,8 +124,8 @@ fn base(wire: Option<proto::ConfState>) -> Result<Option<Box<Membership>>, WireE
 
 fn step(change_type: i32, node: u64) -> Result<ChangeStep, WireError> {
     use proto::ConfChangeType as Type;
-    // Accept every node id, even 0. An entry that another library has committed must be readable, even if it
-    // makes no sense.
+    // Accept any node ID, even 0. An entry committed by another Raft implementation must be decodable, even
+    // if it makes no sense.
     let node = NodeId(node);
     match Type::try_from(change_type).map_err(|_| WireError::UnknownChangeType(change_type))? {
         Type::AddVoter => Ok(ChangeStep::AddVoter(node)),
@@ -150,7 +150,7 @@ fn forward_order(context: &Bytes) -> Option<ForwardOrder> {
 fn unpacked(bytes: &Bytes) -> Result<Vec<u64>, WireError> {
     let chunks = bytes.chunks_exact(8);
     if !chunks.remainder().is_empty() {
-        return Err(WireError::Missing { message: "propose_rejected", field: "whole sequence numbers" });
+        return Err(WireError::Missing { message: "propose_rejected", field: "part of a sequence number" });
     }
     Ok(chunks.map(|chunk| chunk.iter().fold(0, |number, byte| number << 8 | u64::from(*byte))).collect())
 }

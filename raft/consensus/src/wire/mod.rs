@@ -1,6 +1,6 @@
-//! Converts messages and the parts of a log to bytes and back. This module needs the feature `prost`.
+//! Protobuf encoding of messages and persistent state. Requires the `prost` feature.
 //!
-//! A transport uses [`encode`] and [`decode`]. A storage uses the other functions:
+//! Transports use [`encode`] and [`decode`]. Storage implementations use the other functions:
 //!
 //! ```
 //! use quorate_consensus::{Entry, EntryId, wire};
@@ -10,17 +10,16 @@
 //! assert_eq!(wire::decode_entry(bytes), Ok(entry));
 //! ```
 //!
-//! The bytes contain neither their length nor a checksum. Later releases can read the bytes of earlier ones.
+//! The encoding has no length prefix or checksum. Newer releases can decode data written by older ones.
 //!
-//! The format is protobuf. Its messages and field numbers are those of raft-rs (`eraftpb`), and so of etcd's
-//! `raftpb` where the two agree. The file `proto/quorate.proto` in this crate describes it for other
-//! languages. Decoding checks all data, so the rest of the library can rely on the guarantees of the domain
-//! types. Anything that these cannot represent is a [`WireError`].
+//! The messages and field numbers match raft-rs (`eraftpb`), and therefore etcd's `raftpb` where those two
+//! agree. `proto/quorate.proto` in this crate describes the format for other languages. Decoding validates
+//! all data, so the rest of the library can rely on the invariants of the domain types. Anything they cannot
+//! represent is a [`WireError`].
 //!
-//! The format has no fields for some data, which is therefore sent in `context`: the id of a forwarded
-//! proposal (in the entry), the markers of a [`Message::CommitNotice`] and a [`Message::VerifyMatch`] (which
-//! otherwise look like heartbeats), and the marker of an empty command (which otherwise looks like the no-op
-//! entry of a new leader).
+//! Data without a dedicated field is sent in `context`: a forwarded proposal's ID (in the entry), the markers
+//! that distinguish [`Message::CommitNotice`] and [`Message::VerifyMatch`] from heartbeats, and the marker
+//! that distinguishes an empty command from a new leader's no-op.
 
 mod from_wire;
 mod proto;
@@ -35,19 +34,19 @@ use crate::{
     codec::validate,
 };
 
-/// Marks a heartbeat that needs no answer.
+/// Marks a heartbeat that needs no response.
 const COMMIT_NOTICE: &[u8] = b"\0commit notice";
 /// Marks a heartbeat that asks whether the follower still has an entry.
 const VERIFY_MATCH: &[u8] = b"\0verify match";
-/// Marks the vote request of a candidate to which the leader is transferring leadership, as in raft-rs.
+/// Marks a vote request as part of a leadership transfer, as in raft-rs.
 const CAMPAIGN_TRANSFER: &[u8] = b"CampaignTransfer";
-/// Marks an empty command. It is put before a context that is empty, or that begins with this mark.
+/// Marks an empty command. Prepended if the command's context is empty or already starts with this marker.
 const EMPTY_COMMAND: &[u8] = b"\0empty command";
 
 /// Appends the encoded envelope to `buffer`.
 ///
 /// # Errors
-/// Returns an error if the data of a snapshot cannot be read from disk. In that case, nothing was appended.
+/// Returns an error if snapshot data cannot be read from disk. `buffer` is then unchanged.
 pub fn encode(envelope: &Envelope, buffer: &mut BytesMut) -> Result<(), StorageError> {
     let mut message = to_wire::envelope(envelope);
     if let Message::SnapshotRequest { snapshot, .. } = &envelope.message
@@ -59,8 +58,8 @@ pub fn encode(envelope: &Envelope, buffer: &mut BytesMut) -> Result<(), StorageE
     Ok(())
 }
 
-/// Appends the encoded envelope to `buffer`, without the data of a snapshot. This is for transports that send
-/// this data separately.
+/// Appends the encoded envelope to `buffer`, omitting any snapshot data. For transports that send that data
+/// separately.
 pub fn encode_without_data(envelope: &Envelope, buffer: &mut BytesMut) {
     append(&to_wire::envelope(envelope), buffer);
 }
@@ -69,33 +68,32 @@ fn append(message: &proto::Message, buffer: &mut BytesMut) {
     buffer.reserve(message.encoded_len());
     // Encoding cannot fail, because a `BytesMut` grows as needed.
     let encoded = message.encode(buffer);
-    debug_assert!(encoded.is_ok(), "a growing buffer has room");
+    debug_assert!(encoded.is_ok(), "encoding into a growable buffer cannot fail");
 }
 
-/// Decodes an envelope. `bytes` must contain nothing else. The payloads share its memory.
+/// Decodes an envelope, which must span all of `bytes`. Payloads are not copied.
 ///
 /// # Errors
-/// Returns a [`WireError`] if the bytes are not a valid message, or one that nodes do not send.
+/// Returns a [`WireError`] if the message is invalid, or of a type that nodes do not exchange.
 pub fn decode(bytes: Bytes) -> Result<Envelope, WireError> {
     let message = proto::Message::decode(bytes)?;
     from_wire::envelope(message)
 }
 
-/// Encodes an entry of the log.
+/// Encodes a log entry.
 pub fn encode_entry(entry: &Entry) -> Bytes {
     to_wire::entry(entry).encode_to_vec().into()
 }
 
-/// Decodes an entry of the log. Its data shares the memory of `bytes`.
+/// Decodes a log entry without copying its data.
 ///
 /// # Errors
-/// Returns a [`WireError`] if the bytes are not an entry, or if the entry contains a malformed change of
-/// membership.
+/// Returns a [`WireError`] if the bytes are not an entry, or contain a malformed membership change.
 pub fn decode_entry(bytes: Bytes) -> Result<Entry, WireError> {
     from_wire::entry(proto::Entry::decode(bytes)?)
 }
 
-/// Encodes a hard state. The default hard state has no bytes.
+/// Encodes a hard state. The default value encodes to zero bytes.
 pub fn encode_hard_state(hard_state: &HardState) -> Bytes {
     let HardState { term, vote, commit, has_lost_entries } = *hard_state;
     let vote = vote.map_or(0, |node| node.0);
@@ -112,7 +110,7 @@ pub fn decode_hard_state(bytes: Bytes) -> Result<HardState, WireError> {
     Ok(HardState { term: Term(term), vote, commit: LogIndex(commit), has_lost_entries })
 }
 
-/// Encodes a membership. The empty membership of a node that has yet to join has no bytes.
+/// Encodes a membership. The empty membership of a joining node encodes to zero bytes.
 pub fn encode_membership(membership: &Membership) -> Bytes {
     to_wire::conf_state(membership).encode_to_vec().into()
 }
@@ -134,7 +132,7 @@ pub fn encode_snapshot(snapshot: &Snapshot) -> Result<Bytes, StorageError> {
     Ok(wire.encode_to_vec().into())
 }
 
-/// Decodes a snapshot. Its data shares the memory of `bytes`.
+/// Decodes a snapshot without copying its data.
 ///
 /// # Errors
 /// Returns a [`WireError`] if the bytes are not a snapshot, or if the snapshot has no index or no voter.

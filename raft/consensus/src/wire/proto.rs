@@ -44,7 +44,7 @@ pub(super) enum EntryType {
     ConfChangeV2 = 2,
 }
 
-/// The data of an entry that changes the membership by one node.
+/// The payload of a single-node membership change entry.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct ConfChange {
     #[prost(uint64, tag = "1")]
@@ -67,7 +67,7 @@ pub(super) struct ConfChangeSingle {
     pub(super) node_id: u64,
 }
 
-/// The data of an entry that changes the membership by any number of nodes.
+/// The payload of a membership change entry for any number of nodes.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct ConfChangeV2 {
     #[prost(enumeration = "ConfChangeTransition", tag = "1")]
@@ -76,7 +76,7 @@ pub(super) struct ConfChangeV2 {
     pub(super) changes: Vec<ConfChangeSingle>,
     #[prost(bytes = "bytes", tag = "3")]
     pub(super) context: Bytes,
-    /// raft-rs does not have this field. It skips it, and passes the data of the entry on unchanged.
+    /// raft-rs ignores this field, but replicates the entry's data unchanged.
     #[prost(message, optional, tag = "100")]
     pub(super) base: Option<ConfState>,
 }
@@ -129,8 +129,7 @@ pub(super) struct Snapshot {
     pub(super) metadata: Option<SnapshotMetadata>,
 }
 
-/// The types of messages that nodes send to each other. The format has more, for messages that a node sends
-/// to itself.
+/// The message types exchanged between nodes. raft-rs also defines local types, which are omitted here.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, prost::Enumeration)]
 #[repr(i32)]
 pub(super) enum MessageType {

@@ -1,4 +1,4 @@
-//! Tests that every message is decoded as it was encoded, and that invalid data causes no harm.
+//! Tests that every message round-trips, and that invalid input is handled safely.
 
 use bytes::{Bytes, BytesMut};
 use proptest::prelude::*;
@@ -159,12 +159,12 @@ proptest! {
     }
 
     #[test]
-    fn arbitrary_bytes_are_a_message_or_an_error(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+    fn decoding_arbitrary_message_bytes_does_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
         let _ = decode(Bytes::from(bytes));
     }
 
     #[test]
-    fn a_corrupt_message_is_a_message_or_an_error(message in message(), at in any::<usize>(), flip in 1_u8..) {
+    fn decoding_corrupt_message_does_not_panic(message in message(), at in any::<usize>(), flip in 1_u8..) {
         let envelope = Envelope { from: NodeId(1), to: NodeId(2), term: Term(3), message };
         let mut buffer = BytesMut::new();
         encode(&envelope, &mut buffer).unwrap();
@@ -266,7 +266,7 @@ fn schema_of_structs() -> Vec<String> {
 }
 
 #[test]
-fn the_proto_file_agrees_with_the_structs() {
+fn proto_file_matches_structs() {
     let (mut schema, mut item) = (Vec::new(), "");
     for line in include_str!("../../proto/quorate.proto").lines() {
         let line = line.split("//").next().unwrap().trim();
@@ -284,7 +284,7 @@ fn the_proto_file_agrees_with_the_structs() {
 }
 
 #[test]
-fn a_hard_state_has_the_fields_of_eraftpb_and_field_100() {
+fn hard_state_matches_eraftpb_plus_field_100() {
     let vote = Some(NodeId(2));
     let hard_state = crate::HardState { term: Term(3), vote, commit: LogIndex(7), has_lost_entries: true };
     assert_eq!(super::encode_hard_state(&hard_state)[..], [0x08, 3, 0x10, 2, 0x18, 7, 0xa0, 0x06, 1]);

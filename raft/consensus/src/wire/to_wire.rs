@@ -117,7 +117,7 @@ fn rejection(rejected: LogIndex, hint: EntryId) -> proto::Message {
     }
 }
 
-/// Creates the question whether a follower has lost entries, or the answer.
+/// Encodes the fields shared by `VerifyMatch` and `EntriesLost`.
 fn about_loss(kind: proto::MessageType, id: EntryId, losses: u32) -> proto::Message {
     proto::Message { reject_hint: u64::from(losses), ..positioned(kind, id) }
 }
@@ -160,7 +160,7 @@ fn proposed(kind: EntryKind, context: Bytes, data: &Bytes) -> proto::Entry {
 }
 
 fn conf_change(data: &Bytes) -> (proto::EntryType, Bytes) {
-    // If this is not a valid change, send it as it is. The receiver will refuse it.
+    // Send a malformed change as is. The receiver will reject it.
     let Some(change) = ConfChange::from_data(data) else {
         return (proto::EntryType::ConfChangeV2, data.clone());
     };

@@ -39,7 +39,7 @@ fn storage_without_flaw_conforms() {
 
 fn broken_rules(flaw: Flaw) -> Vec<&'static str> {
     let broken = check_durable(with_flaw(flaw)).err();
-    broken.iter().flat_map(Violations::rules).map(|rule| rule.words).collect()
+    broken.iter().flat_map(Violations::rules).map(|violation| violation.rule).collect()
 }
 
 #[test]
@@ -65,7 +65,7 @@ fn all_broken_rules_are_reported_with_what_was_seen() {
     let broken = check_durable(with_flaw(Flaw::LastIsExcluded)).unwrap_err();
     assert!(broken.rules().len() > 1);
     let report = broken.to_string();
-    assert!(report.contains("`entries` gives those from `first` to `last`, both included"), "{report}");
-    assert!(report.contains("the answer from 1 to 5 is"), "{report}");
-    assert_eq!(format!("{broken:?}"), format!("Broken: {report}"), "`unwrap` tells it all");
+    assert!(report.contains("`entries` returns the range from `first` to `last`, inclusive"), "{report}");
+    assert!(report.contains("the result for entries 1 to 5 is"), "{report}");
+    assert_eq!(format!("{broken:?}"), format!("Violations: {report}"), "`unwrap` tells it all");
 }

@@ -171,7 +171,7 @@ fn with_a_leader_that_lacks_committed_entries() -> Cluster {
 fn committed_entries_that_the_leader_lacks_are_reported_by_both_sides() {
     let cluster = with_a_leader_that_lacks_committed_entries();
     let said: Vec<_> = cluster.rejected.iter().map(ToString::to_string).collect();
-    for who in ["this node", "n1"] {
+    for who in ["this node", "node n1"] {
         let words = format!("{who} has committed entries which the leader lacks");
         assert!(said.iter().any(|text| text.starts_with(&words)), "{said:?}");
     }

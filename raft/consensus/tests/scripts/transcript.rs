@@ -80,7 +80,7 @@ impl Transcript {
         id: u64,
         call: impl FnOnce(&mut RawNode) -> std::result::Result<T, E>,
     ) -> Option<T> {
-        self.call(id, call).map_err(|error| self.print(id, format!("{error} -> refuse"))).ok()
+        self.call(id, call).map_err(|error| self.print(id, format!("{error} -> reject"))).ok()
     }
 
     /// Handles all Readys of a node, unless it is slow, and then sends their messages.

@@ -1,15 +1,15 @@
-//! What is wrong with a server: its conditions and its events.
+//! Server health: conditions and events.
 //!
-//! A **condition** lasts, like a full disk. Code that notices it [raises](raise) it, and clears it when it
-//! has ended. The log, the status, the metrics and the probes all get it from one registry, so they cannot
-//! contradict each other. The first warning says what is wrong and what to do. It is repeated at growing
-//! intervals, and one message says when the condition has ended.
+//! A **condition** is an ongoing problem, such as a full disk. The code that detects it [raises](raise) it,
+//! and clears it once it is resolved. Logs, status, metrics and probes all read from one registry, so they
+//! cannot contradict each other. The first warning states the problem and the remedy. It is repeated with
+//! exponential backoff, and a single message is logged when the condition clears.
 //!
-//! An **event** is over at once, like a refused connection. It is [counted and logged](event), at the same
-//! growing intervals.
+//! An **event** is a one-off problem, such as a refused connection. It is [counted and logged](event), with
+//! the same backoff.
 //!
-//! A server has one registry. A node, a transport or a log that is used without a server has its own. Nothing
-//! logs or waits while the registry is locked, so any thread can use it while others hang.
+//! Each server has one registry. A standalone node, transport or log has its own. Nothing logs or blocks
+//! while holding the registry lock, so the registry stays usable even if other threads hang.
 
 mod kind;
 #[cfg(test)]
@@ -39,39 +39,38 @@ use crate::{
     util::millis,
 };
 
-/// The time between the first warning and the second one. Each later interval is twice as long as the one
-/// before.
+/// The interval between the first two warnings. It doubles after each further warning.
 const FIRST_INTERVAL: Duration = Duration::from_secs(10);
 const LONGEST_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// The maximum number of conditions of one kind in a list, because thousands of groups may have the same one.
+/// The maximum number of conditions listed per kind, since thousands of groups may have the same condition.
 const LISTED_MAX: usize = 20;
 
-/// Something that is wrong with a server now.
+/// An ongoing problem on a server.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Condition {
-    /// What it is about.
+    /// The kind of problem.
     pub kind: ConditionKind,
-    /// How much it matters.
+    /// How serious the problem is.
     pub severity: Severity,
-    /// The name of the group that it concerns, or `None` for the server as a whole.
+    /// The name of the affected group, or `None` for the server as a whole.
     pub group: Option<String>,
-    /// The other server that it concerns, such as one that does not answer.
+    /// The peer involved, such as an unresponsive server.
     pub server: Option<NodeId>,
-    /// What is wrong and what to do, in the words of the log.
+    /// The problem and its remedy, as logged.
     pub message: String,
-    /// For how long it has lasted, in milliseconds.
+    /// How long the condition has been active, in milliseconds.
     pub lasted_ms: u64,
 }
 
-/// How much a [`Condition`] matters.
+/// How serious a [`Condition`] is.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
-    /// The server works, but an operator has to do something.
+    /// The server works but needs operator attention.
     Warning,
-    /// The server, or its replica of the group, does not work.
+    /// The server, or its replica of the group, is not operational.
     Critical,
 }
 
@@ -87,8 +86,8 @@ impl fmt::Display for Condition {
     }
 }
 
-/// Raises a condition, and logs it if that is due. Call this regularly while the condition lasts. The
-/// arguments after the kind are those of `slog::warn!`.
+/// Raises a condition and logs it, subject to rate limiting. Call this periodically while the condition
+/// persists. The arguments after the kind are the same as for `slog::warn!`.
 #[macro_export]
 macro_rules! raise {
     ($conditions:expr, $kind:expr, $format:literal $(, $argument:expr)* $(; $($pairs:tt)+)?) => {{
@@ -100,7 +99,7 @@ macro_rules! raise {
     }};
 }
 
-/// Counts an event under its name, and logs it if that is due. The further arguments are those of
+/// Counts an event by name and logs it, subject to rate limiting. The remaining arguments are the same as for
 /// `slog::warn!`.
 #[macro_export]
 macro_rules! event {
@@ -113,7 +112,7 @@ macro_rules! event {
 }
 pub use crate::{event, raise};
 
-/// Decides when a warning is repeated. Its times are measured from a fixed moment.
+/// Rate-limits a warning with exponential backoff. Times are relative to a fixed instant.
 #[derive(Default)]
 struct RateLimit {
     /// The earliest time for the next warning.
@@ -133,17 +132,17 @@ impl RateLimit {
         true
     }
 
-    /// Returns whether there was no warning for so long that the intervals begin again.
+    /// Returns whether enough time has passed without a warning to reset the backoff.
     fn is_idle(&self, now: Duration) -> bool {
         now >= self.next + self.interval
     }
 }
 
-/// The history of one condition. Like an alert of Prometheus, it is pending until its delay is over, and then
+/// The state of one condition. Like a Prometheus alert, it is pending until its delay elapses, and then
 /// firing.
 #[derive(Default)]
 struct Alert {
-    /// `None` if the condition has ended.
+    /// When the condition was raised, or `None` if it has cleared.
     since: Option<Duration>,
     is_firing: bool,
     is_logged: bool,
@@ -152,7 +151,7 @@ struct Alert {
 }
 
 impl Alert {
-    /// Records that the condition exists, and returns whether to log it.
+    /// Marks the condition as active and returns whether to log it.
     fn raise(&mut self, now: Duration, delay: Duration) -> bool {
         self.is_firing |= now >= self.since.get_or_insert(now).saturating_add(delay);
         let is_due = self.is_firing && self.limit.allows(now);
@@ -160,10 +159,10 @@ impl Alert {
         is_due
     }
 
-    /// Records that the condition has ended. If it was logged, returns how long it has lasted.
+    /// Clears the condition. If it was logged, returns how long it lasted.
     fn clear(&mut self, now: Duration) -> Option<Duration> {
         let Self { since, is_logged, limit, .. } = std::mem::take(self);
-        // If the condition comes and goes, do not warn each time.
+        // Avoid warning every time a flapping condition returns.
         self.limit = if is_logged {
             RateLimit { next: now + FIRST_INTERVAL, interval: Duration::ZERO }
         } else {
@@ -172,35 +171,35 @@ impl Alert {
         if is_logged { since.map(|since| now.saturating_sub(since)) } else { None }
     }
 
-    /// Returns whether a new alert would behave like this one.
+    /// Returns whether this alert is equivalent to a fresh one and can be dropped.
     fn is_obsolete(&self, now: Duration) -> bool {
         self.since.is_none() && self.limit.is_idle(now)
     }
 }
 
-/// The events with one name.
+/// The counter and rate limit for one event name.
 #[derive(Default)]
 struct Events {
     count: u64,
-    /// When the current series began, and when it ends without a further event.
+    /// When the current burst of events started, and when it expires unless another event occurs.
     series: (Duration, Duration),
     limit: RateLimit,
 }
 
-/// The group, the kind and the other server of a condition. The conditions of a group are next to each other.
+/// A condition's group, kind and peer. The group comes first so that its conditions sort together.
 type Key = (Option<Arc<str>>, Kind, Option<NodeId>);
 
 struct Registry {
     created: Instant,
-    /// The number of conditions of each kind that have not ended. Each node clears several kinds in each
-    /// tick, and this spares it the lock.
+    /// The number of active conditions per kind. Every node clears several kinds on each tick, and this lets
+    /// it skip the lock.
     counts: [AtomicU32; Kind::ALL.len()],
     alerts: Mutex<BTreeMap<Key, (Alert, Logger)>>,
-    /// By their names, and by the other server, so that those about one do not hide those about another.
+    /// Keyed by event name and peer, so that one peer's events do not suppress another's.
     events: Mutex<BTreeMap<(String, Option<NodeId>), Events>>,
 }
 
-/// A handle of a registry, for the conditions of one group and about one other server.
+/// A handle to the condition registry, optionally scoped to a group and a peer.
 #[derive(Clone)]
 pub struct Conditions(Arc<Scope>);
 
@@ -226,7 +225,7 @@ impl Conditions {
         Self(Arc::new(Scope { registry, group: None, server: None, delay: None, logger }))
     }
 
-    /// Returns a handle for the conditions of a group.
+    /// Returns a handle scoped to a group.
     pub fn of_group(&self, name: &str) -> Self {
         let logger = self.logger();
         let logger =
@@ -234,12 +233,12 @@ impl Conditions {
         Self(Arc::new(Scope { group: Some(name.into()), logger, ..Scope::clone(&self.0) }))
     }
 
-    /// Returns a handle for the conditions about another server.
+    /// Returns a handle scoped to a peer.
     pub fn about(&self, server: NodeId) -> Self {
         Self(Arc::new(Scope { server: Some(server), ..Scope::clone(&self.0) }))
     }
 
-    /// Returns a handle that logs a condition, or a series of events, only when it has lasted for `delay`.
+    /// Returns a handle that logs a condition or a burst of events only after it has lasted for `delay`.
     pub fn after(&self, delay: Duration) -> Self {
         Self(Arc::new(Scope { delay: Some(delay), ..Scope::clone(&self.0) }))
     }
@@ -253,7 +252,7 @@ impl Conditions {
         &self.0.logger
     }
 
-    /// Does the work of [`raise`]. Returns whether the caller must log the message.
+    /// Implements [`raise`]. Returns whether the caller must log the message.
     pub fn record(&self, kind: Kind, message: &str) -> bool {
         let Scope { registry, group, server, delay, logger } = &*self.0;
         let mut alerts = registry.alerts.lock();
@@ -265,7 +264,7 @@ impl Conditions {
         alert.raise(registry.created.elapsed(), delay.unwrap_or(kind.definition().delay))
     }
 
-    /// Does the work of [`event`]. Returns whether the caller must log the event.
+    /// Implements [`event`]. Returns whether the caller must log the event.
     pub fn count_event(&self, name: &str) -> bool {
         let mut all = self.0.registry.events.lock();
         let now = self.0.registry.created.elapsed();
@@ -275,7 +274,7 @@ impl Conditions {
         now >= series.0 + self.0.delay.unwrap_or_default() && limit.allows(now)
     }
 
-    /// Raises a condition with this message, or ends it if there is none.
+    /// Raises a condition with `message`, or clears it if `message` is `None`.
     pub fn set(&self, kind: Kind, message: Option<String>) {
         match message {
             Some(message) => raise!(self, kind, "{message}"),
@@ -283,13 +282,13 @@ impl Conditions {
         }
     }
 
-    /// Ends a condition. Returns whether it had been logged, and so its end is too.
+    /// Clears a condition. Returns whether it had been logged, in which case its resolution is logged too.
     pub fn clear(&self, kind: Kind) -> bool {
         self.has(kind) && self.end(Some(&self.0.group), true, |key| (key.1, key.2) == (kind, self.0.server))
     }
 
-    /// Raises the conditions that were `found`, each through its own handle, and ends all others of these
-    /// kinds. A handle with a group ends only conditions of that.
+    /// Raises each condition in `found` through its own handle, and clears all other conditions of these
+    /// kinds. A group-scoped handle clears only that group's conditions.
     pub fn replace(&self, kinds: &[Kind], found: &[(Self, Kind, String)]) {
         if kinds.iter().any(|kind| self.has(*kind)) {
             let stay: BTreeSet<Key> =
@@ -298,13 +297,13 @@ impl Conditions {
             self.end(scope, true, |key| kinds.contains(&key.1) && !stay.contains(key));
         }
         for (conditions, kind, message) in found {
-            debug_assert!(kinds.contains(kind), "{kind} would never end");
+            debug_assert!(kinds.contains(kind), "{kind} would never be cleared");
             raise!(conditions, *kind, "{message}");
         }
     }
 
-    /// Ends all conditions of the group, or only those about the other server if there is one, because it is
-    /// gone. Logs nothing.
+    /// Silently clears the conditions of a group or peer that no longer exists. A peer-scoped handle clears
+    /// only the group's conditions for that peer.
     pub fn forget(&self) {
         self.end(Some(&self.0.group), false, |key| self.0.server.is_none() || key.2 == self.0.server);
     }
@@ -313,8 +312,8 @@ impl Conditions {
         self.0.registry.counts[kind as usize].load(Ordering::Relaxed) > 0
     }
 
-    /// Ends the conditions of a group, or else of all groups, that have `ended`. Returns whether any of them
-    /// had been logged.
+    /// Clears the conditions matching `ended` in `group`, or in all groups if it is `None`. Returns whether
+    /// any of them had been logged.
     fn end(&self, group: Option<&Option<Arc<str>>>, logs: bool, ended: impl Fn(&Key) -> bool) -> bool {
         let registry = &self.0.registry;
         let mut resolved = Vec::new();
@@ -331,7 +330,7 @@ impl Conditions {
                 );
             }
         }
-        // Each node without a server has a registry, and even an empty map would keep two kilobytes.
+        // Free the map: every standalone node has a registry, and even an emptied map retains two kilobytes.
         if alerts.values().all(|(alert, _)| alert.is_obsolete(now)) {
             *alerts = BTreeMap::new();
         } else if group.is_none() {
@@ -347,20 +346,21 @@ impl Conditions {
         !resolved.is_empty()
     }
 
-    /// Returns the conditions of the server and of the group, the most severe first. A handle without a group
-    /// returns those of all groups.
+    /// Returns the server-wide conditions and this group's, most severe first. An unscoped handle includes
+    /// all groups.
     pub fn list(&self) -> Vec<Condition> {
         let mut shown = self.shown();
         shown.retain(|it| {
             self.0.group.as_deref().zip(it.group.as_deref()).is_none_or(|(own, other)| own == other)
         });
-        // The server, its main group and its metadata are never left out.
+        // Sort named groups last, so that the limit never drops conditions of the server, the main group or
+        // the metadata group.
         shown.sort_by_key(|it| (Reverse(it.severity), it.kind, it.is_of_named_group()));
         let kinds = shown.chunk_by(|one, other| one.kind == other.kind);
         kinds.flat_map(|alike| alike.iter().take(LISTED_MAX)).cloned().collect()
     }
 
-    /// Returns the conditions that the status and the metrics show.
+    /// Returns the conditions reported in the status and metrics.
     fn shown(&self) -> Vec<Condition> {
         let alerts = self.0.registry.alerts.lock();
         let now = self.0.registry.created.elapsed();
@@ -375,14 +375,14 @@ impl Conditions {
         alerts.iter().filter_map(condition).collect()
     }
 
-    /// Returns how many groups or peers have each kind of condition now.
+    /// Returns how many groups or peers currently have each kind of condition.
     pub fn counts(&self) -> impl Iterator<Item = (Kind, Severity, u64)> {
         let shown = self.shown();
         let count = move |kind: Kind| shown.iter().filter(|it| it.kind == kind).count() as u64;
         Kind::ALL.iter().map(move |kind| (*kind, kind.definition().severity, count(*kind)))
     }
 
-    /// Returns how often each event has happened.
+    /// Returns how many times each event has occurred.
     pub fn event_counts(&self) -> BTreeMap<String, u64> {
         let mut events = BTreeMap::<String, u64>::new();
         for ((name, _), Events { count, .. }) in &*self.0.registry.events.lock() {
@@ -393,7 +393,7 @@ impl Conditions {
 }
 
 impl Condition {
-    /// Returns whether it concerns only a group without which the server still works.
+    /// Returns whether the condition affects only a named group, which the server can operate without.
     pub fn is_of_named_group(&self) -> bool {
         !matches!(self.group.as_deref(), None | Some(MAIN_NAME | METADATA_NAME))
     }

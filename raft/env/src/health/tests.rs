@@ -7,7 +7,7 @@ const HOUR: Duration = Duration::from_secs(3600);
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Returns the seconds in which there is a warning, for a condition that lasts for all of `seconds`.
+/// Raises the condition once per second throughout `seconds`, and returns the times at which it warns.
 fn warnings(alert: &mut Alert, delay: u32, seconds: std::ops::Range<u32>) -> Vec<u32> {
     seconds.filter(|second| alert.raise(*second * SECOND, delay * SECOND)).collect()
 }
@@ -16,13 +16,13 @@ fn warnings(alert: &mut Alert, delay: u32, seconds: std::ops::Range<u32>) -> Vec
 fn warnings_for_a_persistent_condition_back_off() {
     assert_eq!(warnings(&mut Alert::default(), 0, 5..400), [5, 15, 35, 75, 155, 315]);
     let in_a_day = warnings(&mut Alert::default(), 0, 0..86_400);
-    assert!((20..=35).contains(&in_a_day.len()), "about one an hour: {in_a_day:?}");
+    assert!((20..=35).contains(&in_a_day.len()), "expected about one per hour: {in_a_day:?}");
 }
 
 #[test]
 fn recovery_is_logged_once_and_only_after_a_warning() {
     let mut alert = Alert::default();
-    assert_eq!(warnings(&mut alert, 5, 0..5), [0; 0], "it may be over in a moment");
+    assert_eq!(warnings(&mut alert, 5, 0..5), [0; 0], "no warning during the delay");
     assert_eq!(alert.clear(5 * SECOND), None);
     assert_eq!(warnings(&mut alert, 5, 10..17), [15]);
     assert_eq!(alert.clear(17 * SECOND), Some(7 * SECOND));
@@ -41,7 +41,7 @@ fn warnings_for_a_flapping_condition_are_rate_limited() {
         lines.collect::<Vec<_>>(),
         [0, 1, 12, 13, 24, 25, 36, 37, 48, 49, 60, 61, 72, 73, 84, 85, 96, 97]
     );
-    // If the condition then lasts, the next warning comes soon.
+    // Once the condition stops flapping and persists, the next warning follows promptly.
     assert_eq!(warnings(&mut alert, 0, 100..120), [107, 117]);
 }
 
@@ -60,13 +60,13 @@ fn critical_conditions_are_listed_first_and_without_delay() {
     raise!(conditions, Kind::UpgradeDelayed, "");
     raise!(conditions.after(HOUR), Kind::NoLeader, "");
     assert_eq!(names(&conditions), ["no_leader", "disk_almost_full"]);
-    assert!(!conditions.clear(Kind::NoLeader), "it was not logged");
+    assert!(!conditions.clear(Kind::NoLeader), "the condition was never logged");
     assert!(conditions.clear(Kind::DiskAlmostFull) && !conditions.clear(Kind::DiskAlmostFull));
     assert_eq!(names(&conditions), [""; 0]);
 }
 
 #[test]
-fn groups_and_other_servers_have_their_own_conditions() {
+fn conditions_are_scoped_by_group_and_peer() {
     let server = Conditions::new(discard());
     let [a, b] = ["a", "b"].map(|name| server.of_group(name));
     for conditions in [&a, &b, &server.about(NodeId(2)), &server.about(NodeId(3))] {
@@ -89,7 +89,7 @@ fn replace_clears_only_conditions_of_the_given_kinds() {
 }
 
 #[test]
-fn the_main_group_is_listed_however_many_others_have_the_same_condition() {
+fn list_limit_never_drops_main_group() {
     let server = Conditions::new(discard());
     for group in (0..100).map(|number| format!("a{number}")).chain([MAIN_NAME.to_owned()]) {
         raise!(server.of_group(&group), Kind::NoLeader, "");
@@ -101,7 +101,7 @@ fn the_main_group_is_listed_however_many_others_have_the_same_condition() {
 fn event_is_rate_limited_and_raises_no_condition() {
     let conditions = Conditions::new(discard());
     assert_eq!([0; 3].map(|_| conditions.count_event("overloaded")), [true, false, false]);
-    assert!(!conditions.after(HOUR).count_event("unattached"), "it is normal for a moment");
+    assert!(!conditions.after(HOUR).count_event("unattached"), "no warning during the delay");
     assert_eq!(names(&conditions), [""; 0]);
 }
 

@@ -1,53 +1,52 @@
-//! Loggers, and where they send their messages.
+//! Loggers and log destinations.
 //!
-//! A `Server` logs without any setup. It writes warnings and errors to the standard error. With the
-//! feature `tracing`, it sends all messages to the subscriber of the crate `tracing` instead. Use
-//! `ServerBuilder::logger` to change this. Lower layers, such as `Node`,
-//! always require a [`Logger`].
+//! A `Server` logs without any setup: it writes warnings and errors to stderr. With the `tracing` feature, it
+//! sends all messages to the `tracing` subscriber instead. Use `ServerBuilder::logger` to change this. Lower
+//! layers, such as `Node`, always require a [`Logger`].
 //!
 //! These functions create a logger:
 //!
-//! | function | where messages go |
+//! | function | destination |
 //! |---|---|
-//! | [`to_stderr`] | to the standard error, one line each |
-//! | `to_tracing` (feature `tracing`) | to the subscriber of the crate `tracing`, or else to the crate `log` |
-//! | [`discard`] | nowhere |
+//! | [`to_stderr`] | stderr, one line per message |
+//! | `to_tracing` (`tracing` feature) | the `tracing` subscriber, falling back to the `log` crate |
+//! | [`discard`] | none |
 //!
-//! A [`Logger`] is one of the crate [`slog`](https://docs.rs/slog). A program that uses `slog` itself passes
-//! its own.
+//! [`Logger`] is re-exported from [`slog`](https://docs.rs/slog), so applications that already use `slog` can
+//! pass their own.
 //!
 //! # Logging never blocks
-//! A logger can block, for example if nobody reads the pipe behind the standard error. So a server or a node
-//! passes its messages to the logger on a separate thread. If too many are waiting, it **drops** further
-//! ones, and warnings last. It also drops a message at which the logger panics. The metric
-//! `quorate_log_lines_dropped_total` counts them, and a warning says how many are missing when the logger has
-//! caught up.
+//! A logger can block, for example if stderr is a pipe that is not being read. Servers and nodes therefore
+//! queue their messages and call the logger on a background thread. If the queue is full, new messages are
+//! **dropped**, with warnings the last to go. A message that makes the logger panic is dropped too. The
+//! `quorate_log_lines_dropped_total` metric counts dropped messages, and a warning reports their number once
+//! the logger catches up.
 //!
-//! Starting, stopping and dropping a server or a node wait until the messages are written, and so does
-//! `Server::wait`. If your program exits in another way, call [`flush`] first. That thread also
-//! asks the logger which levels it wants, so a change of its level takes effect after the next message.
+//! Starting, stopping or dropping a server or node waits for queued messages to be written, as does
+//! `Server::wait`. If the application exits any other way, call [`flush`] first. The background thread also
+//! refreshes the logger's enabled levels, so a level change takes effect after the next message.
 //!
-//! The message of a **panic** does not pass through that thread. Rust writes it to the standard error, and
-//! the thread that panics blocks while that is full. To prevent this, set a [panic
-//! hook](std::panic::set_hook) that writes to a [`non_blocking`] logger.
+//! **Panic** messages bypass the queue. Rust writes them directly to stderr, so the panicking thread blocks
+//! while stderr is full. To prevent this, set a [panic hook](std::panic::set_hook) that writes to a
+//! [`non_blocking`] logger.
 //!
 //! # Levels
-//! - **Error**: the node has stopped, or a part of it has failed for good.
-//! - **Warning**: an operator has to do something. The message says what is wrong and what to do. While the
-//!   problem lasts, the message is repeated after 10 seconds, 20, 40, and so on up to an hour. When most
-//!   problems are solved, there is one message at the level info.
-//! - **Info**: important events of a healthy server. There are five lines when it starts, and later one for
-//!   each change of the leader, the membership or the connections.
-//! - **Debug**: every decision of the Raft core. `slog` removes these messages from release builds, unless
-//!   the program depends on `slog` with the feature `release_max_level_debug`.
+//! - **Error**: the node stopped, or one of its components failed permanently.
+//! - **Warning**: operator action is required. The message states the problem and the remedy. While the
+//!   problem persists, the message is repeated at intervals that double from 10 seconds up to an hour. Most
+//!   problems log one info message when they are resolved.
+//! - **Info**: important events on a healthy server: five lines at startup, then one per leader, membership
+//!   or connection change.
+//! - **Debug**: every decision made by the Raft core. `slog` compiles these messages out of release builds
+//!   unless the application enables its `release_max_level_debug` feature.
 //!
-//! This is how a healthy server starts, with [`to_stderr`] and the level info:
+//! Startup output of a healthy server, using [`to_stderr`] at info level:
 //!
 //! ```text
-//! 2026-12-22T20:04:17.808Z INFO starting a new server at 10.0.0.1:7000 with its data in data/1: it creates the cluster of 10.0.0.1:7000, 10.0.0.2:7000
+//! 2026-12-22T20:04:17.808Z INFO starting a new server at 10.0.0.1:7000 with data directory data/1; creating a cluster of 10.0.0.1:7000, 10.0.0.2:7000
 //! 2026-12-22T20:04:17.833Z INFO created a cluster; this server is n1 of 2
 //! 2026-12-22T20:04:17.841Z INFO listening at 10.0.0.1:7000 node=n1
-//! 2026-12-22T20:04:21.585Z INFO n2 (10.0.0.2:7000) leads term 1 -> follow node=n1
+//! 2026-12-22T20:04:21.585Z INFO following leader n2 (10.0.0.2:7000) in term 1 node=n1
 //! 2026-12-22T20:04:21.597Z INFO ready for commands and reads, together with n2 (10.0.0.2:7000) node=n1
 //! ```
 
@@ -67,8 +66,7 @@ pub use self::{
     queue::{counting_drops, dropped_lines},
 };
 
-/// Returns a logger that writes messages to the standard error, one line each. Messages below the level
-/// `least` are omitted.
+/// Returns a logger that writes one line per message to stderr. Messages below level `least` are omitted.
 ///
 /// ```
 /// use quorate_env::logging::{self, Level};
@@ -81,33 +79,33 @@ pub fn to_stderr(least: Level) -> Logger {
     Logger::root(Stderr.filter_level(least).ignore_res(), o!())
 }
 
-/// Returns a logger that sends messages to the subscriber of the crate `tracing`, as events with the target
-/// `quorate`. The subscriber decides which levels are shown.
+/// Returns a logger that emits `tracing` events with the target `quorate`. The subscriber decides which
+/// levels are shown.
 ///
-/// The key-value pairs `node` and `peer` become fields of the event. All other pairs are in the field
-/// `details`, because `tracing` needs the names of fields at compile time.
+/// The `node` and `peer` keys become event fields. All other key-value pairs go into the `details` field,
+/// because `tracing` needs field names at compile time.
 ///
-/// If your program uses the crate `log`, add the feature `log` of `tracing` and set no subscriber. Then
-/// `tracing` passes each event on to `log`:
+/// If the application uses the `log` crate, enable `tracing`'s `log` feature and do not set a subscriber.
+/// `tracing` then forwards each event to `log`:
 ///
 /// ```toml
 /// quorate = { path = "../quorate/raft/server", features = ["tracing"] }
-/// tracing = { version = "0.1", features = ["log"] } # only for programs that use `log`
+/// tracing = { version = "0.1", features = ["log"] } # only for applications that use `log`
 /// ```
 #[cfg(feature = "tracing")]
 pub fn to_tracing() -> Logger {
     Logger::root(tracing::Tracing, o!())
 }
 
-/// Returns a logger that drops all messages, for tests and for programs that print something else.
+/// Returns a logger that discards all messages, for tests and for applications that produce their own output.
 pub fn discard() -> Logger {
     Logger::root(Discard, o!())
 }
 
-/// Returns the logger of a server for which none was set.
+/// Returns the logger that a server uses if none is configured.
 ///
-/// Warnings must be visible even if the program does not set up logging, because an operator has to do
-/// something. Other messages would only disturb the output of such a program.
+/// Warnings require operator action, so they must be visible even if the application does not set up logging.
+/// Lower levels would only clutter its output.
 pub fn default_logger() -> Logger {
     #[cfg(feature = "tracing")]
     let logger = to_tracing();

@@ -1,11 +1,10 @@
-//! The key-value pairs of a message.
+//! The key-value pairs of a log message.
 
 use std::fmt;
 
 use slog::{KV as _, Key, OwnedKVList, Record, Serializer};
 
-/// The key-value pairs of a message. Those of its logger come first, followed by its own, each in the order
-/// in which they were given.
+/// The key-value pairs of a log message: first the logger's, then the record's, each in declaration order.
 #[derive(Default)]
 pub struct Pairs(Vec<(String, String)>);
 

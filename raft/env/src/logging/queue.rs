@@ -1,7 +1,7 @@
-//! Passes messages to a logger on another thread, so that the threads of a node never wait for it.
+//! Forwards messages to a logger on a background thread, so that a node's threads never block on logging.
 //!
-//! The crate `slog-async` does the same, but its thread cannot be simulated, it ends at the first panic of a
-//! drain, and dropping it waits for a blocked drain for ever.
+//! `slog-async` does the same, but its thread cannot be simulated and exits the first time a drain panics,
+//! and dropping it hangs forever if the drain is blocked.
 
 use std::{
     cell::Cell,
@@ -27,17 +27,16 @@ use crate::{
     thread,
 };
 
-/// The size of all lines that may wait for one logger. Half of it is reserved for warnings and errors.
+/// The maximum total size of the lines queued for one logger. Half is reserved for warnings and errors.
 const QUEUED_BYTES_MAX: usize = 4 << 20;
 
-/// About how much memory a line needs beside its text.
+/// Approximate memory overhead per line, excluding its text.
 const LINE_BYTES: usize = 256;
 
-/// The thread of a queue ends after this time without a line, because a process may have thousands of
-/// loggers.
+/// A queue's thread exits after being idle this long, because a process may have thousands of loggers.
 const IDLE: Duration = Duration::from_millis(100);
 
-/// [`flush`] gives up on a logger that takes this long for one line, or for all of them.
+/// How long [`flush`] waits for a single line. `FLUSH_TIMEOUT` limits the total wait per logger.
 const LINE_TIMEOUT: Duration = Duration::from_secs(1);
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -46,19 +45,19 @@ static ACTIVE: PerProcess<Mutex<Vec<Arc<Queue>>>> = PerProcess::new();
 static DROPPED: PerProcess<AtomicU64> = PerProcess::new();
 
 per_thread! {
-    /// When the line that this thread is passing on was logged, in milliseconds since 1970.
+    /// The timestamp of the line this thread is forwarding, in milliseconds since the Unix epoch.
     static LOGGED_AT: Cell<Option<u64>> = const { Cell::new(None) };
 }
 
-/// Returns a logger that never waits for `logger`: see [the module](super#logging-never-blocks).
+/// Wraps `logger` so that logging never blocks. See the [module documentation](super#logging-never-blocks).
 ///
-/// A `Server`, a `Node`, a log on disk and a transport do this themselves. Use it for a
-/// [`RawNode`](quorate_consensus::RawNode), or for messages of your state machine.
+/// `Server`, `Node`, the on-disk log and the transport already wrap their loggers. Use this for a
+/// [`RawNode`](quorate_consensus::RawNode) or for logging from a state machine.
 pub fn non_blocking(logger: Logger) -> Logger {
     counting_drops(logger, &Arc::default())
 }
 
-/// Like [`non_blocking`], and adds each dropped line to `counter`.
+/// Like [`non_blocking`], but also increments `counter` for each dropped line.
 pub fn counting_drops(logger: Logger, counter: &Arc<AtomicU64>) -> Logger {
     let least = AtomicUsize::new(least_level(&logger));
     let counter = Arc::clone(counter);
@@ -73,12 +72,11 @@ pub fn counting_drops(logger: Logger, counter: &Arc<AtomicU64>) -> Logger {
     Logger::root(QueueDrain(AssertUnwindSafe(Arc::new(queue))), o!())
 }
 
-/// Waits until all loggers of this process have written the messages that [wait for
-/// them](super#logging-never-blocks). Call this before [`std::process::exit`] if a server or a node is still
-/// running.
+/// Waits until all loggers in this process have written their [queued messages](super#logging-never-blocks).
+/// Call this before [`std::process::exit`] if a server or node is still running.
 ///
-/// It gives up on a logger that needs more than a second for one message, or ten seconds for all of them.
-/// Later calls do not wait for that logger until it has caught up.
+/// Gives up on a logger that takes more than one second for a message or ten seconds in total. Later calls
+/// skip that logger until it catches up.
 pub fn flush() {
     // A node may have been given a logger from `non_blocking`, so its lines pass through two queues.
     for _ in 0..2 {
@@ -94,29 +92,30 @@ pub fn dropped_lines() -> u64 {
     DROPPED.get().load(Ordering::Relaxed)
 }
 
-/// Returns when the message that a drain is writing was logged, in milliseconds since 1970.
+/// Returns the timestamp of the message being written, in milliseconds since the Unix epoch.
 pub(super) fn logged_at() -> u64 {
     LOGGED_AT.get().unwrap_or_else(env::unix_millis)
 }
 
-/// Returns the number of the least severe level that `logger` wants, or 0 if it wants none.
+/// Returns the least severe level enabled for `logger` as a number, or 0 if none is enabled.
 fn least_level(logger: &Logger) -> usize {
     let is_enabled = |level| Level::from_usize(level).is_some_and(|level| Drain::is_enabled(logger, level));
     let least = || (1..=Level::Trace.as_usize()).rfind(|level| is_enabled(*level)).unwrap_or(0);
     catch_unwind(AssertUnwindSafe(least)).unwrap_or(Level::Info.as_usize())
 }
 
-/// Loggers must be unwind safe. This one is, because it calls no code of the user while it holds its lock.
+/// Drains must be unwind safe. This one is, because it never calls application code while holding its lock.
 struct QueueDrain(AssertUnwindSafe<Arc<Queue>>);
 
 struct Queue {
     logger: Logger,
-    /// A copy of [`least_level`]. Asking the logger could block, for example if its drain is in a mutex.
+    /// Cached result of [`least_level`]. Querying the logger could block, for example if its drain is behind
+    /// a mutex.
     least: AtomicUsize,
     counter: Arc<AtomicU64>,
     state: Mutex<State>,
     has_line: IdleThreads,
-    /// Notified when a line was written.
+    /// Notified after each line is written.
     changed: Condvar,
 }
 
@@ -124,13 +123,13 @@ struct Queue {
 struct State {
     lines: VecDeque<Line>,
     bytes: usize,
-    /// How many lines were added and written since the beginning.
+    /// Running totals of lines queued and written.
     added: u64,
     written: u64,
     /// The number of dropped lines that were not reported yet.
     dropped: u64,
-    /// Whether the queue was full. Until it is empty again, it takes only warnings and errors. So the log has
-    /// one gap instead of many.
+    /// Whether the queue overflowed. Until it drains, it accepts only warnings and errors, so the log has one
+    /// gap instead of many.
     is_overflowing: bool,
     /// Whether [`flush`] has given up since the queue was last empty.
     is_stalled: bool,
@@ -172,7 +171,7 @@ impl Queue {
         }
         if !state.has_thread {
             let own = Arc::clone(self);
-            // If there is no thread, the next line tries again.
+            // If spawning fails, it is retried when the next line is logged.
             state.has_thread = thread::spawn("quorate-log", move || own.run()).is_ok();
             if state.has_thread {
                 ACTIVE.get().lock().push(Arc::clone(self));
@@ -186,7 +185,7 @@ impl Queue {
         DROPPED.get().fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Writes lines until none has come for a while.
+    /// Writes queued lines until the idle timeout expires.
     fn run(self: &Arc<Self>) {
         let mut state = self.state.lock();
         while let Some(line) = state.lines.pop_front() {
@@ -216,8 +215,8 @@ impl Queue {
             let _panic = catch_unwind(AssertUnwindSafe(|| {
                 warn!(
                     self.logger,
-                    "dropped {dropped} log lines, because the logger was blocked or has panicked: check the program \
-                     that reads the log"
+                    "dropped {dropped} log lines because the logger blocked or panicked; check the process \
+                     that reads the log output"
                 );
             }));
         }
@@ -235,7 +234,7 @@ impl Queue {
     }
 }
 
-/// A message that owns its data.
+/// An owned copy of a log record.
 struct Line {
     unix_millis: u64,
     level: Level,
@@ -275,8 +274,8 @@ impl Line {
     }
 }
 
-/// The key-value pairs of a message. The numbers that the library logs stay numbers, for drains that write
-/// JSON.
+/// An owned copy of a record's key-value pairs. The integer types that the library logs are kept as numbers
+/// for JSON drains.
 #[derive(Default)]
 struct OwnedPairs {
     pairs: Vec<Box<dyn KV + Send>>,

@@ -1,4 +1,4 @@
-//! Writes log messages to the standard error, one line each.
+//! Writes log messages to stderr, one line each.
 
 use std::{
     io::{self, Write as _},
@@ -9,7 +9,7 @@ use slog::{Drain, Never, OwnedKVList, Record};
 
 use super::{pairs::Pairs, queue::logged_at};
 
-/// Writes every message.
+/// A drain that writes to stderr without filtering.
 pub(super) struct Stderr;
 
 impl Drain for Stderr {
@@ -17,7 +17,7 @@ impl Drain for Stderr {
     type Err = Never;
 
     fn log(&self, record: &Record<'_>, of_logger: &OwnedKVList) -> Result<(), Never> {
-        // Write the line with a single call, so that the lines of several threads or processes are not mixed.
+        // Use a single write, so that lines from different threads or processes do not interleave.
         let line = line(record, of_logger, UNIX_EPOCH + Duration::from_millis(logged_at()));
         // Ignore errors, because there is no other place to report them.
         let _written = io::stderr().lock().write_all(line.as_bytes());
@@ -28,7 +28,7 @@ impl Drain for Stderr {
 fn line(record: &Record<'_>, of_logger: &OwnedKVList, now: SystemTime) -> String {
     let pairs = Pairs::of(record, of_logger);
     let time = humantime::format_rfc3339_millis(now);
-    // Some error messages of other libraries have several lines.
+    // Errors from other libraries can span multiple lines.
     let message = record.msg().to_string().replace('\n', " ");
     format!("{time} {} {message} {pairs}", record.level().as_short_str()).trim_end().to_owned() + "\n"
 }
@@ -56,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_is_one_line_with_its_time_and_its_pairs_in_order() {
+    fn message_is_one_line_with_timestamp_and_ordered_pairs() {
         let lines = Lines::default();
         let logger = Logger::root(lines.clone(), o!("node" => "n1")).new(o!("peer" => "n2"));
         warn!(logger, "cannot connect"; "why" => "not\nthere", "times" => 4);

@@ -1,7 +1,7 @@
-//! Sends log messages to the crate `tracing`, as events.
+//! Forwards log messages to `tracing` as events.
 //!
-//! This module exists because the crate `tracing-slog` omits the key-value pairs of the logger, which name
-//! the node, and because its events do not reach the crate `log`.
+//! `tracing-slog` is not used because it omits the logger's key-value pairs, which identify the node, and
+//! because its events do not reach the `log` crate.
 
 use std::cell::LazyCell;
 
@@ -9,7 +9,7 @@ use slog::{Drain, Level, Never, OwnedKVList, Record};
 
 use super::pairs::Pairs;
 
-/// Sends messages to the subscriber of `tracing`.
+/// A drain that forwards messages to the `tracing` subscriber.
 pub(super) struct Tracing;
 
 impl Drain for Tracing {
@@ -17,8 +17,7 @@ impl Drain for Tracing {
     type Err = Never;
 
     fn log(&self, record: &Record<'_>, of_logger: &OwnedKVList) -> Result<(), Never> {
-        // Compute the fields only if a subscriber wants the event. `tracing` asks it before it reads the
-        // fields.
+        // Compute the fields lazily: `tracing` evaluates them only if the event is enabled.
         let fields = LazyCell::new(|| {
             let mut pairs = Pairs::of(record, of_logger);
             let node = pairs.take("node");
@@ -73,7 +72,7 @@ mod tests {
 
     use crate::logging::to_tracing;
 
-    /// Collects warnings and errors as text.
+    /// Collects warnings and errors as strings.
     #[derive(Clone, Default)]
     struct Events(Arc<Mutex<Vec<String>>>);
 
@@ -107,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn an_event_has_the_level_the_message_the_node_and_all_other_pairs() {
+    fn event_carries_level_message_and_fields() {
         let events = Events::default();
         tracing::subscriber::with_default(events.clone(), || {
             let logger = to_tracing().new(o!("node" => "n1"));

@@ -1,4 +1,4 @@
-//! Small files that are replaced atomically: after a crash, either the old or the new version is there.
+//! Atomic replacement of small files: a crash leaves either the old or the new version.
 
 use std::{
     io,
@@ -9,8 +9,7 @@ use crate::{FileSystem, OpenMode};
 
 /// Replaces the file at `path` with `contents`. The new version is durable when this returns.
 ///
-/// The contents are first written to a file with `.new` at the end of its name. A crash may leave that file
-/// behind.
+/// The contents are first written to a temporary file with a `.new` suffix, which a crash may leave behind.
 pub fn write(files: &dyn FileSystem, path: &Path, contents: &[u8]) -> io::Result<()> {
     let mut new = path.as_os_str().to_owned();
     new.push(".new");
@@ -24,17 +23,17 @@ pub fn write(files: &dyn FileSystem, path: &Path, contents: &[u8]) -> io::Result
     file.sync_all()?;
     drop(file);
     files.rename(&new, path)?;
-    // The new name is durable only after the directory was synced.
+    // The rename is not durable until the directory is fsynced.
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     files.sync_directory(directory.unwrap_or(Path::new(".")))
 }
 
-/// Returns `contents` with their CRC-32 before them (4 bytes, little-endian).
+/// Returns `contents` prefixed with a CRC-32 (4 bytes, little-endian).
 pub fn with_checksum(contents: &[u8]) -> Vec<u8> {
     [&crc32fast::hash(contents).to_le_bytes()[..], contents].concat()
 }
 
-/// Returns the contents after the checksum, or `None` if the bytes are damaged.
+/// Verifies and strips the checksum prefix. Returns `None` if the data is corrupt.
 pub fn check(bytes: &[u8]) -> Option<&[u8]> {
     let (checksum, contents) = bytes.split_first_chunk()?;
     (u32::from_le_bytes(*checksum) == crc32fast::hash(contents)).then_some(contents)

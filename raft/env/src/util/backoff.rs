@@ -5,9 +5,9 @@ use std::time::Duration;
 use rand::{Rng, SeedableRng};
 use rand_pcg::Pcg32;
 
-/// Computes the pauses between attempts. Each pause is up to twice as long as the one before, up to a limit,
-/// and is drawn at random from the upper half of its range. So nodes that lost their connection at the same
-/// moment do not all reconnect at the same moment.
+/// Computes retry delays. The upper bound doubles after each attempt, up to a limit, and each delay is a
+/// random value between half that bound and the bound. The jitter keeps nodes that disconnected together from
+/// all reconnecting at once.
 #[derive(Clone)]
 pub struct Backoff {
     min: Duration,
@@ -16,7 +16,7 @@ pub struct Backoff {
     random: Pcg32,
 }
 
-/// The first and the longest delay of a [`Backoff`].
+/// The initial and maximum delay of a [`Backoff`].
 #[derive(Clone, Copy)]
 pub struct BackoffRange {
     pub min: Duration,
@@ -24,10 +24,11 @@ pub struct BackoffRange {
 }
 
 impl BackoffRange {
-    /// For the requests of clients. The first delay is shorter than an election, and lets a short overload pass.
+    /// Backoff for client requests. The initial delay is shorter than an election, but long enough to ride
+    /// out a brief overload.
     pub const REQUEST: Self = Self { min: Duration::from_millis(10), max: Duration::from_millis(200) };
 
-    /// For work that waits for other servers, while a caller waits for it.
+    /// Backoff for operations that depend on other servers while a caller is waiting.
     pub const OPERATION: Self = Self { min: Duration::from_millis(20), max: Duration::from_millis(500) };
 
     /// Starts a backoff with random jitter.
@@ -55,12 +56,12 @@ impl Backoff {
         Duration::try_from_secs_f64(seconds).unwrap_or(span)
     }
 
-    /// Begins again with the shortest pause. Call this when an attempt has succeeded.
+    /// Resets to the minimum delay. Call this after a successful attempt.
     pub fn reset(&mut self) {
         self.restart_at(self.min);
     }
 
-    /// Begins again with a pause of up to `pause`.
+    /// Restarts the backoff with a delay of up to `pause`.
     pub fn restart_at(&mut self, pause: Duration) {
         self.next = pause;
     }

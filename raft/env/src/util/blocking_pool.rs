@@ -1,4 +1,4 @@
-//! Threads for work that may take long: making snapshots, and reading in the background.
+//! A thread pool for long-running work: creating snapshots and background reads.
 
 use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
@@ -7,19 +7,19 @@ use crate::{
     thread,
 };
 
-/// An elastic pool gets another thread if no waiting task has begun for this time.
+/// An elastic pool adds a thread if no queued task has started for this long.
 const STALL_TIME: Duration = Duration::from_millis(250);
 
-/// A small pool of threads, which exist only while there is work. With thousands of nodes, one thread for
-/// each task would be too many.
+/// A small pool whose threads exist only while there is work. A thread per task would not scale to thousands
+/// of nodes.
 #[derive(Default)]
 pub struct BlockingPool {
-    /// The name of the threads.
+    /// The name given to the pool's threads.
     name: String,
     max_threads: usize,
-    /// Whether it exceeds `max_threads` while all threads are in slow tasks.
+    /// Whether the pool may exceed `max_threads` while all threads are busy with slow tasks.
     is_elastic: bool,
-    /// How long a thread waits for another task before it ends.
+    /// How long an idle thread waits for a task before exiting.
     keep_alive: Duration,
     state: Mutex<State>,
     has_task: IdleThreads,
@@ -27,14 +27,14 @@ pub struct BlockingPool {
 
 #[derive(Default)]
 struct State {
-    /// By their numbers, so the oldest is first.
+    /// Queued tasks by sequence number, oldest first.
     waiting: BTreeMap<u64, Task>,
     threads: usize,
-    /// The number of threads that run a task.
+    /// The number of threads currently running a task.
     busy: usize,
-    /// Whether a further thread [stands by](BlockingPool::stand_by).
+    /// Whether an extra thread is [on standby](BlockingPool::stand_by).
     has_standby: bool,
-    /// The number of tasks so far.
+    /// The total number of tasks submitted.
     count: u64,
 }
 
@@ -45,38 +45,36 @@ impl BlockingPool {
         Self::with_keep_alive(name, max_threads, Duration::ZERO)
     }
 
-    /// Creates a pool for frequent tasks, whose threads wait for another task for `keep_alive` before they
-    /// end.
+    /// Creates a pool for frequent tasks. Idle threads exit after `keep_alive`.
     pub fn with_keep_alive(name: String, max_threads: usize, keep_alive: Duration) -> Arc<Self> {
         Arc::new(Self { name, max_threads, keep_alive, ..Self::default() })
     }
 
-    /// Creates a pool that usually has at most `max_threads`, but in which slow tasks do not hold up the
-    /// others.
+    /// Creates a pool that grows beyond `max_threads` when slow tasks would otherwise block queued ones.
     pub fn elastic(name: String, max_threads: usize) -> Arc<Self> {
         Arc::new(Self { name, max_threads, is_elastic: true, ..Self::default() })
     }
 
-    /// Returns the number of tasks that run or wait for a thread.
+    /// Returns the number of running and queued tasks.
     pub fn tasks(&self) -> usize {
         let state = self.state.lock();
         state.busy + state.waiting.len()
     }
 
-    /// Returns how many tasks have ended or were cancelled, or `None` if no task is running.
+    /// Returns the number of completed or canceled tasks, or `None` if no task is running.
     pub fn progress(&self) -> Option<u64> {
         let state = self.state.lock();
         let unfinished = state.busy + state.waiting.len();
         if state.busy == 0 { None } else { Some(state.count - unfinished as u64) }
     }
 
-    /// Runs a task, and returns its number. If all threads are busy, it has to wait for earlier ones.
+    /// Submits a task and returns its sequence number. The task is queued if all threads are busy.
     ///
     /// # Errors
     /// Returns an error if the operating system cannot start a thread. The task is then not run.
     pub fn run(self: &Arc<Self>, task: Task) -> io::Result<u64> {
         let mut state = self.state.lock();
-        // Without a new thread, one of the running ones will take the task.
+        // A spawn failure is harmless as long as an existing thread can pick up the task.
         if state.threads <= state.busy + state.waiting.len()
             && let Err(error) = self.add_thread(&mut state)
             && state.threads == 0
@@ -91,14 +89,14 @@ impl BlockingPool {
         Ok(number)
     }
 
-    /// Cancels the task with this number, unless it has begun.
+    /// Cancels a task unless it has already started.
     pub fn cancel(&self, number: u64) {
         let cancelled = self.state.lock().waiting.remove(&number);
-        // Drop this after the lock is released.
+        // Drop the task outside the lock.
         drop(cancelled);
     }
 
-    /// Starts a thread for a task that no idle thread will take, if the limit allows that.
+    /// Spawns a worker for a task that no idle thread can take, subject to the thread limit.
     fn add_thread(self: &Arc<Self>, state: &mut State) -> io::Result<()> {
         let pool = Arc::clone(self);
         if state.threads < self.max_threads {
@@ -111,7 +109,7 @@ impl BlockingPool {
         Ok(())
     }
 
-    /// Waits for as long as the other threads keep beginning tasks, and then joins them.
+    /// Waits while the other threads keep dequeuing tasks, then becomes a worker itself.
     fn stand_by(self: &Arc<Self>) {
         let mut state = self.state.lock();
         while let Some(&oldest) = state.waiting.keys().next() {
@@ -139,7 +137,7 @@ impl BlockingPool {
             };
             state.busy += 1;
             drop(state);
-            // Tasks catch panics of the user's code themselves. So this catches only panics of the library.
+            // Tasks catch panics in application code themselves, so this only catches panics in the library.
             let _panic = std::panic::catch_unwind(std::panic::AssertUnwindSafe(task));
             state = self.state.lock();
             state.busy -= 1;
@@ -166,7 +164,7 @@ mod tests {
                 thread::sleep(Duration::from_micros(100));
                 running.fetch_sub(1, Ordering::SeqCst);
                 done.fetch_add(1, Ordering::SeqCst);
-                assert!(!number.is_multiple_of(10), "a mistake ends only itself");
+                assert!(!number.is_multiple_of(10), "deliberate panic, which must not affect other tasks");
             }))
         };
         (0..100).for_each(|number| _ = task(number).unwrap());

@@ -1,13 +1,14 @@
-//! The encoding of the library's own requests, responses and records. Users' values have another one, and
-//! are only bytes here.
+//! The encoding of the library's internal requests, responses and records. Application values are encoded
+//! separately and are opaque bytes here.
 //!
-//! | bytes | what |
+//! | bytes | meaning |
 //! |---|---|
-//! | `0x01` | the format |
-//! | the rest | the value, in the [wire format of postcard](https://postcard.jamesmunns.com/wire-format) |
+//! | `0x01` | the format version |
+//! | the rest | the value, in the [postcard wire format](https://postcard.jamesmunns.com/wire-format) |
 //!
-//! Postcard knows fields and variants by their position, and does not limit the depth. So **no type that is
-//! encoded here may contain itself**, and `raft/server/src/server/format_tests.rs` pins the bytes of each.
+//! Postcard does not limit nesting depth, so **types encoded here must not be recursive**. It identifies
+//! fields and variants by position, so `raft/server/src/server/format_tests.rs` pins the encoding of each
+//! type.
 
 use bytes::Bytes;
 use postcard::ser_flavors::Size;
@@ -15,18 +16,18 @@ use serde::{Serialize, de::DeserializeOwned};
 
 const FORMAT: u8 = 0x01;
 
-/// Why bytes are not a value of the expected type.
+/// An error decoding an internal value.
 #[derive(PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    #[error("format {0:#04x} is not known here: run a version that can read it")]
+    #[error("unsupported encoding format {0:#04x}; run a version that supports it")]
     UnknownFormat(u8),
-    #[error("the bytes are damaged, or were written by another version")]
+    #[error("the data is corrupt or was written by a different version")]
     Invalid,
 }
 
 quorate_consensus::debug_with_message!(DecodeError: UnknownFormat, Invalid);
 
-/// Encodes one of the library's own values.
+/// Encodes an internal value.
 pub fn encode<T: Serialize + ?Sized>(value: &T) -> Bytes {
     let mut bytes = Vec::new();
     append(value, &mut bytes);
@@ -40,7 +41,7 @@ pub fn append<T: Serialize + ?Sized>(value: &T, out: &mut Vec<u8>) {
     let start = out.len() + 1;
     out.resize(start + size, FORMAT);
     let is_encoded = postcard::to_slice(value, &mut out[start..]).is_ok();
-    assert!(is_encoded, "the library's own types contain only what postcard can encode");
+    assert!(is_encoded, "internal types must be encodable with postcard");
 }
 
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {

@@ -1,5 +1,4 @@
-//! Serializes a number as a string of 16 hexadecimal digits, because many programs round large numbers in
-//! JSON.
+//! Serializes a `u64` as a string of 16 hexadecimal digits, because many JSON parsers round large integers.
 
 use serde::{Deserialize as _, Deserializer, Serializer, de::Error as _};
 

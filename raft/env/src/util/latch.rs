@@ -1,13 +1,13 @@
-//! A signal for the end of work that other threads do.
+//! A one-shot latch that signals the completion of work on other threads.
 
 use std::{sync::Arc, time::Duration};
 
 use crate::sync::{Condvar, Mutex};
 
-/// Held by the work. Dropping it signals the end.
+/// Held while the work is in progress. Dropping it opens the latch.
 pub struct LatchGuard(Arc<End>);
 
-/// Held by the thread that waits for the end.
+/// Waits for the corresponding [`LatchGuard`] to be dropped.
 pub struct Latch(Arc<End>);
 
 #[derive(Default)]
@@ -31,7 +31,7 @@ impl Drop for LatchGuard {
 }
 
 impl Latch {
-    /// Waits for the end, at most for `timeout`. Returns whether the work has ended.
+    /// Waits up to `timeout` for the work to complete, and returns whether it did.
     pub fn wait(&self, timeout: Duration) -> bool {
         let mut is_done = self.0.is_done.lock();
         let _timed_out = self.0.changed.wait_while_for(&mut is_done, |is_done| !*is_done, timeout);
@@ -51,7 +51,7 @@ mod tests {
         assert!(!ended.wait(Duration::ZERO));
         let thread = thread::spawn(move || drop(alive));
         assert!(ended.wait(Duration::from_secs(60)));
-        assert!(ended.wait(Duration::ZERO), "it has come for good");
+        assert!(ended.wait(Duration::ZERO), "the latch must stay open");
         thread.join().unwrap();
     }
 }

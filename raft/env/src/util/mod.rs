@@ -1,4 +1,4 @@
-//! Small tools that know nothing about Raft.
+//! Small utilities that are independent of Raft.
 
 pub mod atomic_file;
 pub mod backoff;
@@ -17,7 +17,7 @@ pub fn millis(duration: std::time::Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Separates the items by commas, for a message.
+/// Formats `items` as a comma-separated list.
 pub fn list(items: impl IntoIterator<Item: ToString>) -> String {
     items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(", ")
 }

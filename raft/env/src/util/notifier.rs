@@ -1,27 +1,26 @@
-//! Wakes threads that wait for a change of a node's published status.
+//! Wakes threads that are waiting for a node's published status to change.
 
 use std::{ops::ControlFlow, time::Duration};
 
 use crate::sync::{Condvar, Mutex};
 
-/// A condition variable for changes of the data that a node publishes. The data themselves are stored
-/// elsewhere.
+/// A condition variable that signals changes to a node's published data. The data itself is stored elsewhere.
 #[derive(Default)]
 pub struct Notifier {
-    /// A thread holds this from its check until it waits. Otherwise it could miss a change in between.
+    /// Held between checking the condition and waiting, to prevent lost wakeups.
     checking: Mutex<()>,
     changed: Condvar,
 }
 
 impl Notifier {
-    /// Wakes all threads that wait. Call this after the change has been published.
+    /// Wakes all waiting threads. Call this after publishing the change.
     pub fn notify(&self) {
         drop(self.checking.lock());
         self.changed.notify_all();
     }
 
-    /// Calls `check` until it breaks with a result. Calls it at once, after each change, and after the
-    /// duration that it has returned.
+    /// Calls `check` until it returns `Break`: immediately, after each notification, and when the timeout it
+    /// returned in `Continue` elapses.
     pub fn wait_for<T>(&self, mut check: impl FnMut() -> ControlFlow<T, Duration>) -> T {
         let mut checking = self.checking.lock();
         loop {

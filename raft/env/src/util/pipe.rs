@@ -1,30 +1,29 @@
-//! A pipe between two threads. The bytes are passed on in pieces, so that they are never all in memory at
-//! once.
+//! A pipe between two threads. Data is streamed in chunks, so it is never all in memory at once.
 
 use std::io::{self, Cursor, Read, Write};
 
 use crate::channel::{Receiver, Sender, bounded};
 
-/// The writing end of a pipe. If it is dropped, the reader reaches the end of the data. If it
-/// [fails](Self::fail), the reader gets the error.
+/// The write end of a pipe. Dropping it signals EOF to the reader, and [`fail`](Self::fail) delivers an error
+/// instead.
 pub struct PipeWriter(Sender<io::Result<Vec<u8>>>);
 
-/// The reading end of a pipe. When it is dropped, writing fails.
+/// The read end of a pipe. Writes fail once it is dropped.
 pub struct PipeReader {
     pieces: Receiver<io::Result<Vec<u8>>>,
     piece: Cursor<Vec<u8>>,
 }
 
-/// Creates a pipe that buffers one piece at most.
+/// Creates a pipe that buffers at most one chunk.
 pub fn pipe() -> (PipeWriter, PipeReader) {
     let (sender, pieces) = bounded(1);
     (PipeWriter(sender), PipeReader { pieces, piece: Cursor::default() })
 }
 
 impl PipeWriter {
-    /// Ends the data with an error, which the reader gets.
+    /// Closes the pipe and delivers `error` to the reader.
     pub fn fail(self, error: io::Error) {
-        // If the reader is gone, there is nobody to tell.
+        // Sending fails only if the reader was dropped, in which case the error no longer matters.
         let _heard = self.0.send(Err(error));
     }
 }

@@ -1,7 +1,7 @@
-//! Shortages of the operating system: room on a disk, file descriptors, or memory.
+//! Resource exhaustion: running out of disk space, file descriptors or memory.
 //!
-//! A call that fails because of a shortage has changed nothing, and it does not mean that a device is broken.
-//! So it makes sense to wait and try again.
+//! A call that fails due to resource exhaustion has no effect and does not indicate a faulty device, so it
+//! can be retried later.
 
 use std::{
     error::Error,
@@ -14,7 +14,7 @@ use crate::{
     thread_role::{THREAD_ROLE, ThreadRole},
 };
 
-/// Returns whether a call failed only because of a shortage, so that it may succeed later.
+/// Returns whether `error` is due to resource exhaustion, so that a retry may succeed.
 pub fn is_exhausted(error: &io::Error) -> bool {
     let is_full = matches!(
         error.kind(),
@@ -23,14 +23,16 @@ pub fn is_exhausted(error: &io::Error) -> bool {
     is_full || lacks_descriptor(error)
 }
 
-/// Returns whether a read failed because the file is damaged, and not for a reason outside the file.
+/// Returns whether a read error indicates a corrupt file, rather than resource exhaustion or missing
+/// permissions.
 pub fn is_corruption(error: &io::Error) -> bool {
     !is_exhausted(error) && error.kind() != ErrorKind::PermissionDenied
 }
 
-/// Returns whether a call failed because the process or the system has no free file descriptor.
+/// Returns whether a call failed because the process or system ran out of file descriptors.
 pub fn lacks_descriptor(error: &io::Error) -> bool {
-    // `ErrorKind` has no name for this, so the error of a user's database has it only as its source.
+    // There is no `ErrorKind` for this, so a wrapping error, such as one from the application's database,
+    // exposes it only as its source.
     is_out_of_descriptors(error)
         || error.source().and_then(<dyn Error>::downcast_ref).is_some_and(lacks_descriptor)
 }
@@ -47,8 +49,8 @@ pub fn remedy(error: &io::Error, usual: &'static str) -> &'static str {
     }
 }
 
-/// Makes a call that opens a file. An applier cannot go on without it, so it waits for as long as the rest of
-/// the process holds all file descriptors. A node that is only starting returns the error.
+/// Runs `call`, which opens a file. An applier cannot proceed without the file, so it retries for as long as
+/// file descriptors are exhausted. During node startup, the error is returned instead.
 pub fn wait_for_descriptor<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     loop {
         match call() {

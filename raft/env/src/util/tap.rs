@@ -1,9 +1,9 @@
-//! A writer that lets its owner see the bytes that pass through it.
+//! A writer adapter for observing the bytes written.
 
 use std::io::{self, Write};
 
-/// Writes to `output`, and then passes the bytes that it has accepted to `on_written`. If that fails, so does
-/// the write.
+/// Writes to `output`, then passes the written bytes to `on_written`. If the callback fails, so does the
+/// write.
 pub struct Tap<'a, F> {
     pub output: &'a mut dyn Write,
     pub on_written: F,

@@ -1,4 +1,4 @@
-//! Checksums, the encoding of values, and the header with which each file begins.
+//! Checksums, value encoding and the common file header.
 
 use std::{io, path::Path};
 
@@ -10,15 +10,15 @@ use crate::{
     error::{Corruption, IoContext as _, OpenError},
 };
 
-/// The size of a page in the kernel's cache, in bytes.
+/// The page size of the kernel's page cache, in bytes.
 pub(crate) const PAGE: u64 = 4096;
 
-/// A page of zeros. Copying or comparing it is one call, while code for single bytes is slow in builds
-/// without optimization.
+/// A page of zeros, which can be copied or compared in one call. Byte-by-byte loops are slow in unoptimized
+/// builds.
 pub(crate) const ZEROS: &[u8] = &[0; to_usize(PAGE)];
 
-/// Converts the size of something that is in memory, or is limited to 4 GiB.
-#[expect(clippy::cast_possible_truncation, reason = "such a size fits")]
+/// Converts a size that is known to fit in `usize`: the data is in memory or limited to 4 GiB.
+#[expect(clippy::cast_possible_truncation, reason = "callers only pass sizes that fit in `usize`")]
 pub(crate) const fn to_usize(bytes: u64) -> usize {
     bytes as usize
 }
@@ -30,13 +30,12 @@ pub fn checksum(seed: u32, bytes: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// Returns a seed of checksums that depends on `numbers`. So bytes are invalid in any other place than their
-/// own.
+/// Derives a checksum seed from `numbers`, so that misplaced data fails its checksum.
 pub(crate) fn seed<const N: usize>(from: u32, numbers: [u64; N]) -> u32 {
     checksum(from, numbers.map(u64::to_le_bytes).as_flattened())
 }
 
-/// Returns the little-endian integers at the beginning of `bytes`, or `None` if there are too few.
+/// Decodes `N` little-endian integers from the start of `bytes`, or returns `None` if it is too short.
 pub(crate) fn integers<const N: usize>(bytes: &[u8]) -> Option<[u32; N]> {
     Some(bytes.as_chunks().0.first_chunk::<N>()?.map(u32::from_le_bytes))
 }
@@ -48,7 +47,7 @@ pub(crate) fn encoded_bytes(value: &impl Serialize) -> u64 {
 pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
     let mut bytes = vec![0; to_usize(encoded_bytes(value))];
     let is_encoded = postcard::to_slice(value, &mut bytes).is_ok();
-    assert!(is_encoded, "the types of the log contain only what postcard can encode");
+    assert!(is_encoded, "log types must be encodable with postcard");
     bytes
 }
 
@@ -56,8 +55,8 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     postcard::take_from_bytes(bytes).ok().filter(|(_, rest)| rest.is_empty()).map(|(value, _)| value)
 }
 
-/// A type of file. Its header is `magic version length checksum value`. The checksum begins with the version,
-/// so that damage is not taken for another format.
+/// A file type with the header layout `magic version length checksum value`. The checksum is seeded with the
+/// version, so that a corrupt version field is not mistaken for a different format.
 pub(crate) struct FileType {
     pub(crate) magic: [u8; 8],
     pub(crate) version: u32,
@@ -65,7 +64,7 @@ pub(crate) struct FileType {
 
 impl FileType {
     const PREFIX_BYTES: u32 = 20;
-    /// This is enough for more members than any cluster has.
+    /// The maximum size of a header value, which is enough for any cluster's membership.
     const VALUE_BYTES_MAX: u32 = 1 << 20;
 
     pub(crate) fn encode_header(&self, value: &impl Serialize) -> Vec<u8> {
@@ -75,7 +74,7 @@ impl FileType {
         [&self.magic, fields.map(u32::to_le_bytes).as_flattened(), &value].concat()
     }
 
-    /// Reads the header at `offset`. Returns its value and its end.
+    /// Reads the header at `offset`, and returns its value and end offset.
     pub(crate) fn read_header<T: DeserializeOwned>(
         &self,
         file: &dyn File,
@@ -104,7 +103,7 @@ pub(crate) fn read(file: &dyn File, path: &Path, offset: u64, length: u64) -> Re
     let mut bytes = vec![0; to_usize(length)];
     match file.read_exact_at(&mut bytes, offset) {
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-            Err(Corruption::new(path, offset, "the file is cut short").into())
+            Err(Corruption::new(path, offset, "the file is truncated").into())
         }
         read => read.map(|()| bytes).context("read", path),
     }
@@ -116,7 +115,7 @@ mod tests {
     use crate::env::{OpenMode, file_system};
 
     #[test]
-    fn a_corrupt_version_is_not_taken_for_another_format() {
+    fn corrupt_version_is_reported_as_corruption() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("file");
         let of_version = |version| FileType { magic: *b"ANY TYPE", version };

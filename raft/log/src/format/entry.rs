@@ -1,10 +1,10 @@
 //! The format of an entry: `checksum context-length kind context data padding`.
 //!
-//! Its group, index, term and size are in the [record](super::record) of its write. The checksum depends on
-//! all of them.
+//! An entry's group, index, term and size are stored in the [record](super::record) of its write. The
+//! checksum covers all of them.
 //!
-//! A **placeholder** is a head without a payload. It stands for a damaged entry, and says whether that is
-//! unconfirmed.
+//! A **placeholder** is an entry header without a payload. It stands in for a corrupt entry and records
+//! whether that entry is unconfirmed.
 
 use bytes::Bytes;
 
@@ -26,13 +26,13 @@ const UNCONFIRMED: u8 = 5;
 /// Why an entry cannot be read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Defect {
-    /// It was durable.
+    /// The entry was durable and has since been corrupted.
     Corrupt,
-    /// It was in the last write before a crash, and nothing shows that this write was finished.
+    /// The entry was in the last write before a crash, and there is no evidence that the write completed.
     Unconfirmed,
 }
 
-/// Where an entry is in its segment. This is kept small, because there is one for each entry in the log.
+/// An entry's location in its segment. Kept small because there is one per log entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Position {
     /// The offset, in units of [`ALIGNMENT`].
@@ -42,7 +42,7 @@ pub(crate) struct Position {
 }
 
 impl Position {
-    /// The size of the largest segment in which every position can be expressed.
+    /// The largest segment size that a `Position` can address.
     pub(crate) const OFFSET_LIMIT: u64 = ALIGNMENT << u32::BITS;
 
     pub(crate) fn new(offset: u64, payload: u32) -> Self {
@@ -53,7 +53,7 @@ impl Position {
         self.units as u64 * ALIGNMENT
     }
 
-    /// Returns the size of the head and the payload.
+    /// Returns the size of the entry's header and payload.
     pub(crate) const fn bytes(self) -> u64 {
         HEAD_BYTES as u64 + self.payload as u64
     }
@@ -63,7 +63,7 @@ impl Position {
     }
 }
 
-/// Returns the size of an entry with its head and its padding.
+/// Returns the on-disk size of an entry, including header and padding.
 pub(crate) const fn stored_bytes(payload: u32) -> u64 {
     (HEAD_BYTES as u64 + payload as u64).next_multiple_of(ALIGNMENT)
 }
@@ -76,7 +76,7 @@ pub(crate) struct EntryCodec {
 }
 
 impl EntryCodec {
-    /// Returns the checksum of the entry in `bytes`, which covers all after the checksum itself.
+    /// Computes the checksum of the entry in `bytes`, covering everything after the checksum field.
     fn checksum(self, id: EntryId, bytes: &[u8]) -> u32 {
         checksum(seed(self.seed ^ self.group.0, [id.index.0, id.term.0]), &bytes[4..])
     }
@@ -107,13 +107,13 @@ impl EntryCodec {
         head
     }
 
-    /// Returns the defect that `bytes` record, if they begin with a placeholder of this entry.
+    /// Returns the recorded defect if `bytes` starts with a placeholder for entry `id`.
     pub(crate) fn recorded_defect(self, id: EntryId, bytes: &[u8]) -> Option<Defect> {
         let is_recorded = |defect: &Defect| bytes.starts_with(&self.placeholder(id, *defect));
         [Defect::Corrupt, Defect::Unconfirmed].into_iter().find(is_recorded)
     }
 
-    /// Returns the kind of the entry in `bytes` and the offset of its data, if it is intact and has this id.
+    /// Returns the kind and data offset of the entry in `bytes`, if it is intact and matches `id`.
     pub(crate) fn verify(self, id: EntryId, bytes: &[u8]) -> Option<(EntryKind, usize)> {
         let kind = match *bytes.get(HEAD_BYTES - 1)? {
             NORMAL => EntryKind::Normal,
@@ -126,7 +126,7 @@ impl EntryCodec {
         (data <= bytes.len() && sum == self.checksum(id, bytes)).then_some((kind, data))
     }
 
-    /// Returns the entry in `bytes` without copying its payload, if it is intact and has this id.
+    /// Decodes the entry in `bytes` without copying its payload, if it is intact and matches `id`.
     pub(crate) fn decode(self, id: EntryId, bytes: &Bytes) -> Option<Entry> {
         let (kind, data) = self.verify(id, bytes)?;
         let context = Context::new(bytes.slice(HEAD_BYTES..data));

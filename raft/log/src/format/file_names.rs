@@ -1,4 +1,4 @@
-//! The names of the files in a log's directory.
+//! File names in a log directory.
 
 use std::path::{Path, PathBuf};
 
@@ -7,16 +7,16 @@ use crate::{consensus::EntryId, group::GroupId};
 /// The file that is locked while a process uses the log.
 pub(crate) const LOCK: &str = "lock";
 
-/// The type of a file in a log's directory, which its name tells.
+/// The parsed name of a file in a log directory.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum FileName {
-    /// A segment with this number.
+    /// A segment and its sequence number.
     Segment(u64),
-    /// A spare file, which can become a segment. No other spare file has the same number.
+    /// A preallocated spare file that can become a segment. Its number is unique among spare files.
     Spare(u64),
     /// A snapshot of a group's state machine, and the last entry that it contains.
     Snapshot(GroupId, EntryId),
-    /// A file that was not finished when the process ended. It can be removed.
+    /// A temporary file that was incomplete when the process exited. It can be removed.
     Unfinished,
 }
 
@@ -34,7 +34,7 @@ impl FileName {
 
     fn parse(name: &str) -> Option<Self> {
         let (kind, numbers) = name.split_once('-')?;
-        // Counting on from such a number never overflows.
+        // Bound the number, so that incrementing it can never overflow.
         let count = || number(numbers).filter(|count| *count < 1 << 63);
         match kind {
             "segment" => Some(Self::Segment(count()?)),
@@ -71,8 +71,7 @@ pub(crate) fn unfinished(path: &Path) -> PathBuf {
     path.with_extension("tmp")
 }
 
-/// Does the same as [`unfinished`], for files of which several may be made at the same time. Each needs its
-/// own `number`.
+/// Like [`unfinished`], for a file that may have several concurrent writers. Each needs a unique `number`.
 pub(crate) fn unfinished_copy(path: &Path, number: u64) -> PathBuf {
     path.with_extension(format!("{number}.tmp"))
 }

@@ -1,4 +1,4 @@
-//! The bytes and names of the files of a log. `docs/disk-format.md` specifies them.
+//! The log's on-disk format and file names, as specified in `docs/disk-format.md`.
 
 pub(crate) mod codec;
 pub(crate) mod entry;

@@ -1,4 +1,4 @@
-//! The record of a write, which says everything about it except the payloads of its entries.
+//! Write records. A record describes everything in one write except the entry payloads.
 //!
 //! Each record is stored in both zones of its segment (Alagappan et al., FAST 2018, §3.3.4), and each write
 //! ends with an **end marker** in both. The next write replaces the markers with its record.
@@ -8,10 +8,10 @@
 //! data zone    header │ record 1  entries │ record 2  entries │ end
 //! ```
 //!
-//! Records and markers have the same head: `start length checksum stamp`. The **stamp** depends only on the
-//! segment and the offset. So no torn write removes it, and it is missing only where a page is lost or was
-//! never written. In the index zone, **unused markers** follow the end for more than a page, so that a page
-//! that was not written yet differs from a lost one.
+//! Records and markers share one header layout, the **head**: `start length checksum stamp`. The **stamp**
+//! depends only on the segment and offset, so it survives a torn write and is missing only if the page was
+//! lost or never written. In the index zone, more than a page of **unused markers** follows the end marker,
+//! which distinguishes a page that has not been written yet from a lost one.
 
 use std::ops::{Add, Range};
 
@@ -26,10 +26,10 @@ use crate::{
     group::GroupId,
 };
 
-/// The size of the head. Heads begin at multiples of this, so none of them spans two sectors.
+/// The size of a [`Head`]. Heads are aligned to this size, so they never span two sectors.
 pub(crate) const HEAD_BYTES: u64 = 16;
 
-/// The place of a write in both zones of its segment, in bytes from the beginning of the file.
+/// The file offsets of a write in the index zone and the data zone of its segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Offsets {
     pub(crate) index: u64,
@@ -43,20 +43,20 @@ pub(crate) struct Record {
     pub(crate) index_offset: u64,
     /// The oldest segment that the log needed before this write. Older ones may have been deleted.
     pub(crate) first_segment: u64,
-    /// Whether the write is discarded as a whole if it is torn. Nothing relies on such a write before another
-    /// one follows it.
+    /// Whether recovery discards the whole write if it is torn. Nothing depends on such a write until a later
+    /// write confirms it.
     pub(crate) is_atomic: bool,
     pub(crate) frames: Vec<Frame>,
 }
 
-/// One change of the log.
+/// A single change to the log.
 #[derive(PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[expect(clippy::large_enum_variant, reason = "nearly all frames are of the large variant")]
+#[expect(clippy::large_enum_variant, reason = "nearly all frames use the large variant")]
 pub(crate) enum Frame {
     Group(GroupFrame),
     /// Removes the group, and records that this replica must never be created again.
     Remove(GroupId, NodeId),
-    /// Repeats all removals, so that the segments with the earlier records can be deleted.
+    /// Rewrites all replica tombstones, so that the segments holding the originals can be deleted.
     Removals(Vec<(GroupId, NodeId)>),
     /// The log was closed cleanly.
     Close,
@@ -64,7 +64,7 @@ pub(crate) enum Frame {
     Seal,
 }
 
-/// One change of a group, usually a `Ready`.
+/// A single change to a group, usually one `Ready`.
 #[derive(PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct GroupFrame {
     pub(crate) group: GroupId,
@@ -74,30 +74,30 @@ pub(crate) struct GroupFrame {
     pub(crate) runs: Vec<Run>,
 }
 
-/// What happens to a group's log before the entries of a frame are appended.
+/// The operation applied to a group's log before a frame's entries are appended.
 #[derive(PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum Change {
-    /// The new entries replace those from the same index on.
+    /// Appends the entries, replacing any existing entries from the same index onward.
     Append,
-    /// Makes a snapshot the current one, and removes entries from the beginning.
+    /// Sets the current snapshot and discards a prefix of the log.
     Compact(LogStart),
-    /// Replaces the whole log: for a new group, for a snapshot from the leader, and for a copy that frees an
-    /// old segment.
+    /// Replaces the group's entire log. Used for a new group, a snapshot from the leader, or a copy made to
+    /// free an old segment.
     Install(LogStart),
-    /// Removes the entries from this one on.
+    /// Removes all entries from this index onward.
     Truncate(LogIndex),
 }
 
-/// The beginning of a group's log.
+/// Describes where a group's log starts.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct LogStart {
     /// The last entry of the current snapshot, or [`EntryId::ZERO`] if there is none.
     pub(crate) snapshot: EntryId,
     /// The entry before the first one in the log.
     pub(crate) base: EntryId,
-    /// The id of the group's replica on this server.
+    /// The ID of the group's replica on this server.
     pub(crate) replica: Option<NodeId>,
-    /// The membership in the current snapshot or, without one, when the group was created.
+    /// The current snapshot's membership, or the initial membership if there is no snapshot.
     pub(crate) membership: Membership,
 }
 
@@ -129,12 +129,12 @@ impl Offsets {
         [self.index, self.data]
     }
 
-    /// Returns the offset of the first entry in a write that begins here.
+    /// Returns the offset of the first entry of a write that starts at these offsets.
     pub(crate) const fn entries(self, record_bytes: u64) -> u64 {
         self.data + HEAD_BYTES + record_bytes.next_multiple_of(HEAD_BYTES)
     }
 
-    /// Returns the end of a write that begins here.
+    /// Returns the end offsets of a write that starts at these offsets.
     pub(crate) const fn after(self, size: WriteSize) -> Self {
         let entries = self.entries(size.record);
         let data = entries + size.entries.next_multiple_of(HEAD_BYTES);
@@ -143,10 +143,10 @@ impl Offsets {
 }
 
 impl Record {
-    /// The maximum size of a record apart from its frames.
+    /// The maximum size of a record, excluding its frames.
     pub(crate) const BYTES_MAX: u64 = 20;
 
-    /// Returns the frames of groups, each with the offset of its first entry, if the first of all is at
+    /// Returns each group frame with the offset of its first entry, given that the write's entries start at
     /// `offset`.
     pub(crate) fn group_frames(&self, mut offset: u64) -> impl Iterator<Item = (&GroupFrame, u64)> {
         self.frames.iter().filter_map(Frame::of_group).map(move |frame| {
@@ -194,7 +194,7 @@ impl GroupFrame {
         self.runs.iter().flat_map(|run| &run.sizes).map(|size| stored_bytes(*size)).sum()
     }
 
-    /// Returns the id and the position of each entry, if the first one is at `offset`.
+    /// Returns each entry's ID and position, given that the first entry is at `offset`.
     pub(crate) fn entries(&self, mut offset: u64) -> impl Iterator<Item = (EntryId, Position)> {
         let sizes =
             self.runs.iter().flat_map(|run| (0..).zip(&run.sizes).map(|(at, size)| (run.first, at, *size)));
@@ -213,20 +213,19 @@ impl LogStart {
     }
 }
 
-/// The head of a record or of a marker.
+/// The fixed-size header of a record or marker.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Head {
     /// The size of the record, or 0 in a marker.
     pub(crate) length: u32,
-    /// The offset in the data zone at which the write has begun, in units of [`HEAD_BYTES`], or 0 in an
-    /// unused marker.
+    /// The write's start offset in the data zone, in units of [`HEAD_BYTES`], or 0 in an unused marker.
     start: u32,
     checksum: u32,
 }
 
 impl Head {
-    /// Returns the head of an encoded `record`, which is empty for an end marker, in the write that begins at
-    /// `start`.
+    /// Creates the header for the encoded `record` of the write at `start`. An empty `record` yields an end
+    /// marker.
     pub(crate) fn new(seed: u32, start: Offsets, record: &[u8]) -> Self {
         let [length, start] = [record.len() as u64, start.data / HEAD_BYTES];
         let [length, start] = [length, start].map(|field| u32::try_from(field).unwrap_or(u32::MAX));
@@ -249,7 +248,7 @@ impl Head {
         checksum(checksum(seed, &start.to_le_bytes()), record)
     }
 
-    /// The highest bit is set, so that zeros are never a stamp.
+    /// Computes the stamp for `offset`. The top bit is always set, so zeroed bytes are never a valid stamp.
     fn stamp(seed: u32, offset: u64) -> u32 {
         (seed ^ u32::try_from(offset / HEAD_BYTES).unwrap_or_default()) | 1 << 31
     }
@@ -262,14 +261,14 @@ impl Head {
         Self::checksum(seed, self.start, record) == self.checksum
     }
 
-    /// Returns this head for the place at `offset`, followed by its `record` and the padding.
+    /// Encodes this header for `offset`, followed by `record` and padding.
     pub(crate) fn encode(self, seed: u32, offset: u64, record: &[u8]) -> Vec<u8> {
         let mut bytes = [self.fields(seed, offset).as_flattened(), record].concat();
         bytes.resize(bytes.len().next_multiple_of(to_usize(HEAD_BYTES)), 0);
         bytes
     }
 
-    /// Returns the head at the beginning of `bytes`, if it has the stamp of `offset`. The rest is not
+    /// Decodes the header at the start of `bytes` if its stamp matches `offset`. The other fields are not
     /// verified.
     pub(crate) fn decode(seed: u32, offset: u64, bytes: &[u8]) -> Option<Self> {
         let [start, length, checksum, stamp] = integers(bytes)?;

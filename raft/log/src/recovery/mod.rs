@@ -1,10 +1,10 @@
-//! Reads a log's directory without changing it, past any damage. Opening a log, [`inspect`](super::inspect())
-//! and the recovery of a cluster all use this.
+//! Replays a log directory without modifying it, skipping over any corruption. Used when opening a log, by
+//! [`inspect`](super::inspect()), and for cluster recovery.
 //!
-//! The segments are replayed oldest first. A log may have **gaps**, of which no record says what they held: a
-//! segment is missing, or both copies of a record are lost. The writes between two gaps are replayed by
-//! themselves, like a log whose older segments were deleted. A log can be opened if it has no gap in the
-//! segments that it still needs.
+//! Segments are replayed oldest first. A log may have **gaps**, whose contents are unknown because a segment
+//! is missing or both copies of a record are lost. The writes between two gaps are replayed independently,
+//! like a log whose older segments were deleted. A log can be opened if there is no gap in the segments that
+//! it still needs.
 
 pub(super) mod walk;
 mod window;
@@ -34,18 +34,18 @@ use crate::{
     group::GroupId,
 };
 
-/// The number of the first segment of a log.
+/// The sequence number of a log's first segment.
 pub(super) const FIRST_SEQUENCE: u64 = 1;
 
 /// The files in a log's directory.
 #[derive(Default)]
 pub(super) struct Listing {
     pub(super) directory: PathBuf,
-    /// In ascending order.
+    /// Segment sequence numbers, in ascending order.
     pub(super) segments: Vec<u64>,
-    /// In ascending order.
+    /// Spare file numbers, in ascending order.
     pub(super) spares: Vec<u64>,
-    /// In ascending order.
+    /// Snapshots, sorted by group and index.
     pub(super) snapshots: Vec<(GroupId, EntryId)>,
     pub(super) unfinished: Vec<PathBuf>,
 }
@@ -71,37 +71,37 @@ impl Listing {
     }
 }
 
-/// How to read a log.
+/// Options for replaying a log.
 #[derive(Clone, Copy)]
 pub(super) struct ReadOptions {
     pub(super) mode: OpenMode,
     pub(super) on_corruption: OnCorruption,
-    /// The id that the log should have. It helps if headers are lost, or belong to different logs.
+    /// The expected log ID. Used if segment headers are lost or belong to different logs.
     pub(super) expected: Option<u64>,
 }
 
 impl ReadOptions {
-    /// Finds what a server would find.
+    /// Replays the log as a server would, but opens it read-only.
     pub(super) const READ_ONLY: Self =
         Self { mode: OpenMode::Read, on_corruption: OnCorruption::Repair, expected: None };
 }
 
-/// All that can be read of a log.
+/// The result of replaying everything readable in a log.
 #[derive(Default)]
 pub(super) struct Replay {
-    /// The id of the log, if it is known.
+    /// The log's ID, if known.
     pub(super) log: Option<u64>,
     /// The state after the last gap.
     pub(super) groups: Groups,
     /// The state before each gap, oldest first.
     pub(super) earlier: Vec<Groups>,
-    /// The first gap in each segment that the log needs, by the segment's number.
+    /// The first gap in each live segment, keyed by sequence number.
     pub(super) gaps: BTreeMap<u64, OpenError>,
     /// The segments that were read, oldest first.
     pub(super) segments: Vec<Findings>,
     /// The oldest segment that the log needs, according to its last record.
     pub(super) first_segment: u64,
-    /// Whether the last write has no entries, so that no later one has to confirm it.
+    /// Whether the last write has no entries, and so needs no confirming write.
     pub(super) is_confirmed: bool,
     /// Whether the last write records that the log was closed.
     pub(super) is_closed: bool,
@@ -112,7 +112,8 @@ impl Replay {
     /// Replays the segments in `listing`, and calls `visit` for each write.
     ///
     /// # Errors
-    /// Returns only errors that are no sign of damage, such as a lack of permissions or of file descriptors.
+    /// Returns only errors that do not indicate corruption, such as missing permissions or file descriptor
+    /// exhaustion.
     pub(super) fn read(
         files: &dyn FileSystem,
         listing: &Listing,
@@ -136,7 +137,7 @@ impl Replay {
                 Walk::new(segment, next.map(|next| next.header.previous_end.data), options.on_corruption)?;
             replay.replay_segment(segment, walk, visit)?;
         }
-        // A segment that has not been opened may contain the end.
+        // The log may end in a later segment that could not be opened.
         if replay.gaps.range(expected..).next().is_some() {
             for findings in &mut replay.segments {
                 findings.end = None;
@@ -148,7 +149,7 @@ impl Replay {
         Ok(replay)
     }
 
-    /// Opens the segments that belong to the log, and finds its id.
+    /// Determines the log's ID and opens the segments that belong to it.
     fn open_segments(
         &mut self,
         files: &dyn FileSystem,
@@ -178,13 +179,13 @@ impl Replay {
             } else {
                 self.has_foreign_segment = true;
                 self.gaps
-                    .insert(sequence, Corruption::new(&path, 0, "this is a segment of another log").into());
+                    .insert(sequence, Corruption::new(&path, 0, "this segment belongs to another log").into());
             }
         }
         Ok(segments)
     }
 
-    /// Records an error as a gap in segment `sequence`, if it is a sign of damage.
+    /// Records an error as a gap in segment `sequence` if it indicates corruption.
     fn or_gap<T>(&mut self, sequence: u64, result: Result<T, OpenError>) -> Result<Option<T>, OpenError> {
         match result {
             Err(error) if error.is_corruption() => drop(self.gaps.insert(sequence, error)),
@@ -193,7 +194,7 @@ impl Replay {
         Ok(None)
     }
 
-    /// Records a gap in segment `sequence`, and begins again without any state.
+    /// Records a gap in segment `sequence` and continues the replay from an empty state.
     fn split(&mut self, sequence: u64, gap: Corruption) {
         self.gaps.entry(sequence).or_insert(gap.into());
         self.earlier.push(mem::take(&mut self.groups));
@@ -232,7 +233,7 @@ impl Replay {
             self.gaps.entry(next).or_insert(Corruption::new(&path, 0, "this segment is missing").into());
         }
         let findings = walk.finish();
-        if let Some(corruption) = &findings.cut_short {
+        if let Some(corruption) = &findings.truncation {
             self.gaps.insert(segment.sequence(), corruption.clone().into());
         }
         self.segments.push(findings);
@@ -244,18 +245,18 @@ impl Replay {
         self.segments.iter().filter(|findings| findings.segment.sequence() >= self.first_segment)
     }
 
-    /// Returns the last segment and the end of the log in it, if that is known.
+    /// Returns the last segment and the log's end offsets within it, if known.
     pub(super) fn end(&self) -> Option<(&Findings, Offsets)> {
         self.segments.last().and_then(|last| Some((last, last.end?)))
     }
 
-    /// Returns the damage because of which no group can be opened, if there is any.
+    /// Takes the corruption that prevents the whole log from being opened, if any.
     pub(super) fn take_gap(&mut self, directory: &Path) -> Option<OpenError> {
-        let missing = || Corruption::new(directory, 0, "the segments of the log are missing").into();
+        let missing = || Corruption::new(directory, 0, "all log segments are missing").into();
         self.gaps.pop_last().map(|(_, gap)| gap).or_else(|| self.segments.is_empty().then(missing))
     }
 
-    /// Checks that the log can be opened, and reads its current snapshots. Returns its id.
+    /// Checks that the log can be opened and verifies its current snapshots. Returns the log's ID.
     pub(super) fn check(
         &mut self,
         files: &dyn FileSystem,
@@ -288,11 +289,12 @@ impl Replay {
     }
 }
 
-/// Returns whether the server crashed while it was changing to the last segment. In that case, the previous
-/// segment is not sealed, and the last one contains no write.
+/// Returns whether the server crashed during segment rotation, leaving the previous segment unsealed and the
+/// last one empty.
 ///
-/// The name of the new segment may then not be durable, and further flushes of the directory cannot guarantee
-/// it, because an earlier flush may have failed. The log therefore continues in the old segment.
+/// In that case the new segment's directory entry may not be durable. Another directory fsync cannot
+/// guarantee that it is, because an earlier one may have failed. The log therefore continues in the old
+/// segment.
 fn was_rotating(segments: &[Arc<Segment>], on_corruption: OnCorruption) -> Result<bool, OpenError> {
     let [.., old, new] = segments else { return Ok(false) };
     let seal = Walk::new(old, None, on_corruption)?.record_at(new.header.previous_end)?;
@@ -301,14 +303,14 @@ fn was_rotating(segments: &[Arc<Segment>], on_corruption: OnCorruption) -> Resul
         && Walk::new(new, None, on_corruption)?.next()?.is_none())
 }
 
-/// Checks that no part of a group's log is missing. A single frame cannot show this.
+/// Checks that no part of a group's log is missing, which cannot be detected frame by frame.
 pub(super) fn check_group(directory: &Path, group: &GroupLog) -> Result<(), OpenError> {
     let mut state = group.state.write();
     let corruption = |what| Err(Corruption::new(directory, 0, format!("{}: {what}", group.id)).into());
     if !state.is_complete() {
         let expected = state.start.base;
         let found = state.base();
-        return corruption(format!("the log should continue after {expected}, but continues after {found}"));
+        return corruption(format!("expected the log to start after entry {expected}, but it starts after {found}"));
     }
     let commit = state.hard_state.commit;
     let last = state.last_id().index;

@@ -1,18 +1,18 @@
-//! Reads the writes of one segment in order, and distinguishes the end of the log from lost writes.
-//! `docs/design.md` has the argument.
+//! Scans the writes of one segment in order, and distinguishes the end of the log from lost writes.
+//! `docs/design.md` explains why this is safe.
 //!
 //! After the last record, the walk looks at the next **slot** in both zones:
 //!
-//! | the two slots | what it means |
+//! | slot contents | meaning |
 //! |---|---|
 //! | a record in one or both | another write. A lost copy is restored from the other |
-//! | an end marker in one or both | the end |
-//! | the beginning of a record in both | the end: the next write was torn |
-//! | what was there before the last write, whose two heads are there | the end: that write was torn before its end markers |
+//! | an end marker in one or both | end of the log |
+//! | a partial record in both | end of the log: the next write was torn |
+//! | unchanged by the last write, although both its heads are present | end of the log: that write was torn before its end markers |
 //! | anything else | a **gap**: acknowledged writes may be lost |
 //!
-//! It is also a gap if the next segment says that there is more, or if a valid head of a later write follows
-//! anywhere.
+//! There is also a gap if the next segment's header records a later end offset, or if a valid head from a
+//! later write appears anywhere further on.
 
 use std::{collections::BTreeSet, ops::Range, sync::Arc};
 
@@ -33,17 +33,17 @@ use crate::{
     segment::Segment,
 };
 
-/// What a walk finds next.
+/// The next item found in a segment scan.
 pub(crate) enum Step {
     Write(Write),
-    /// A place of which no record says what it held.
+    /// A lost region that no surviving record describes.
     Gap(Corruption),
 }
 
 /// One write in a segment.
 pub(crate) struct Write {
     pub(crate) record: Record,
-    /// The offset of its first entry.
+    /// The offset of the write's first entry.
     pub(crate) entries: u64,
     pub(crate) end: Offsets,
     pub(crate) defects: Defects,
@@ -51,12 +51,12 @@ pub(crate) struct Write {
     pub(crate) invalid: Vec<(GroupId, EntryId, Position)>,
 }
 
-/// What is at a place where a record may be.
+/// The contents of a location that may hold a record.
 enum Slot {
-    /// No valid head.
+    /// No valid record header.
     Missing,
     Unused,
-    /// The head of a record, without the rest of it.
+    /// A record header whose body is missing or invalid.
     Begun(Head),
     End(Head),
     Record(Head, Vec<u8>),
@@ -72,40 +72,41 @@ impl Slot {
     }
 }
 
-/// What is wrong with a segment, and how to restore the records in it.
+/// The problems found in a segment, and the patches that restore its records.
 pub(crate) struct Findings {
     pub(crate) segment: Arc<Segment>,
     pub(crate) corruption: Vec<Corruption>,
-    /// Set if the file is shorter than its header says. Like a gap, this keeps the log from being opened.
-    pub(crate) cut_short: Option<Corruption>,
+    /// Set if the file is shorter than the size in its header. Like a gap, this prevents the log from being
+    /// opened.
+    pub(crate) truncation: Option<Corruption>,
     /// Whether a copy of the header or of a confirmed record is lost.
     pub(crate) has_lost_copies: bool,
-    /// The numbers of the pages that cannot be read.
+    /// The page numbers of unreadable pages.
     pub(crate) unreadable: BTreeSet<u64>,
     /// The arguments for [`Segment::patch`].
     pub(crate) patches: Vec<(Range<u64>, Vec<u8>)>,
     /// The end of the log, if it is in this segment.
     pub(crate) end: Option<Offsets>,
-    /// Whether a write at the end was cut off, and is left out.
+    /// Whether the last write was torn and has been discarded.
     pub(crate) is_torn: bool,
 }
 
-/// A walk through one segment.
+/// A sequential scan of one segment.
 pub(crate) struct Walk {
     window: Window,
-    /// Up to this offset in the data zone, all writes are known to be durable, and the walk ends there.
+    /// The data zone offset at which the scan stops. All writes before it are known to be durable.
     limit: Option<u64>,
-    /// The place of the next write.
+    /// The offsets of the next write.
     at: Offsets,
-    /// The place of the last write, and its heads if both slots have one.
+    /// The offsets of the previous write, and its record headers if both copies are present.
     last: (Offsets, Option<(Head, Head)>),
     is_done: bool,
     findings: Findings,
 }
 
 impl Walk {
-    /// Checks the size of the file and both copies of its header. The start of a server and its scrubber both
-    /// begin here, so that they find the same damage. No write changes the size or the header.
+    /// Starts a scan by checking the file size and both header copies, which writes never change. Server
+    /// startup and the scrubber share this code, so they detect the same corruption.
     pub(crate) fn new(
         segment: &Arc<Segment>,
         limit: Option<u64>,
@@ -116,7 +117,7 @@ impl Walk {
         let findings = Findings {
             segment: Arc::clone(segment),
             corruption: Vec::new(),
-            cut_short: None,
+            truncation: None,
             has_lost_copies: false,
             unreadable: BTreeSet::new(),
             patches: Vec::new(),
@@ -125,8 +126,8 @@ impl Walk {
         };
         let mut walk = Self { window, limit, at, last: (at, None), is_done: false, findings };
         if walk.window.size < segment.header.size {
-            walk.findings.cut_short =
-                Some(Corruption::new(&segment.path, walk.window.size, "the file is cut short"));
+            walk.findings.truncation =
+                Some(Corruption::new(&segment.path, walk.window.size, "the file is truncated"));
         }
         let header = segment.header.encode();
         for offset in segment.zones().start.both() {
@@ -160,9 +161,8 @@ impl Walk {
             [Slot::End(_), _] | [_, Slot::End(_)] => true,
             [Slot::Begun(_), Slot::Begun(_)] => true,
             [Slot::Unused, Slot::Missing] => heads.is_some(),
-            // A record that is longer than a page can end beyond the unused markers. And if a write is
-            // repeated after the disk was full, the first attempt may be found together with parts of the
-            // second.
+            // A record longer than a page can end beyond the unused markers. Also, if a write was retried
+            // after the disk filled up, parts of both attempts may be on disk.
             [Slot::Missing, Slot::Missing] => heads.is_some_and(|(index, data)| {
                 index != data || at.index >= self.findings.segment.zones().unused(last.index).end
             }),
@@ -186,7 +186,8 @@ impl Walk {
     fn slots(&mut self, at: Offsets) -> Result<[Slot; 2], OpenError> {
         let mut slots = [self.slot(at.index)?, self.slot(at.data)?];
         for slot in &mut slots {
-            // A crash never tears a head.
+            // A crash never tears a record header, so one with the wrong start offset is not from a torn
+            // write.
             if matches!(slot, Slot::Begun(head) if head.start() != at.data) {
                 *slot = Slot::Missing;
             }
@@ -208,8 +209,8 @@ impl Walk {
         })
     }
 
-    /// Returns the record in `slot` with its bytes and the end of its write, if that begins at `start` and
-    /// fits the segment.
+    /// Decodes the record in `slot`, if its write starts at `start` and fits in the segment. Also returns the
+    /// raw bytes and the write's end offsets.
     fn decode<'a>(&self, slot: &'a Slot, start: u64) -> Option<(Record, &'a [u8], Offsets)> {
         let Slot::Record(head, bytes) = slot else { return None };
         if head.start() != start {
@@ -231,7 +232,7 @@ impl Walk {
         let Some((record, bytes, end)) = found.filter(|(record, ..)| record.index_offset == at.index) else {
             return Ok(None);
         };
-        // A write begins only when the one before is durable.
+        // A write starts only after the previous one is durable, so any later record confirms this one.
         let is_confirmed = self.limit.is_some()
             || self.slots(end)?.iter().any(|slot| matches!(slot, Slot::Begun(_) | Slot::Record(..)));
         let entries = at.entries(bytes.len() as u64);
@@ -240,7 +241,8 @@ impl Walk {
         let mut write = Write { record, entries, end, defects, invalid };
         self.verify_entries(&mut write, if is_confirmed { Defect::Corrupt } else { Defect::Unconfirmed })?;
         let heads = slots[0].head().zip(slots[1].head());
-        // Without a server, nobody can fetch these entries, and a power failure must not need an operator.
+        // Without a server, torn entries cannot be fetched from peers. Discard the write, because a power
+        // failure must not require operator intervention.
         let is_atomic = self.window.on_corruption == OnCorruption::Reject || write.record.is_atomic;
         if is_atomic && !is_confirmed && heads.is_some() && !write.invalid.is_empty() {
             self.findings.is_torn = true;
@@ -271,7 +273,7 @@ impl Walk {
         Ok(Some(write))
     }
 
-    /// Finds the defects of a write. An invalid entry has this `defect`.
+    /// Verifies the entries of a write, marking invalid ones with `defect`.
     fn verify_entries(&mut self, write: &mut Write, defect: Defect) -> Result<(), OpenError> {
         for (frame, offset) in write.record.group_frames(write.entries) {
             let codec = self.findings.segment.codec(frame.group);
@@ -289,8 +291,8 @@ impl Walk {
         Ok(())
     }
 
-    /// Searches the rest of both zones. Returns whether a write has begun after the current place, and the
-    /// first such write whose record is intact.
+    /// Searches the rest of both zones. Returns whether any write started after the current position, and the
+    /// first such write with an intact record.
     fn find_later_write(&mut self) -> Result<(bool, Option<Offsets>), OpenError> {
         let mut is_found = false;
         let mut first = None::<Offsets>;
@@ -299,8 +301,8 @@ impl Walk {
             while let Some(found) = self.find_stamp(offset + HEAD_BYTES, end.min(self.window.size))? {
                 offset = found;
                 let slot = self.slot(offset)?;
-                // The head of a torn write has no checksum of its own, but in the data zone it names its own
-                // offset.
+                // The header of a torn write has no checksum of its own, but in the data zone it must point
+                // to its own offset.
                 let is_valid = |head: &Head| !matches!(slot, Slot::Begun(_)) || head.start() == offset;
                 let Some(head) = slot.head().filter(is_valid) else { continue };
                 let data = head.start();
@@ -317,13 +319,13 @@ impl Walk {
         Ok((is_found, first))
     }
 
-    /// Returns the first offset from `offset` up to `end` at which a head has its stamp.
+    /// Returns the first offset in `offset..end` that holds a record header with a valid stamp.
     fn find_stamp(&mut self, mut offset: u64, end: u64) -> Result<Option<u64>, OpenError> {
         let seed = self.findings.segment.seed;
         while offset < end {
             let next = (offset + 1).next_multiple_of(PAGE).min(end);
             let bytes = self.window.bytes(offset, next - offset)?;
-            // Usually, most of the rest was prepared for later writes and is still full of zeros.
+            // Fast path: most of the remaining pages are usually preallocated and still zero.
             let heads = if bytes == ZEROS { &[][..] } else { bytes }.chunks(to_usize(HEAD_BYTES));
             let mut heads = (offset..).step_by(to_usize(HEAD_BYTES)).zip(heads);
             if let Some((found, _)) = heads.find(|(at, head)| Head::decode(seed, *at, head).is_some()) {
@@ -334,14 +336,15 @@ impl Walk {
         Ok(None)
     }
 
-    /// Ends the log at the current place, which has these slots.
+    /// Marks the current position, which holds `slots`, as the end of the log.
     fn end(&mut self, slots: &[Slot; 2]) {
         let findings = &mut self.findings;
         let (last, _) = self.last;
-        // If a flush has failed, the kernel may show the last write although it never reached the disk.
+        // Rewrite the last write: after a failed fsync, it may be in the page cache without having reached
+        // the disk.
         let ranges = last.both().into_iter().zip(self.at.both()).map(|(start, end)| start..end + HEAD_BYTES);
         findings.patches.extend(ranges.map(|range| (range, Vec::new())));
-        // A write that has begun confirms the one before it, so its head stays until the next write.
+        // Even a partial write confirms its predecessor, so keep its header until the next write replaces it.
         let is_begun = slots.each_ref().map(|slot| matches!(slot, Slot::Begun(_)));
         findings.restore_end(last, self.at, is_begun.map(|is_begun| !is_begun));
         findings.is_torn |= is_begun.contains(&true);
@@ -350,18 +353,18 @@ impl Walk {
 }
 
 impl Findings {
-    /// Tells the operator that records are restored.
+    /// Warns the operator that corrupt records are being rewritten.
     pub(crate) fn report(&self, conditions: &Conditions) {
         let path = self.segment.path.display();
         event!(
             conditions,
             "data_repaired",
-            "records in {path} were damaged, and are written again; if this happens again, replace the disk"
+            "rewriting corrupt records in {path}; if this happens again, replace the disk"
         );
     }
 
-    /// Plans the unused markers after `end`, and an end marker in the chosen `zones`. The last write begins
-    /// at `last`.
+    /// Queues patches for an end marker in the selected `zones` and for the unused markers after `end`. The
+    /// last write starts at `last`.
     pub(crate) fn restore_end(&mut self, last: Offsets, end: Offsets, zones: [bool; 2]) {
         let seed = self.segment.seed;
         let unused = self.segment.zones().unused(end.index);
@@ -371,21 +374,21 @@ impl Findings {
         self.restore(unused.start, Head::unused(seed, unused), None);
     }
 
-    /// Plans to write `bytes` at `offset`. If damage has caused this, `lost` says what they are.
+    /// Queues a patch that writes `bytes` at `offset`. If it repairs corruption, `lost` names what was lost.
     pub(crate) fn restore(&mut self, offset: u64, bytes: Vec<u8>, lost: Option<&str>) {
-        // One place stands for all copies in a segment, because a lost page can have many.
+        // Report only the first lost copy per segment, because one lost page can hold many.
         if let Some(lost) = lost
             && !self.has_lost_copies
         {
-            let what = format!("a {lost} cannot be read here, but its copy can");
+            let what = format!("one copy of a {lost} is unreadable, but the other is intact");
             self.corruption.push(Corruption::new(&self.segment.path, offset, what));
             self.has_lost_copies = true;
         }
         self.patches.push((offset..offset + bytes.len() as u64, bytes));
     }
 
-    /// Writes the patches, and makes them durable. Data that cannot be read are overwritten only if
-    /// `may_clear`, because the error may be temporary, and they may be the last copy of an entry.
+    /// Writes and fsyncs the patches. Unreadable data is overwritten only if `may_clear` is set, because the
+    /// error may be transient and the data may be the last copy of an entry.
     pub(crate) fn write_patches(&self, may_clear: bool) -> Result<(), OpenError> {
         for (range, bytes) in &self.patches {
             let is_unreadable =

@@ -1,4 +1,4 @@
-//! The parts of a segment that are in memory while the segment is read.
+//! Read buffering for segment scans.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -9,16 +9,16 @@ use crate::{
     segment::Segment,
 };
 
-/// One part of each zone, which moves forward as the zone is read. Memory use is limited by the file's real
-/// size, not by lengths that are stored in the file.
+/// A sliding read buffer for each zone. Memory use is bounded by the actual file size, not by lengths stored
+/// in the file.
 pub(super) struct Window {
     segment: Arc<Segment>,
-    /// The real size of the file.
+    /// The actual file size.
     pub(super) size: u64,
     pub(super) on_corruption: OnCorruption,
-    /// The offset and the bytes of each part.
+    /// The start offset and buffered bytes for each zone.
     parts: [(u64, Vec<u8>); 2],
-    /// The numbers of the pages that cannot be read. They appear as zeros.
+    /// The page numbers of unreadable pages, which are returned as zeros.
     pub(super) unreadable: BTreeSet<u64>,
 }
 
@@ -36,7 +36,7 @@ impl Window {
         })
     }
 
-    /// Returns `length` bytes at `offset`, or none if the zone or the file ends before.
+    /// Returns `length` bytes at `offset`, or an empty slice if the range extends past the zone or file.
     pub(super) fn bytes(&mut self, offset: u64, length: u64) -> Result<&[u8], OpenError> {
         let ends = self.segment.zones().end;
         let zone = usize::from(offset >= ends.index);
@@ -54,7 +54,7 @@ impl Window {
         Ok(&bytes[to_usize(offset - start)..to_usize(end - start)])
     }
 
-    /// Reads from the beginning of a page up to `end`.
+    /// Reads `start..end`, where `start` is page-aligned.
     fn read(&mut self, start: u64, end: u64) -> Result<Vec<u8>, OpenError> {
         let mut bytes = vec![0; to_usize(end - start)];
         let Segment { file, path, .. } = &*self.segment;

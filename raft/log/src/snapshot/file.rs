@@ -1,4 +1,4 @@
-//! The file of a snapshot. It is written, read and verified in chunks.
+//! The snapshot file format. Snapshots are written, read and verified in chunks.
 //!
 //! ```text
 //! header: log group last-entry membership
@@ -6,8 +6,8 @@
 //! chunk: …
 //! ```
 //!
-//! All chunks have 1 MiB of data, except for the last one, which has less. Each checksum depends on the
-//! chunk's number.
+//! Every chunk holds 1 MiB of data except the last, which is shorter. Each checksum is seeded with the chunk
+//! number.
 
 use std::{
     io::{self, Write},
@@ -32,21 +32,20 @@ const SNAPSHOT: FileType = FileType { magic: *b"QUORSNAP", version: 3 };
 pub(super) const CHUNK_BYTES: u64 = 1 << 20;
 const CHECKSUM_BYTES: u64 = 4;
 
-/// The file is flushed each time after this many bytes. The log uses the same disk, and its flushes have to
-/// wait for those of the snapshot. With small steps, a client waits for a moment. If a large snapshot were
-/// flushed at once, it would wait for seconds.
+/// The number of bytes written between fsyncs. Log fsyncs queue behind snapshot fsyncs on the same disk, so
+/// fsyncing a large snapshot all at once would stall clients for seconds.
 const FLUSH_BYTES: u64 = 8 << 20;
 
 /// The log and the group to which a snapshot belongs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Owner {
-    /// The id of the log.
+    /// The log's ID.
     pub(crate) log: u64,
     pub(crate) group: GroupId,
 }
 
 impl Owner {
-    /// Returns the seed of the checksums in a snapshot at `last`.
+    /// Returns the checksum seed for the snapshot at `last`.
     fn seed(self, last: EntryId) -> u32 {
         seed(self.group.0, [self.log, last.index.0, last.term.0])
     }
@@ -161,7 +160,7 @@ impl SnapshotFile {
         let length = (self.size - number * CHUNK_BYTES).min(CHUNK_BYTES);
         let mut bytes = codec::read(&*self.file, &self.path, offset, length + CHECKSUM_BYTES)?;
         if bytes.split_off(to_usize(length)) != chunk_checksum(self.seed, number, &bytes) {
-            let what = "a part of the snapshot does not match its checksum, or the file is cut short";
+            let what = "a snapshot chunk does not match its checksum, or the file is truncated";
             return Err(Corruption::new(&self.path, offset, what).into());
         }
         Ok(bytes)
@@ -174,7 +173,7 @@ mod tests {
 
     use super::*;
 
-    /// A file that discards its contents, and counts the bytes since the last flush.
+    /// A file that discards its contents and counts the bytes written since the last fsync.
     #[derive(Default)]
     struct Unflushed {
         now: AtomicU64,
@@ -211,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_snapshot_is_flushed_in_pieces() {
+    fn large_snapshot_is_fsynced_incrementally() {
         let file = Unflushed::default();
         let owner = Owner { log: 1, group: GroupId::DEFAULT };
         let mut writer =
@@ -221,6 +220,6 @@ mod tests {
         }
         writer.finish().unwrap();
         let most = file.most.into_inner();
-        assert!(most < FLUSH_BYTES + 2 * CHUNK_BYTES, "{most} bytes waited for one flush");
+        assert!(most < FLUSH_BYTES + 2 * CHUNK_BYTES, "{most} bytes were written without an fsync");
     }
 }

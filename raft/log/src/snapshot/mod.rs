@@ -1,7 +1,7 @@
 //! Saves, opens and removes the snapshots of a log.
 //!
-//! The file of a snapshot gets its final name when all of it is durable. It becomes the current snapshot when
-//! a frame of the log refers to it.
+//! A snapshot file is renamed into place once it is fully durable. It becomes the current snapshot when a log
+//! frame refers to it.
 
 pub(crate) mod file;
 
@@ -15,7 +15,7 @@ use super::{
     error::{IoContext, OpenError},
     format::file_names::{FileName, unfinished_copy},
     options::OnCorruption,
-    segment::remove_if_there,
+    segment::remove_if_exists,
     shared::Shared,
 };
 use crate::{
@@ -29,7 +29,7 @@ use crate::{
 use file::{CHUNK_BYTES, Owner, SnapshotFile, SnapshotFileWriter};
 
 impl DiskReader {
-    /// Creates the file of a snapshot, whose contents `write` writes, and makes it durable.
+    /// Creates a snapshot file with the contents produced by `write`, and makes it durable.
     pub(super) fn save_snapshot(
         &self,
         last: EntryId,
@@ -48,7 +48,7 @@ impl DiskReader {
             .and_then(|mut output| write(&mut output).and_then(|()| output.finish()))
             .context("write", &temporary);
         let named = written.and_then(|()| files.rename(&temporary, &path).context("rename", &temporary));
-        // The file only uses disk space. If it cannot be removed now, the next opening of the log removes it.
+        // Best-effort cleanup: a leftover file only wastes space, and is removed when the log is reopened.
         named.inspect_err(|_| drop(files.remove(&temporary)))?;
         shared.sync_directory()?;
         group.add_snapshot(last);
@@ -61,8 +61,8 @@ impl DiskReader {
             let Some(last) = self.group.state.read().start.snapshot() else { return Ok(None) };
             match self.open_snapshot(last) {
                 Ok(snapshot) => return Ok(Some(snapshot)),
-                // The file was removed, because two newer snapshots have been saved in the meantime. Try
-                // again with the current one.
+                // The file was removed because two newer snapshots were saved in the meantime. Retry with the
+                // current one.
                 Err(_) if self.group.state.read().start.snapshot != last => {}
                 Err(error) => return Err(error.into_retryable()),
             }
@@ -79,8 +79,8 @@ impl DiskReader {
         Ok(Snapshot { last, membership, data })
     }
 
-    /// Records in the group that its snapshot is damaged, if a read of the snapshot up to `last` has shown
-    /// that.
+    /// Marks the group's snapshot as corrupt if `error` indicates corruption and the snapshot at `last` is
+    /// still current.
     fn record_snapshot_corruption(&self, last: EntryId, error: &OpenError) {
         let mut state = self.group.state.write();
         if self.shared.on_corruption == OnCorruption::Repair
@@ -93,7 +93,7 @@ impl DiskReader {
     }
 }
 
-/// The file of a snapshot. Damage that any read finds is recorded in its group.
+/// Wraps a snapshot file, and records any corruption found while reading it in the group's state.
 #[derive(Clone)]
 struct CorruptionReporter {
     file: SnapshotFile,
@@ -111,7 +111,7 @@ impl SnapshotSource for CorruptionReporter {
     }
 }
 
-/// Reads the data of a snapshot. It verifies each chunk before it returns any of its bytes.
+/// A snapshot reader that verifies each chunk before returning any of its bytes.
 struct Chunks {
     source: CorruptionReporter,
     /// The number of the next chunk.
@@ -137,11 +137,11 @@ impl Read for Chunks {
 /// Removes snapshots of a group. If that fails, their files remain until the log is opened again.
 pub(super) fn remove(shared: &Shared, group: GroupId, snapshots: &[EntryId]) {
     let mut paths = snapshots.iter().map(|last| FileName::Snapshot(group, *last).path(&shared.directory));
-    let removed = paths.try_for_each(|path| remove_if_there(&*shared.files, &path));
+    let removed = paths.try_for_each(|path| remove_if_exists(&*shared.files, &path));
     removed.and_then(|()| shared.sync_directory()).unwrap_or_else(|error| shared.record_leftover(&error));
 }
 
-/// Saves snapshots while the log is being written.
+/// Saves snapshots concurrently with log writes.
 pub(super) struct DiskSaver(pub(super) DiskReader);
 
 impl SnapshotSaver for DiskSaver {

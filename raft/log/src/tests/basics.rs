@@ -1,4 +1,4 @@
-//! Tests of a log without failures.
+//! Tests the log in the absence of faults.
 
 use std::fs;
 
@@ -9,7 +9,7 @@ use crate::format::{
 };
 
 #[test]
-fn a_new_log_is_empty_and_has_its_initial_members() {
+fn new_log_is_empty_with_initial_membership() {
     let directory = directory();
     let storage = open(directory.path());
     let state = storage.reader().initial_state().unwrap();
@@ -43,7 +43,7 @@ fn staged_writes_are_invisible_until_synced() {
 }
 
 #[test]
-fn several_readys_become_durable_with_one_write_to_each_zone_and_one_flush() {
+fn staged_readys_share_one_fsync() {
     let (directory, files) = (directory(), Observed::default());
     let mut storage = open_in(&files, directory.path()).unwrap();
     files.take_calls();
@@ -57,7 +57,7 @@ fn several_readys_become_durable_with_one_write_to_each_zone_and_one_flush() {
         ["write", "write", "sync"].map(|verb| format!("{verb} segment-0000000000000001"))
     );
     storage.sync().unwrap();
-    assert!(files.take_calls().is_empty(), "nothing was staged, so nothing is done");
+    assert!(files.take_calls().is_empty(), "sync must be a no-op when nothing is staged");
     kill(storage);
     let storage = open(directory.path());
     assert_eq!(held(&storage), "1@1 2@2 3@2 4@2 5@2");
@@ -100,7 +100,7 @@ fn frame_larger_than_a_segment_is_written_and_recovered() {
 }
 
 #[test]
-fn reads_are_bounded_by_weight_and_by_the_last_index() {
+fn reads_are_bounded_by_size_and_last_index() {
     let directory = directory();
     let mut storage = open(directory.path());
     storage.write(&ready_of(run_of_bytes(1, 1, 9, 100))).unwrap();
@@ -130,7 +130,7 @@ fn compaction_drops_what_the_snapshot_contains() {
     save(&storage, &snapshot).unwrap();
     storage.compact(snapshot.clone(), 5).unwrap();
     for life in 0..3 {
-        assert_eq!(held(&storage).split(' ').next(), Some("136@1"), "life {life}");
+        assert_eq!(held(&storage).split(' ').next(), Some("136@1"), "restart {life}");
         assert_eq!(storage.reader().term(LogIndex(135)).unwrap(), Term(1));
         assert!(matches!(storage.reader().term(LogIndex(134)), Err(StorageError::Compacted(_))));
         assert_eq!(snapshot_in(&storage), snapshot);
@@ -141,7 +141,7 @@ fn compaction_drops_what_the_snapshot_contains() {
 }
 
 #[test]
-fn a_snapshot_from_the_leader_takes_the_place_of_the_log() {
+fn leader_snapshot_replaces_log() {
     let directory = directory();
     let mut storage = open(directory.path());
     storage.write(&ready_of(run(1, 1, 9))).unwrap();
@@ -159,7 +159,7 @@ fn a_snapshot_from_the_leader_takes_the_place_of_the_log() {
     assert_eq!(snapshot_in(&storage), snapshot_at(3, 20));
 }
 
-/// A damaged copy of an entry is replaced by the original only if the log contains that.
+/// Replay relies on `contains` to decide whether a corrupt copy of an entry can fall back to the original.
 #[test]
 fn contains_is_false_for_another_term_and_for_the_snapshot_index() {
     let directory = directory();
@@ -185,7 +185,7 @@ fn incarnation_is_stable_per_log_and_differs_between_logs() {
 }
 
 #[test]
-fn a_thread_prepares_segments_while_the_log_is_written() {
+fn background_thread_preallocates_segments() {
     let directory = directory();
     let background = DiskOptions { overrides: Overrides::default(), ..options(&Observed::default()) };
     let open = || open_with(background.clone(), directory.path(), logger()).unwrap();
@@ -202,10 +202,10 @@ fn a_thread_prepares_segments_while_the_log_is_written() {
     assert!(segments(directory.path()) <= 2, "{:?}", names(directory.path()));
 }
 
-/// A panic of the file system while it creates a spare file must not stop the log, on whichever thread it
-/// happens.
+/// A file system panic while creating a spare file must not stop the log, regardless of which thread it
+/// occurs on.
 #[test]
-fn a_log_does_not_wait_for_a_thread_that_has_panicked() {
+fn log_survives_background_thread_panic() {
     let (directory, files) = (directory(), Observed::default());
     drop(open_in(&files, directory.path()).unwrap());
     for name in names(directory.path()).iter().filter(|name| name.starts_with("spare")) {
@@ -238,18 +238,18 @@ fn segments_are_zero_filled_only_if_none_can_be_recycled() {
     // Seventeen of these entries fill half a segment, and thirty a whole one.
     assert_eq!(zeros(&mut storage, 1, 15), 0);
     assert_eq!(zeros(&mut storage, 16, 35), 1);
-    assert_eq!(zeros(&mut storage, 36, 125), 3, "one for each further segment");
+    assert_eq!(zeros(&mut storage, 36, 125), 3, "one zero-fill per new segment");
     storage.compact(snapshot_at(1, 125), 0).unwrap();
-    assert_eq!(zeros(&mut storage, 126, 240), 0, "the old segments have come back, and are used again");
+    assert_eq!(zeros(&mut storage, 126, 240), 0, "old segments must be recycled");
     assert!(zeros(&mut storage, 241, 330) > 0);
 }
 
 #[test]
-fn a_segment_whose_offsets_cannot_be_expressed_is_rejected() {
+fn out_of_range_segment_size_is_rejected() {
     for segment_bytes in [DiskOptions::SEGMENT_BYTES_MIN - 1, DiskOptions::SEGMENT_BYTES_MAX + 1, u64::MAX] {
         let options = DiskOptions { segment_bytes, ..options(&Observed::default()) };
         let error = open_with(options, directory().path(), logger()).err().unwrap().to_string();
-        assert_eq!(error, format!("segment_bytes is {segment_bytes}: it must be from 16 KiB to 32 GiB"));
+        assert_eq!(error, format!("segment_bytes must be between 16 KiB and 32 GiB, but is {segment_bytes}"));
     }
     let last = DiskOptions::SEGMENT_BYTES_MAX - 16;
     assert_eq!(Position::new(last, 0).offset(), last);
@@ -259,16 +259,16 @@ fn a_segment_whose_offsets_cannot_be_expressed_is_rejected() {
     let storage = open(directory.path());
     let size = WriteSize { record: 100, entries: DiskOptions::SEGMENT_BYTES_MAX };
     let error = storage.log.writer().unwrap().next_segment(size).unwrap_err().to_string();
-    assert!(error.contains("larger than a file of the log can be"), "{error}");
+    assert!(error.contains("exceeds the maximum segment size"), "{error}");
 }
 
 #[test]
-fn members_that_could_not_be_read_back_are_rejected() {
+fn undecodable_membership_is_rejected() {
     let directory = directory();
     let log = try_open_log(&Observed::default(), directory.path()).unwrap();
     let error =
         log.group(GroupId::DEFAULT, NodeId(1), Membership::of_voters([0, 1].map(NodeId))).err().unwrap();
-    assert!(error.to_string().contains("no valid members"), "{error}");
+    assert!(error.to_string().contains("invalid membership"), "{error}");
 }
 
 #[test]

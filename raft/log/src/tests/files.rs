@@ -1,4 +1,4 @@
-//! Reads and damages the files of a log.
+//! Helpers for reading and corrupting log files.
 
 use std::{fs, os::unix::fs::FileExt as _};
 
@@ -9,7 +9,7 @@ use crate::{
     recovery::{Listing, ReadOptions, Replay},
 };
 
-/// The place of a write.
+/// The location of a write in its segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Place {
     pub(super) start: Offsets,
@@ -53,16 +53,16 @@ pub(super) fn segments_of(directory: &Path) -> Vec<PathBuf> {
     names.map(|name| directory.join(name)).collect()
 }
 
-/// Opens a damaged log, and returns the damage.
+/// Opens a log that is expected to be corrupt, and returns the reported corruption.
 pub(super) fn corruption(directory: &Path) -> Corruption {
     match try_open(directory) {
         Err(OpenError::Corrupt(corruption)) => corruption,
-        Err(other) => panic!("another error: {other}"),
-        Ok(storage) => panic!("it was opened: {}", held(&storage)),
+        Err(other) => panic!("unexpected error: {other}"),
+        Ok(storage) => panic!("expected corruption, but the log opened with: {}", held(&storage)),
     }
 }
 
-/// Creates a log from `count` `Ready`s with one entry each, and kills its process.
+/// Writes `count` single-entry `Ready`s to a new log, then simulates a process crash.
 pub(super) fn killed_log(directory: &Path, count: u64) {
     let mut storage = open(directory);
     for index in 1..=count {
@@ -71,7 +71,7 @@ pub(super) fn killed_log(directory: &Path, count: u64) {
     kill(storage);
 }
 
-/// Returns the sorted names of the files in a directory, without the lock.
+/// Returns the sorted file names in a directory, excluding the lock file.
 pub(super) fn names(directory: &Path) -> Vec<String> {
     let names = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().file_name());
     let mut names: Vec<_> =

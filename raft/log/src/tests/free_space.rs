@@ -1,4 +1,4 @@
-//! Tests what a log reports about its room on the disk.
+//! Tests disk space reporting.
 
 use std::{io, sync::Mutex};
 
@@ -31,13 +31,13 @@ fn low_disk_space_and_its_recovery_are_logged() {
         crate::logging::flush();
         std::mem::take(&mut *lines.0.lock().unwrap())
     };
-    assert!(told().concat().contains("is almost full, with 0 MiB left: free some space"));
+    assert!(told().concat().contains("is almost full (0 MiB left); free some space"));
 
     // The log checks the free space when segments are created or removed.
     let mut fill =
         |from| (from..from + 20).for_each(|n| storage.write(&ready_of(run_of_bytes(1, n, n, 4000))).unwrap());
     fill(1);
-    assert_eq!(told(), [""; 0], "it has said so a moment ago");
+    assert_eq!(told(), [""; 0], "the warning must be rate-limited");
     files.set_free_bytes(8 * options(&files).segment_bytes);
     fill(21);
     let over = told();
@@ -53,12 +53,12 @@ fn failed_segment_preallocation_raises_a_condition_unless_disk_is_full() {
         files.fail_always("create", kind);
         (1..=2).for_each(|index| storage.write(&ready_of(run_of_bytes(1, index, index, 4000))).unwrap());
         let conditions = format!("{:?}", log.open.shared.conditions.list());
-        assert_eq!(conditions.contains("cannot prepare the next file"), is_raised, "{conditions}");
+        assert_eq!(conditions.contains("cannot preallocate the next log segment"), is_raised, "{conditions}");
     }
 }
 
 #[test]
-fn a_new_log_uses_little_of_its_first_segment() {
+fn used_bytes_excludes_preallocated_space() {
     let directory = directory();
     let options = DiskOptions { segment_bytes: 1 << 20, ..DiskOptions::default() };
     let usage = DiskLog::open(directory.path(), options, logger()).unwrap().disk_usage().unwrap();
@@ -68,7 +68,7 @@ fn a_new_log_uses_little_of_its_first_segment() {
 /// Like ramfs, procfs reports that it has no blocks.
 #[cfg(target_os = "linux")]
 #[test]
-fn a_file_system_without_a_size_is_not_full() {
+fn zero_block_file_system_is_not_reported_full() {
     use crate::{FileSystem as _, LocalFileSystem};
     let error = LocalFileSystem.free_bytes(Path::new("/proc")).unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::Unsupported);

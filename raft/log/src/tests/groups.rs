@@ -1,4 +1,4 @@
-//! Tests of several groups in one log.
+//! Tests multiple groups sharing one log.
 
 use std::{
     io,
@@ -72,7 +72,7 @@ fn group_that_was_never_written_is_not_persisted() {
 }
 
 #[test]
-fn a_group_has_one_storage_at_a_time() {
+fn group_cannot_be_opened_twice() {
     let directory = directory();
     let log = open_log(directory.path());
     let mut storage = group(&log, 1);
@@ -110,13 +110,13 @@ fn removed_replica_cannot_be_reopened() {
     assert_eq!(held(&storage), "nothing after 0");
     storage.write(&ready_of(run(1, 1, 1))).unwrap();
     drop(storage);
-    assert!(log.group(GroupId(4), first, initial_members()).is_err(), "nor when a later one is here");
+    assert!(log.group(GroupId(4), first, initial_members()).is_err(), "the old ID must stay rejected");
     log.remove_group(GroupId(4), first).unwrap();
     assert_eq!(held(&log.group(GroupId(4), second, initial_members()).unwrap()), "1@1");
 }
 
 #[test]
-fn later_replica_takes_the_place_of_a_removed_one() {
+fn later_replica_replaces_removed_one() {
     let directory = directory();
     let log = open_log(directory.path());
     group(&log, 4).write(&ready_of(run(1, 1, 3))).unwrap();
@@ -134,7 +134,7 @@ fn later_replica_takes_the_place_of_a_removed_one() {
 }
 
 #[test]
-fn the_log_of_another_server_is_left_as_it_is() {
+fn wrong_replica_id_leaves_log_unchanged() {
     let directory = directory();
     let log = open_log(directory.path());
     for id in [0, 4] {
@@ -148,8 +148,9 @@ fn the_log_of_another_server_is_left_as_it_is() {
     }
 }
 
+/// Covers hazard 2 in `docs/disk-format.md`.
 #[test]
-fn hazard_02_a_failed_flush_fails_every_group() {
+fn failed_fsync_fails_every_group() {
     let (directory, files) = (directory(), Observed::default());
     let log = try_open_log(&files, directory.path()).unwrap();
     let mut groups = [1, 2, 3].map(|id| group(&log, id));
@@ -160,7 +161,7 @@ fn hazard_02_a_failed_flush_fails_every_group() {
     }
     for storage in &mut groups {
         let error = storage.sync().unwrap_err().to_string();
-        assert!(error.contains("cannot flush"), "{error}");
+        assert!(error.contains("cannot fsync"), "{error}");
     }
     files.take_calls();
     assert!(log.group(GroupId(9), NodeId(1), initial_members()).is_err());
@@ -168,8 +169,9 @@ fn hazard_02_a_failed_flush_fails_every_group() {
     assert_eq!(files.take_calls(), [""; 0]);
 }
 
+/// Covers hazard 10 in `docs/disk-format.md`.
 #[test]
-fn hazard_10_segments_stay_as_long_as_any_group_needs_them() {
+fn segments_stay_as_long_as_any_group_needs_them() {
     let directory = directory();
     let log = open_log(directory.path());
     let (mut busy, mut quiet) = (group(&log, 1), group(&log, 2));
@@ -187,7 +189,7 @@ fn hazard_10_segments_stay_as_long_as_any_group_needs_them() {
     assert_eq!(held(&group(&log, 1)), "nothing after 100");
 }
 
-/// Writes entries to `storage` and compacts its log, until this many more segments are full.
+/// Appends to and compacts `storage` until `count` more segments have been filled.
 fn fill_segments(storage: &mut DiskStorage, count: u64) {
     let first = storage.reader().last_index().unwrap().0;
     for index in first + 1..=first + 30 * count {
@@ -198,8 +200,9 @@ fn fill_segments(storage: &mut DiskStorage, count: u64) {
     }
 }
 
+/// Covers hazard 10 in `docs/disk-format.md`.
 #[test]
-fn hazard_10_groups_that_are_rarely_written_keep_no_old_segments() {
+fn idle_groups_do_not_pin_old_segments() {
     let directory = directory();
     let mut log = open_log(directory.path());
     let mut quiet = [10, 20, 30].map(|id| group(&log, id));
@@ -215,8 +218,8 @@ fn hazard_10_groups_that_are_rarely_written_keep_no_old_segments() {
     drop(quiet);
     for life in 0..3 {
         fill_segments(&mut group(&log, 1), 12);
-        assert!(segments(directory.path()) <= 6, "life {life}: {:?}", names(directory.path()));
-        assert!(segments_of(directory.path())[0] > segment(directory.path(), 6), "life {life}");
+        assert!(segments(directory.path()) <= 6, "restart {life}: {:?}", names(directory.path()));
+        assert!(segments_of(directory.path())[0] > segment(directory.path(), 6), "restart {life}");
         kill_log(log);
         log = open_log(directory.path());
         assert_eq!(log.groups().unwrap(), [1, 10, 20, 30, 40].map(GroupId));
@@ -226,11 +229,11 @@ fn hazard_10_groups_that_are_rarely_written_keep_no_old_segments() {
         assert_eq!(group(&log, 30).reader().hard_state(), hard_state(3, 2, 1));
         let voted = group(&log, 40).reader().initial_state().unwrap();
         assert_eq!((voted.hard_state, voted.membership), (hard_state(9, 3, 0), initial_members()));
-        assert!(log.group(GroupId(50), NodeId(1), initial_members()).is_err(), "its mark is still there");
+        assert!(log.group(GroupId(50), NodeId(1), initial_members()).is_err(), "the tombstone must survive");
     }
 }
 
-/// There are so many groups that a single flush cannot write all of them again.
+/// Uses more groups than garbage collection can copy in a single flush.
 #[test]
 fn staged_entries_survive_a_rewrite_of_their_group() {
     const ROUNDS: u64 = 40;
@@ -270,7 +273,7 @@ fn tombstone_of_a_removed_replica_survives_segment_deletion() {
 }
 
 #[test]
-fn a_group_with_a_long_old_log_is_asked_for_a_snapshot() {
+fn gc_requests_snapshot_from_large_group() {
     let directory = directory();
     let log = open_log(directory.path());
     let (mut busy, mut long) = (group(&log, 1), group(&log, 2));
@@ -281,14 +284,14 @@ fn a_group_with_a_long_old_log_is_asked_for_a_snapshot() {
     }));
     long.write(&ready_of(run_of_bytes(1, 1, 20, 300))).unwrap();
     fill_segments(&mut busy, 2);
-    assert_eq!(asked.load(Ordering::Relaxed), 0, "little is kept so far");
+    assert_eq!(asked.load(Ordering::Relaxed), 0, "the log is still small");
     while asked.load(Ordering::Relaxed) == 0 {
-        assert!(segments(directory.path()) < 6, "it is not asked");
+        assert!(segments(directory.path()) < 6, "no snapshot was requested");
         fill_segments(&mut busy, 1);
     }
     assert_eq!(segments_of(directory.path())[0], segment(directory.path(), 1));
-    // The entries before its snapshot are too large to be written again, so they are dropped when they keep
-    // old segments alive.
+    // The entries covered by the snapshot are too large to copy, so they are dropped once they pin old
+    // segments.
     long.compact(snapshot_at(1, 20), 19).unwrap();
     assert_eq!(held(&long).split(' ').count(), 19);
     fill_segments(&mut busy, 6);
@@ -296,8 +299,9 @@ fn a_group_with_a_long_old_log_is_asked_for_a_snapshot() {
     assert_eq!(held(&long), "nothing after 20");
 }
 
+/// Covers hazard 10 in `docs/disk-format.md`.
 #[test]
-fn hazard_10_a_group_that_makes_no_snapshot_is_copied_whatever_its_size() {
+fn gc_copies_large_group_that_never_snapshots() {
     for (count, is_open) in [(20, true), (20, false), (100, false)] {
         let directory = directory();
         let log = open_log(directory.path());
@@ -320,8 +324,9 @@ fn hazard_10_a_group_that_makes_no_snapshot_is_copied_whatever_its_size() {
     }
 }
 
+/// Covers hazard 10 in `docs/disk-format.md`.
 #[test]
-fn hazard_10_log_shrinks_despite_idle_groups_and_restarts() {
+fn log_shrinks_despite_idle_groups_and_restarts() {
     let directory = directory();
     let log = open_log(directory.path());
     (2..22).for_each(|id| group(&log, id).write(&ready_of(run_of_bytes(1, 1, 1, 5000))).unwrap());
@@ -346,5 +351,5 @@ fn entries_retained_for_a_follower_are_dropped_at_the_size_limit() {
         assert!(count < 50, "{:?}", names(directory.path()));
         fill_segments(&mut busy, 1);
     }
-    assert!(count > 30, "they were dropped when the log had {count} segments");
+    assert!(count > 30, "entries were dropped at only {count} segments");
 }

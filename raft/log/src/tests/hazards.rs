@@ -1,28 +1,30 @@
-//! Tests the hazards of writing: torn and failed writes, unfinished and reused files, and a full disk.
+//! Tests write hazards: torn and failed writes, incomplete and recycled files, and a full disk.
 
 use std::{fs, io};
 
 use super::{files::*, *};
 
+/// Covers hazard 1 in `docs/disk-format.md`.
 #[test]
-fn hazard_01_a_torn_write_is_dropped_as_a_whole() {
+fn torn_write_is_dropped_as_a_whole() {
     let directory = directory();
     let mut storage = open(directory.path());
     storage.write(&ready_of(run(1, 1, 3))).unwrap();
     storage.write(&ready_of(run_of_bytes(1, 4, 9, 600))).unwrap();
     kill(storage);
-    // One page in the middle of the second write has not reached the disk.
+    // Simulate a page in the middle of the second write not reaching the disk.
     let path = segment(directory.path(), 1);
     let torn = writes(&path)[1].entries;
     overwrite(&path, torn + 2000, &[0; 512]);
     assert_eq!(held(&open(directory.path())), "1@1 2@1 3@1");
 }
 
+/// Covers hazard 1 in `docs/disk-format.md`.
 #[test]
-fn hazard_01_parts_of_two_writes_do_not_make_one() {
+fn mix_of_two_partial_writes_is_discarded() {
     let (directory, other) = (directory(), directory());
-    // Two logs with the same id, whose second writes differ. This simulates two writes to the same place, of
-    // which the first has reached the disk only in part.
+    // Create two logs with the same ID but different second writes. Splicing them simulates two writes to the
+    // same offset, the first of which only partly reached the disk.
     for (path, votes_for) in [(directory.path(), 1), (other.path(), 2)] {
         let mut storage = open(path);
         storage.write(&ready_of(run(1, 1, 1))).unwrap();
@@ -36,8 +38,9 @@ fn hazard_01_parts_of_two_writes_do_not_make_one() {
     assert_eq!(held(&open(directory.path())), "1@1");
 }
 
+/// Covers hazard 1 in `docs/disk-format.md`.
 #[test]
-fn hazard_01_frames_after_a_torn_frame_are_discarded() {
+fn frames_after_a_torn_frame_are_discarded() {
     let directory = directory();
     let mut storage = open(directory.path());
     storage.write(&ready_of(run(1, 1, 1))).unwrap();
@@ -51,14 +54,15 @@ fn hazard_01_frames_after_a_torn_frame_are_discarded() {
     overwrite(&path, writes(&path)[1].entries, &[0; 8]);
     let mut storage = open(directory.path());
     assert_eq!(held(&storage), "1@1");
-    // They must not reappear after the next write.
+    // The discarded frames must not reappear after the next write.
     storage.write(&ready_of(run(2, 2, 2))).unwrap();
     kill(storage);
     assert_eq!(held(&open(directory.path())), "1@1 2@2");
 }
 
+/// Covers hazard 2 in `docs/disk-format.md`.
 #[test]
-fn hazard_02_all_writes_fail_after_a_failed_flush() {
+fn all_writes_fail_after_a_failed_fsync() {
     let (directory, files) = (directory(), Observed::default());
     let mut storage = open_in(&files, directory.path()).unwrap();
     storage.write(&ready_of(run(1, 1, 1))).unwrap();
@@ -73,14 +77,15 @@ fn hazard_02_all_writes_fail_after_a_failed_flush() {
     ];
     for rejection in rejections {
         let error = rejection.unwrap_err().to_string();
-        assert!(error.contains("the log has failed before: cannot flush"), "{error}");
+        assert!(error.contains("the log is unusable after an earlier error: cannot fsync"), "{error}");
     }
     drop(storage);
-    assert_eq!(files.take_calls(), Vec::<String>::new(), "nothing is tried again, not even to close the log");
+    assert_eq!(files.take_calls(), Vec::<String>::new(), "a failed log must do no I/O, even on close");
 }
 
+/// Covers hazard 2 in `docs/disk-format.md`.
 #[test]
-fn hazard_02_data_of_a_failed_flush_is_rewritten_on_reopening() {
+fn data_of_a_failed_fsync_is_rewritten_on_reopening() {
     let (directory, files) = (directory(), Observed::default());
     let mut storage = open_in(&files, directory.path()).unwrap();
     files.fail_once("sync segment", io::ErrorKind::Other);
@@ -88,14 +93,15 @@ fn hazard_02_data_of_a_failed_flush_is_rewritten_on_reopening() {
     drop(storage);
     files.take_calls();
     let storage = open_in(&files, directory.path()).unwrap();
-    assert_eq!(held(&storage), "1@1", "the kernel still has it");
+    assert_eq!(held(&storage), "1@1", "the entry is still in the page cache");
     let calls = files.take_calls();
     let at = |call: &str| calls.iter().position(|made| made == call).unwrap();
     assert!(at("write segment-0000000000000001") < at("sync segment-0000000000000001"), "{calls:?}");
 }
 
+/// Covers hazard 2 in `docs/disk-format.md`.
 #[test]
-fn hazard_02_failed_directory_flush_also_fails_the_log() {
+fn failed_directory_fsync_also_fails_the_log() {
     let (directory, files) = (directory(), Observed::default());
     let mut storage = open_in(&files, directory.path()).unwrap();
     storage.write(&ready_of(run(1, 1, 1))).unwrap();
@@ -104,17 +110,19 @@ fn hazard_02_failed_directory_flush_also_fails_the_log() {
     assert!(storage.write(&ready_of(run(1, 2, 2))).is_err());
 }
 
-/// The name of the new segment is not durable, and the next flush of the directory may report success without
+/// The new segment's directory entry is not durable, and the next directory fsync may report success without
 /// writing it.
+///
+/// Covers hazard 2 in `docs/disk-format.md`.
 #[test]
-fn hazard_02_segment_whose_name_is_not_durable_is_discarded_on_reopening() {
+fn segment_whose_name_is_not_durable_is_discarded_on_reopening() {
     let (directory, files) = (directory(), Observed::default());
     let mut storage = open_in(&files, directory.path()).unwrap();
     storage.write(&ready_of(run_of_bytes(1, 1, 1, 6000))).unwrap();
     files.fail_once("sync directory", io::ErrorKind::Other);
     assert!(storage.write(&ready_of(run_of_bytes(1, 2, 2, 6000))).is_err());
     drop(storage);
-    assert_eq!(segments(directory.path()), 2, "the name is there, for now");
+    assert_eq!(segments(directory.path()), 2, "the new segment is visible but not durable");
     let mut storage = open_in(&files, directory.path()).unwrap();
     assert_eq!((held(&storage).as_str(), segments(directory.path())), ("1@1", 1));
     storage.write(&ready_of(run_of_bytes(1, 2, 2, 6000))).unwrap();
@@ -123,9 +131,11 @@ fn hazard_02_segment_whose_name_is_not_durable_is_discarded_on_reopening() {
     assert_eq!(held(&open(directory.path())), "1@1 2@1");
 }
 
-/// Otherwise a crash could leave a file that has the name of one segment and the contents of another.
+/// Without a durable rename, a crash could leave a file with one segment's name and another's contents.
+///
+/// Covers hazard 2 in `docs/disk-format.md`.
 #[test]
-fn hazard_02_segment_is_durably_renamed_before_it_is_recycled() {
+fn segment_is_durably_renamed_before_it_is_recycled() {
     let (directory, files) = (directory(), Observed::default());
     let mut storage = open_in(&files, directory.path()).unwrap();
     (1..=6).for_each(|index| storage.write(&ready_of(run_of_bytes(1, index, index, 6000))).unwrap());
@@ -137,12 +147,13 @@ fn hazard_02_segment_is_durably_renamed_before_it_is_recycled() {
     assert!(calls[at + 1].starts_with("sync directory"), "{calls:?}");
 }
 
+/// Covers hazard 2 in `docs/disk-format.md`.
 #[test]
-fn hazard_02_first_segment_is_renamed_again_to_make_its_name_durable() {
+fn first_segment_is_renamed_again_to_make_its_name_durable() {
     let (directory, files) = (directory(), Observed::default());
     let path = directory.path();
     files.fail_once("rename to segment", io::ErrorKind::Other);
-    assert!(try_open_log(&files, path).is_err(), "half begun");
+    assert!(try_open_log(&files, path).is_err(), "log creation must fail midway");
     kill_log(try_open_log(&files, path).unwrap());
     files.take_calls();
     let log = try_open_log(&files, path).unwrap();
@@ -156,8 +167,9 @@ fn hazard_02_first_segment_is_renamed_again_to_make_its_name_durable() {
     );
 }
 
+/// Covers hazard 3 in `docs/disk-format.md`.
 #[test]
-fn hazard_03_readers_see_nothing_before_the_flush() {
+fn readers_see_nothing_before_the_fsync() {
     for failing in ["write segment", "sync segment"] {
         let (directory, files) = (directory(), Observed::default());
         let mut storage = open_in(&files, directory.path()).unwrap();
@@ -171,13 +183,14 @@ fn hazard_03_readers_see_nothing_before_the_flush() {
     }
 }
 
+/// Covers hazard 4 in `docs/disk-format.md`.
 #[test]
-fn hazard_04_segment_is_renamed_into_place_only_after_it_is_synced() {
+fn segment_is_renamed_into_place_only_after_it_is_synced() {
     let (directory, files) = (directory(), Observed::default());
     drop(open_in(&files, &directory.path().join("new")).unwrap());
     let calls = files.take_calls();
     let above = calls.iter().take_while(|call| call.starts_with("sync directory")).count();
-    assert!(above > 0, "those in which the new directory and those above it have their names");
+    assert!(above > 0, "ancestor directories must be fsynced first");
     let expected = [
         "remove spare-0000000000000000.tmp",
         "create spare-0000000000000000.tmp",
@@ -193,8 +206,9 @@ fn hazard_04_segment_is_renamed_into_place_only_after_it_is_synced() {
     assert_eq!(calls[above..above + expected.len()], expected);
 }
 
+/// Covers hazard 4 in `docs/disk-format.md`.
 #[test]
-fn hazard_04_temporary_files_are_removed_on_opening() {
+fn temporary_files_are_removed_on_opening() {
     let directory = directory();
     killed_log(directory.path(), 3);
     for name in
@@ -207,16 +221,18 @@ fn hazard_04_temporary_files_are_removed_on_opening() {
     assert!(names(directory.path()).iter().all(|name| !name.ends_with(".tmp")));
 }
 
+/// Covers hazard 4 in `docs/disk-format.md`.
 #[test]
-fn hazard_04_a_crash_before_the_first_frame_of_a_segment_leaves_a_log() {
+fn log_reopens_after_crash_before_first_frame() {
     let directory = directory();
     kill_log(try_open_log(&Observed::default(), directory.path()).unwrap());
     let storage = open(directory.path());
     assert_eq!((held(&storage), storage.incarnation()), ("nothing after 0".to_owned(), 7));
 }
 
+/// Covers hazard 5 in `docs/disk-format.md`.
 #[test]
-fn hazard_05_stale_frames_in_a_recycled_segment_are_ignored() {
+fn stale_frames_in_a_recycled_segment_are_ignored() {
     let directory = directory();
     let mut storage = open(directory.path());
     let mut tails_before_old_frames = 0;
@@ -235,11 +251,12 @@ fn hazard_05_stale_frames_in_a_recycled_segment_are_ignored() {
             assert_eq!(storage.reader().last_index().unwrap(), LogIndex(index));
         }
     }
-    assert!(tails_before_old_frames > 0, "segments do come back with whole frames in them");
+    assert!(tails_before_old_frames > 0, "no recycled segment contained stale frames");
 }
 
+/// Covers hazard 5 in `docs/disk-format.md`.
 #[test]
-fn hazard_05_segment_is_not_recycled_while_it_is_being_read() {
+fn segment_is_not_recycled_while_it_is_being_read() {
     let directory = directory();
     let mut storage = open(directory.path());
     for index in 1..=150 {
@@ -254,11 +271,12 @@ fn hazard_05_segment_is_not_recycled_while_it_is_being_read() {
     }
     let mut now = vec![0; before.len()];
     held.file.read_exact_at(&mut now, 0).unwrap();
-    assert!(before == now, "it was removed, and not written again");
+    assert!(before == now, "the segment must be deleted, not overwritten");
 }
 
+/// Covers hazard 6 in `docs/disk-format.md`.
 #[test]
-fn hazard_06_every_block_of_a_segment_was_written_before_its_first_frame() {
+fn segments_have_no_holes() {
     use std::os::unix::fs::MetadataExt as _;
     let directory = directory();
     let mut storage = open(directory.path());
@@ -272,12 +290,13 @@ fn hazard_06_every_block_of_a_segment_was_written_before_its_first_frame() {
     }
 }
 
+/// Covers hazard 8 in `docs/disk-format.md`.
 #[test]
-fn hazard_08_a_full_disk_rejects_entries_and_still_takes_votes() {
+fn full_disk_rejects_entries_but_persists_votes() {
     let (directory, files) = (directory(), Observed::default());
     let mut storage = open_in(&files, directory.path()).unwrap();
     files.fail_always("create spare", io::ErrorKind::StorageFull);
-    // No spare file can be made, neither when the segment is half full nor when it is full.
+    // Creating a spare file fails both when the segment is half full and when it is full.
     let mut index = 0;
     let error = loop {
         match storage.stage(&ready_of(run_of_bytes(1, index + 1, index + 1, 300))) {
@@ -286,7 +305,7 @@ fn hazard_08_a_full_disk_rejects_entries_and_still_takes_votes() {
         }
         storage.sync().unwrap();
     };
-    let StorageError::Full(error) = error else { panic!("another error: {error}") };
+    let StorageError::Full(error) = error else { panic!("unexpected error: {error}") };
     assert_eq!(error.kind(), io::ErrorKind::StorageFull);
     assert!(error.to_string().starts_with("cannot create "), "{error}");
     for term in 2..12 {
@@ -295,7 +314,7 @@ fn hazard_08_a_full_disk_rejects_entries_and_still_takes_votes() {
     assert_eq!(
         storage.reader().last_index().unwrap(),
         LogIndex(index),
-        "nothing of what was refused is there"
+        "rejected entries must not be stored"
     );
 
     // After the disk has room again, the same entries are accepted.
@@ -307,8 +326,9 @@ fn hazard_08_a_full_disk_rejects_entries_and_still_takes_votes() {
     assert_eq!(storage.reader().hard_state(), hard_state(11, 2, 1));
 }
 
+/// Covers hazard 8 in `docs/disk-format.md`.
 #[test]
-fn hazard_08_votes_at_the_very_end_of_a_segment_are_found_again() {
+fn votes_at_end_of_segment_are_recovered() {
     let (directory, files) = (directory(), Observed::default());
     let mut storage = open_in(&files, directory.path()).unwrap();
     files.fail_always("create spare", io::ErrorKind::StorageFull);
@@ -317,22 +337,24 @@ fn hazard_08_votes_at_the_very_end_of_a_segment_are_found_again() {
     assert_eq!(open(directory.path()).reader().hard_state(), hard_state(last, 2, 0));
 }
 
+/// Covers hazard 8 in `docs/disk-format.md`.
 #[test]
-fn hazard_08_frame_is_rewritten_in_place_after_a_disk_full_error() {
+fn frame_is_rewritten_in_place_after_a_disk_full_error() {
     let (directory, files) = (directory(), Observed::default());
     let mut storage = open_in(&files, directory.path()).unwrap();
     storage.write(&ready_of(run(1, 1, 1))).unwrap();
     files.fail_once("write segment", io::ErrorKind::StorageFull);
     assert!(matches!(storage.write(&ready_of(run(1, 2, 2))), Err(StorageError::Full(_))));
-    assert_eq!(held(&storage), "1@1", "nothing of it is promised");
+    assert_eq!(held(&storage), "1@1", "the failed write must not be visible");
     storage.sync().unwrap();
     assert_eq!(held(&storage), "1@1 2@1");
     kill(storage);
     assert_eq!(held(&open(directory.path())), "1@1 2@1");
 }
 
+/// Covers hazard 8 in `docs/disk-format.md`.
 #[test]
-fn hazard_08_a_log_that_is_closed_after_half_a_write_does_not_keep_it() {
+fn close_discards_partial_write() {
     let (directory, files) = (directory(), Observed::default());
     let mut storage = open_in(&files, directory.path()).unwrap();
     storage.write(&ready_of(run(1, 1, 1))).unwrap();
@@ -342,8 +364,9 @@ fn hazard_08_a_log_that_is_closed_after_half_a_write_does_not_keep_it() {
     assert_eq!(held(&open(directory.path())), "1@1");
 }
 
+/// Covers hazard 8 in `docs/disk-format.md`.
 #[test]
-fn hazard_08_a_write_that_is_repeated_with_more_frames_may_be_torn() {
+fn torn_retry_with_more_frames_is_discarded() {
     let directory = directory();
     let mut storage = open(directory.path());
     let path = segment(directory.path(), 1);
@@ -354,16 +377,17 @@ fn hazard_08_a_write_that_is_repeated_with_more_frames_may_be_torn() {
     let (first, record) = (fs::read(&path).unwrap(), to_usize(at.data)..to_usize(writes(&path)[1].entries));
     storage.write(&ready_of(run(1, 4, 99))).unwrap();
     kill(storage);
-    // The first attempt has not reached the index zone, and only its record has not been overwritten in the
-    // data zone.
+    // Simulate a first attempt that never reached the index zone, and whose record is all that survives of it
+    // in the data zone.
     overwrite(&path, at.index, &before[to_usize(at.index)..][..16]);
     overwrite(&path, at.data, &first[record]);
     assert!(crate::inspect(directory.path()).unwrap().log.is_ok());
     assert_eq!(held(&open(directory.path())), "1@1");
 }
 
+/// Covers hazard 8 in `docs/disk-format.md`.
 #[test]
-fn hazard_08_confirmation_that_half_fills_a_segment_preallocates_the_next() {
+fn confirmation_that_half_fills_a_segment_preallocates_the_next() {
     for bytes in (5800..6000).step_by(16) {
         let directory = directory();
         let mut storage = open(directory.path());
@@ -374,8 +398,9 @@ fn hazard_08_confirmation_that_half_fills_a_segment_preallocates_the_next() {
     }
 }
 
+/// Covers hazard 8 in `docs/disk-format.md`.
 #[test]
-fn hazard_08_stale_disk_full_error_is_not_reported() {
+fn stale_disk_full_error_is_not_reported() {
     let (directory, files) = (directory(), Observed::default());
     let mut storage = open_in(&files, directory.path()).unwrap();
     files.fail_always("create spare", io::ErrorKind::StorageFull);
@@ -388,8 +413,9 @@ fn hazard_08_stale_disk_full_error_is_not_reported() {
     storage.check_space().unwrap();
 }
 
+/// Covers hazard 8 in `docs/disk-format.md`.
 #[test]
-fn hazard_08_disk_full_is_reported_early_if_preallocation_fails() {
+fn disk_full_is_reported_early_if_preallocation_fails() {
     let (directory, files) = (directory(), Observed::default());
     let mut storage = open_in(&files, directory.path()).unwrap();
     files.fail_always("create spare", io::ErrorKind::StorageFull);

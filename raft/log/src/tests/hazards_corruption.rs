@@ -1,4 +1,4 @@
-//! Tests the hazards of reading: damaged data is never used, and missing acknowledged data is noticed.
+//! Tests read hazards: corrupt data is never used, and the loss of acknowledged data is detected.
 
 use std::fs;
 
@@ -10,8 +10,9 @@ use crate::format::{
     record::{Change, Frame, GroupFrame, Head, Record, Run},
 };
 
+/// Covers hazard 7 in `docs/disk-format.md`.
 #[test]
-fn hazard_07_corruption_to_acknowledged_entries_is_rejected() {
+fn corrupt_acknowledged_entry_fails_open() {
     let directory = directory();
     killed_log(directory.path(), 5);
     let path = segment(directory.path(), 1);
@@ -20,12 +21,13 @@ fn hazard_07_corruption_to_acknowledged_entries_is_rejected() {
     let corruption = corruption(directory.path());
     assert_eq!((&corruption.path, corruption.offset), (&path, entry));
     let message = OpenError::from(corruption).to_string();
-    assert!(message.contains("segment-0000000000000001 is damaged at offset"), "{message}");
-    assert!(message.contains("remove it from the cluster"), "it says what to do: {message}");
+    assert!(message.contains("segment-0000000000000001 is corrupt at offset"), "{message}");
+    assert!(message.contains("remove it from the cluster"), "missing remedy: {message}");
 }
 
+/// Covers hazard 7 in `docs/disk-format.md`.
 #[test]
-fn hazard_07_zeros_are_corruption_and_not_the_end() {
+fn zeroed_writes_are_not_mistaken_for_end_of_log() {
     for lost in [1, 3, 5, 6] {
         let directory = directory();
         let mut storage = open(directory.path());
@@ -34,28 +36,30 @@ fn hazard_07_zeros_are_corruption_and_not_the_end() {
         }
         kill(storage);
         let path = segment(directory.path(), 1);
-        // Five writes are longer than a page, and the sixth is the last one.
+        // Losing five writes spans more than a page, and losing six reaches the end of the log.
         let (first, last) = (writes(&path)[1], writes(&path)[lost]);
         overwrite(&path, first.start.data, &vec![0; to_usize(last.end.data - first.start.data)]);
         assert_eq!(corruption(directory.path()).offset, first.entries);
     }
 }
 
+/// Covers hazard 7 in `docs/disk-format.md`.
 #[test]
-fn hazard_07_corrupt_last_frame_of_a_closed_log_is_detected() {
+fn corrupt_last_frame_of_a_closed_log_is_detected() {
     let directory = directory();
     let mut storage = open(directory.path());
     storage.write(&ready_of(run(1, 1, 1))).unwrap();
     storage.write(&ready_of(run(1, 2, 2))).unwrap();
     drop(storage);
     let path = segment(directory.path(), 1);
-    let [_, last, _closing] = writes(&path)[..] else { panic!("three writes") };
+    let [_, last, _closing] = writes(&path)[..] else { panic!("expected three writes") };
     overwrite(&path, last.entries + 10, b"~");
     assert_eq!(corruption(directory.path()).offset, last.entries);
 }
 
+/// Covers hazard 7 in `docs/disk-format.md`.
 #[test]
-fn hazard_07_last_write_with_a_zeroed_header_is_corrupt_not_torn() {
+fn last_write_with_a_zeroed_header_is_corrupt_not_torn() {
     let directory = directory();
     killed_log(directory.path(), 2);
     let path = segment(directory.path(), 1);
@@ -64,8 +68,9 @@ fn hazard_07_last_write_with_a_zeroed_header_is_corrupt_not_torn() {
     assert_eq!(corruption(directory.path()).offset, last.entries);
 }
 
+/// Covers hazard 7 in `docs/disk-format.md`.
 #[test]
-fn hazard_07_a_sealed_segment_must_be_whole_up_to_its_end() {
+fn lost_tail_of_sealed_segment_is_detected() {
     let directory = directory();
     let mut storage = open(directory.path());
     for index in 1..=60 {
@@ -73,7 +78,7 @@ fn hazard_07_a_sealed_segment_must_be_whole_up_to_its_end() {
     }
     kill(storage);
     let path = segment(directory.path(), 1);
-    // The segment is as it was before its last write.
+    // Revert the segment to its state before the last write.
     let last = *writes(&path).last().unwrap();
     let seed = crate::format::codec::seed(0, [7, 1]);
     for offset in last.start.both() {
@@ -83,8 +88,9 @@ fn hazard_07_a_sealed_segment_must_be_whole_up_to_its_end() {
     assert_eq!(corruption(directory.path()).offset, last.start.data);
 }
 
+/// Covers hazard 7 in `docs/disk-format.md`.
 #[test]
-fn hazard_07_missing_and_truncated_segments_are_detected() {
+fn missing_and_truncated_segments_are_detected() {
     let write = |directory: &Path| {
         let mut storage = open(directory);
         for index in 1..=120 {
@@ -105,16 +111,17 @@ fn hazard_07_missing_and_truncated_segments_are_detected() {
         let directory = directory();
         let path = write(directory.path()).swap_remove(shortened);
         fs::OpenOptions::new().write(true).open(&path).unwrap().set_len(6000).unwrap();
-        assert_eq!(corruption(directory.path()).what, "the file is cut short", "{}", path.display());
+        assert_eq!(corruption(directory.path()).what, "the file is truncated", "{}", path.display());
     }
 }
 
+/// Covers hazard 7 in `docs/disk-format.md`.
 #[test]
-fn hazard_07_a_commit_index_beyond_the_log_is_rejected() {
+fn commit_index_beyond_the_log_is_rejected() {
     let directory = directory();
     let mut storage = open(directory.path());
     storage.write(&ready_of(run(1, 1, 2))).unwrap();
-    assert!(storage.stage(&vote(hard_state(1, 1, 3))).is_err(), "nothing writes such a log");
+    assert!(storage.stage(&vote(hard_state(1, 1, 3))).is_err(), "`stage` must reject this commit index");
     let mut writer = storage.log.writer().unwrap();
     writer.stage(GroupFrame::new(GroupId::DEFAULT, hard_state(1, 1, 3), Change::Append), [].iter()).unwrap();
     writer.flush().unwrap();
@@ -123,10 +130,12 @@ fn hazard_07_a_commit_index_beyond_the_log_is_rejected() {
     assert_eq!(corruption(directory.path()).what, "g0: entry 3 is committed, but the log ends at 2");
 }
 
-/// Overwrites a random part of the log with random bytes. The result may be damage or a torn tail, but every
-/// entry that is read must be correct.
+/// Overwrites a random part of the log with random bytes. This may be treated as corruption or as a torn
+/// tail, but every entry that is read must be correct.
+///
+/// Covers hazard 14 in `docs/disk-format.md`.
 #[test]
-fn hazard_14_noise_is_never_read_as_entries() {
+fn noise_is_never_read_as_entries() {
     let directory = directory();
     let mut storage = open(directory.path());
     for index in 1..=8 {
@@ -146,7 +155,7 @@ fn hazard_14_noise_is_never_read_as_entries() {
         match try_open(directory.path()) {
             Err(_) => rejected += 1,
             Ok(storage) => {
-                // This also checks that each entry has its own data.
+                // `held` also verifies each entry's payload.
                 held(&storage);
                 let last = storage.reader().last_index().unwrap();
                 assert!(last >= LogIndex(21), "seed {seed}: more than the last write is gone: {last}");
@@ -157,9 +166,11 @@ fn hazard_14_noise_is_never_read_as_entries() {
     assert!((50..200).contains(&rejected), "{rejected}");
 }
 
-/// Tests wrong lengths and counts with a correct checksum, as a bug or an attacker could write them.
+/// Tests invalid lengths and counts with a valid checksum, as a bug or an attacker might produce.
+///
+/// Covers hazard 14 in `docs/disk-format.md`.
 #[test]
-fn hazard_14_lengths_with_a_good_checksum_are_bounded_too() {
+fn forged_lengths_with_valid_checksum_are_rejected() {
     let forged = [(2, vec![u32::MAX]), (2, vec![5000; 4]), (u64::MAX, vec![0, 0]), (0, vec![0]), (2, vec![])];
     for ((index, sizes), index_offset) in forged.into_iter().zip([None, None, None, None, Some(u64::MAX)]) {
         let directory = directory();
@@ -184,14 +195,15 @@ fn hazard_14_lengths_with_a_good_checksum_are_bounded_too() {
     }
 }
 
+/// Covers hazard 14 in `docs/disk-format.md`.
 #[test]
-fn hazard_14_payloads_that_look_like_frames_are_not_parsed_as_frames() {
+fn payloads_that_look_like_frames_are_not_parsed_as_frames() {
     let directory = directory();
     let mut storage = open(directory.path());
     storage.write(&ready_of(run(1, 1, 1))).unwrap();
     let path = segment(directory.path(), 1);
     let first = writes(&path)[0];
-    // Write a command whose data are copies of a write at all alignments, and then tear it.
+    // Write a command whose payload contains copies of a valid write at every alignment, then tear it.
     let copy = [bytes_of(&path, first.start.data..first.end.data + 16), vec![0]].concat();
     let command = Entry::command(EntryId::new(1, 2), copy.repeat(16));
     storage.write(&ready_of(Entries::try_from(vec![command]).unwrap())).unwrap();
@@ -200,8 +212,9 @@ fn hazard_14_payloads_that_look_like_frames_are_not_parsed_as_frames() {
     assert_eq!(held(&open(directory.path())), "1@1");
 }
 
+/// Covers hazard 15 in `docs/disk-format.md`.
 #[test]
-fn hazard_15_a_log_has_one_owner() {
+fn log_cannot_be_opened_twice() {
     let directory = directory();
     let storage = open(directory.path());
     let error = try_open(directory.path()).err().unwrap();
@@ -211,8 +224,9 @@ fn hazard_15_a_log_has_one_owner() {
     assert!(try_open(directory.path()).is_ok());
 }
 
+/// Covers hazard 16 in `docs/disk-format.md`.
 #[test]
-fn hazard_16_every_read_is_checked() {
+fn every_read_is_checked() {
     let directory = directory();
     let mut storage = open(directory.path());
     storage.write(&ready_of(run_of_bytes(1, 1, 5, 100))).unwrap();
@@ -221,14 +235,16 @@ fn hazard_16_every_read_is_checked() {
     let reader = storage.reader();
     assert_eq!(reader.entries(LogIndex(1), LogIndex(2), usize::MAX).unwrap().len(), 2);
     let error = reader.entries(LogIndex(1), LogIndex(5), usize::MAX).unwrap_err();
-    assert!(matches!(error, StorageError::Io(_)), "not an entry that is missing: {error}");
-    let place = format!("segment-0000000000000001 is damaged at offset {}: entry 3", position.offset());
+    assert!(matches!(error, StorageError::Io(_)), "expected an I/O error: {error}");
+    let place = format!("segment-0000000000000001 is corrupt at offset {}: entry 3", position.offset());
     assert!(error.to_string().contains(&place), "{error}");
 }
 
-/// Changes each byte of a small log in turn. The log must then be unchanged, or be refused.
+/// Corrupts each byte of a small log in turn. The log must either read back unchanged or fail to open.
+///
+/// Covers hazard 18 in `docs/disk-format.md`.
 #[test]
-fn hazard_18_no_flipped_byte_changes_what_is_read() {
+fn no_flipped_byte_changes_what_is_read() {
     let directory = directory();
     let mut storage = open(directory.path());
     storage.write(&Ready { hard_state: Some(hard_state(1, 1, 0)), ..ready_of(run(1, 1, 2)) }).unwrap();

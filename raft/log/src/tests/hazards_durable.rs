@@ -5,7 +5,7 @@ use std::fs;
 use super::{files::*, *};
 
 #[test]
-fn an_empty_log_keeps_its_id_after_a_crash_while_it_is_opened() {
+fn empty_log_keeps_id_after_crash_during_open() {
     let directory = directory();
     let id_after_opening = |seed| {
         let options =
@@ -18,8 +18,9 @@ fn an_empty_log_keeps_its_id_after_a_crash_while_it_is_opened() {
     assert_eq!(id_after_opening(2), 1);
 }
 
+/// Covers hazard 9 in `docs/disk-format.md`.
 #[test]
-fn hazard_09_a_vote_alone_is_durable_and_survives_its_segment() {
+fn vote_survives_crash_and_segment_deletion() {
     let directory = directory();
     let mut storage = open(directory.path());
     storage.write(&vote(hard_state(5, 3, 0))).unwrap();
@@ -34,8 +35,9 @@ fn hazard_09_a_vote_alone_is_durable_and_survives_its_segment() {
     assert_eq!(open(directory.path()).reader().hard_state(), hard_state(5, 3, 0));
 }
 
+/// Covers hazard 9 in `docs/disk-format.md`.
 #[test]
-fn hazard_09_a_commit_index_alone_is_written_with_what_comes_next() {
+fn commit_index_is_persisted_with_next_write() {
     let (directory, files) = (directory(), Observed::default());
     let mut storage = open_in(&files, directory.path()).unwrap();
     storage.write(&Ready { hard_state: Some(hard_state(1, 1, 0)), ..ready_of(run(1, 1, 2)) }).unwrap();
@@ -48,8 +50,9 @@ fn hazard_09_a_commit_index_alone_is_written_with_what_comes_next() {
     assert_eq!(open(directory.path()).reader().hard_state(), hard_state(1, 1, 2));
 }
 
+/// Covers hazard 10 in `docs/disk-format.md`.
 #[test]
-fn hazard_10_segments_are_removed_only_after_the_snapshot_is_durable() {
+fn segments_are_removed_only_after_the_snapshot_is_durable() {
     let (directory, files) = (directory(), Observed::default());
     let mut storage = open_in(&files, directory.path()).unwrap();
     for index in 1..=100 {
@@ -70,8 +73,9 @@ fn hazard_10_segments_are_removed_only_after_the_snapshot_is_durable() {
     assert!(at("sync segment") < gone.unwrap(), "{calls:?}");
 }
 
+/// Covers hazard 10 in `docs/disk-format.md`.
 #[test]
-fn hazard_10_segments_that_reappear_after_a_crash_are_removed_again() {
+fn segments_that_reappear_after_a_crash_are_removed_again() {
     let directory = directory();
     let mut storage = open(directory.path());
     for index in 1..=150 {
@@ -90,11 +94,12 @@ fn hazard_10_segments_that_reappear_after_a_crash_are_removed_again() {
         }
     }
     assert_eq!(held(&open(directory.path())), "150@1 151@1");
-    assert_eq!(segments_of(directory.path()), needed, "they are removed again");
+    assert_eq!(segments_of(directory.path()), needed, "obsolete segments must be removed again");
 }
 
+/// Covers hazard 11 in `docs/disk-format.md`.
 #[test]
-fn hazard_11_a_replaced_tail_stays_replaced() {
+fn replaced_tail_stays_replaced() {
     let directory = directory();
     let mut storage = open(directory.path());
     for index in 1..=60 {
@@ -113,20 +118,22 @@ fn hazard_11_a_replaced_tail_stays_replaced() {
     assert_eq!(held(&open(directory.path())), "4@2 5@2");
 }
 
+/// Covers hazard 11 in `docs/disk-format.md`.
 #[test]
-fn hazard_11_committed_entries_are_not_replaced() {
+fn committed_entries_are_not_replaced() {
     let directory = directory();
     let mut storage = open(directory.path());
     storage.write(&Ready { hard_state: Some(hard_state(1, 1, 3)), ..ready_of(run(1, 1, 5)) }).unwrap();
     let error = storage.stage(&ready_of(run(2, 3, 4))).unwrap_err().to_string();
     assert!(error.contains("entry 3@2 would replace a committed one"), "{error}");
-    assert!(storage.stage(&ready_of(run(2, 7, 7))).is_err(), "nor is a gap left");
+    assert!(storage.stage(&ready_of(run(2, 7, 7))).is_err(), "a gap must be rejected");
     storage.write(&ready_of(run(2, 4, 4))).unwrap();
-    assert_eq!(held(&storage), "1@1 2@1 3@1 4@2", "the refused ones have left no trace");
+    assert_eq!(held(&storage), "1@1 2@1 3@1 4@2", "rejected entries must not be stored");
 }
 
+/// Covers hazard 12 in `docs/disk-format.md`.
 #[test]
-fn hazard_12_snapshot_file_without_a_log_record_is_discarded() {
+fn snapshot_file_without_a_log_record_is_discarded() {
     let directory = directory();
     let mut storage = open(directory.path());
     storage.write(&ready_of(run(1, 1, 9))).unwrap();
@@ -135,11 +142,12 @@ fn hazard_12_snapshot_file_without_a_log_record_is_discarded() {
     let storage = open(directory.path());
     assert!(storage.reader().snapshot().unwrap().is_none());
     assert_eq!(held(&storage).split(' ').count(), 9);
-    assert!(!names(directory.path()).iter().any(|name| name.starts_with("snapshot")), "it is removed");
+    assert!(!names(directory.path()).iter().any(|name| name.starts_with("snapshot")), "orphaned snapshot");
 }
 
+/// Covers hazard 12 in `docs/disk-format.md`.
 #[test]
-fn hazard_12_one_older_snapshot_is_kept() {
+fn one_older_snapshot_is_kept() {
     let directory = directory();
     let mut storage = open(directory.path());
     storage.write(&ready_of(run(1, 1, 9))).unwrap();
@@ -152,8 +160,9 @@ fn hazard_12_one_older_snapshot_is_kept() {
     assert_eq!(snapshots, expected);
 }
 
+/// Covers hazard 12 in `docs/disk-format.md`.
 #[test]
-fn hazard_12_a_corrupt_snapshot_is_rejected() {
+fn corrupt_snapshot_is_rejected() {
     let directory = directory();
     let mut storage = open(directory.path());
     storage.write(&ready_of(run(1, 1, 9))).unwrap();
@@ -178,8 +187,9 @@ fn hazard_12_a_corrupt_snapshot_is_rejected() {
     assert_eq!(snapshot_in(&open(directory.path())), snapshot_at(1, 5));
 }
 
+/// Covers hazard 13 in `docs/disk-format.md`.
 #[test]
-fn hazard_13_no_frame_in_a_new_segment_before_the_old_one_is_durable() {
+fn no_frame_in_a_new_segment_before_the_old_one_is_durable() {
     let (directory, files) = (directory(), Observed::default());
     let mut storage = open_in(&files, directory.path()).unwrap();
     storage.stage(&ready_of(run_of_bytes(1, 1, 1, 6000))).unwrap();
@@ -191,14 +201,15 @@ fn hazard_13_no_frame_in_a_new_segment_before_the_old_one_is_durable() {
     assert!(at("sync segment-0000000000000001") < at("rename to segment-0000000000000002"), "{calls:?}");
     let named = at("rename to segment-0000000000000002");
     assert_eq!(calls[named + 1], "sync directory .");
-    assert_eq!(calls[named + 2], "write segment-0000000000000001", "it is sealed");
+    assert_eq!(calls[named + 2], "write segment-0000000000000001", "the old segment must be sealed");
     assert!(named < at("write segment-0000000000000002"), "{calls:?}");
     kill(storage);
     assert_eq!(held(&open(directory.path())), "1@1 2@1");
 }
 
+/// Covers hazard 17 in `docs/disk-format.md`.
 #[test]
-fn hazard_17_a_write_changes_no_size() {
+fn write_does_not_change_file_size() {
     let (directory, files) = (directory(), Observed::default());
     let mut storage = open_in(&files, directory.path()).unwrap();
     let size = fs::metadata(segment(directory.path(), 1)).unwrap().len();

@@ -1,4 +1,4 @@
-//! Tests of inspecting a log.
+//! Tests log inspection.
 
 use std::fs;
 
@@ -20,14 +20,14 @@ fn write_log(directory: &Path) -> DiskStorage {
 }
 
 #[test]
-fn a_log_in_use_is_seen_as_it_is() {
+fn open_log_can_be_inspected() {
     let directory = directory();
     let storage = write_log(directory.path());
     let before = names(directory.path());
     let seen = inspect(directory.path()).unwrap();
     let log = seen.log.unwrap();
     assert_eq!((log.incarnation, log.is_closed), (7, false));
-    let [log] = &log.groups[..] else { panic!("one group: {:?}", log.groups) };
+    let [log] = &log.groups[..] else { panic!("expected one group: {:?}", log.groups) };
     assert_eq!(
         (log.first, log.last, log.snapshot),
         (LogIndex(41), EntryId::new(2, 120), Some(EntryId::new(1, 40)))
@@ -38,7 +38,7 @@ fn a_log_in_use_is_seen_as_it_is() {
     assert!(matches!(last.condition, SegmentCondition::Open), "{}", last.condition);
     assert!(!sealed.is_empty() && sealed.iter().all(|one| matches!(one.condition, SegmentCondition::Sealed)));
     assert_eq!(*seen.snapshots[0].bytes.as_ref().unwrap(), snapshot_at(1, 40).data.size());
-    assert_eq!(names(directory.path()), before, "nothing is touched");
+    assert_eq!(names(directory.path()), before, "inspection must be read-only");
 
     drop(storage);
     let closed = inspect(directory.path()).unwrap();
@@ -47,7 +47,7 @@ fn a_log_in_use_is_seen_as_it_is() {
 }
 
 #[test]
-fn a_lost_copy_of_the_records_shows_in_the_contents() {
+fn contents_report_lost_record_copy() {
     let directory = directory();
     kill(write_log(directory.path()));
     let has_lost_copies = || LogContents::read(&LocalFileSystem, directory.path()).unwrap().has_lost_copies;
@@ -67,7 +67,7 @@ fn incremental_check_reads_as_many_bytes_as_a_full_check() {
 }
 
 #[test]
-fn a_log_whose_segment_was_deleted_fails_its_check() {
+fn check_fails_after_segment_is_deleted() {
     let directory = directory();
     let log = DiskLog::open(
         directory.path(),
@@ -81,7 +81,7 @@ fn a_log_whose_segment_was_deleted_fails_its_check() {
 }
 
 #[test]
-fn an_intact_log_is_read_once() {
+fn intact_log_is_read_once() {
     let (directory, files) = (directory(), Observed::default());
     drop(open(directory.path()));
     inspect::inspect_in(&files, directory.path()).unwrap();
@@ -89,7 +89,7 @@ fn an_intact_log_is_read_once() {
 }
 
 #[test]
-fn each_corrupt_place_is_named_and_the_rest_is_still_shown() {
+fn inspect_reports_each_corruption_and_continues() {
     let directory = directory();
     kill(write_log(directory.path()));
     let (segments, before) = (segments_of(directory.path()), inspect(directory.path()).unwrap());
@@ -125,11 +125,11 @@ fn torn_tail_is_distinguished_from_corruption() {
     assert!(matches!(seen.segments[0].condition, SegmentCondition::Torn), "{}", seen.segments[0].condition);
     let corrupt = seen.log.unwrap().groups.remove(0).corrupt;
     assert!(matches!(corrupt[..], [entries] if entries.first == 3 && entries.is_unconfirmed), "{corrupt:?}");
-    assert!(fs::read(&path).unwrap() == before, "it was only read");
+    assert!(fs::read(&path).unwrap() == before, "inspection must be read-only");
 }
 
 #[test]
-fn the_entries_on_both_sides_of_a_missing_segment_can_be_read() {
+fn entries_around_missing_segment_are_readable() {
     let directory = directory();
     kill(write_log(directory.path()));
     let segments = segments_of(directory.path());

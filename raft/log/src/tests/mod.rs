@@ -1,7 +1,6 @@
-//! Tests of the log on disk, with real files and with a file system that can be told to fail.
+//! Tests the on-disk log, using real files and a fault-injecting file system.
 //!
-//! A test whose name begins with `hazard_` and a number covers the hazard with that number in
-//! `docs/disk-format.md`.
+//! The hazard numbers in the tests' doc comments refer to the list in `docs/disk-format.md`.
 
 mod basics;
 mod files;
@@ -43,7 +42,7 @@ fn initial_members() -> Membership {
     Membership::of_voters([1, 2, 3].map(NodeId))
 }
 
-/// Returns options with small segments, no background thread, and a fixed id.
+/// Returns options with small segments, no background thread and a fixed log ID.
 fn options(files: &Observed) -> DiskOptions {
     DiskOptions {
         segment_bytes: 16 << 10,
@@ -64,7 +63,7 @@ fn open_in(files: &Observed, directory: &Path) -> Result<DiskStorage, OpenError>
     open_with(options(files), directory, logger())
 }
 
-/// Opens the main group, and makes it durable if it is new.
+/// Opens the default group, and makes it durable if it is new.
 fn open_with(options: DiskOptions, directory: &Path, logger: Logger) -> Result<DiskStorage, OpenError> {
     let mut storage =
         DiskLog::open(directory, options, logger)?.group(GroupId::DEFAULT, NodeId(1), initial_members())?;
@@ -85,7 +84,7 @@ fn directory() -> TempDir {
     tempfile::tempdir().unwrap()
 }
 
-/// Returns entries of `term` with the indexes from `first` to `last`. The command of each is its id.
+/// Returns entries `first..=last` in `term`. Each entry's payload is its own ID.
 fn run(term: u64, first: u64, last: u64) -> Entries {
     run_of_bytes(term, first, last, 0)
 }
@@ -146,22 +145,22 @@ fn held(storage: &DiskStorage) -> String {
     for entry in &*entries {
         assert!(
             entry.data().starts_with(entry.id.to_string().as_bytes()),
-            "entry {} has its own bytes",
+            "entry {} has the wrong payload",
             entry.id
         );
         assert_eq!(reader.term(entry.id.index).unwrap(), entry.id.term);
     }
-    assert_eq!(entries.last_id().unwrap().index, last, "all of them are given");
+    assert_eq!(entries.last_id().unwrap().index, last, "all entries must be returned");
     entries.iter().map(|entry| entry.id.to_string()).collect::<Vec<_>>().join(" ")
 }
 
-/// Stops a storage like a killed process: nothing more is written.
+/// Drops `storage` without any further writes, as if the process had been killed.
 fn kill(storage: DiskStorage) {
     let _ = storage.log.shared.fail(OpenError::InUse("killed".into()));
     drop(storage);
 }
 
-/// Stops a log like a killed process.
+/// Drops `log` without any further writes, as if the process had been killed.
 fn kill_log(log: DiskLog) {
     let _ = log.open.shared.fail(OpenError::InUse("killed".into()));
     drop(log);

@@ -1,4 +1,4 @@
-//! Tests of snapshots with several chunks, which are written, read and verified separately.
+//! Tests multi-chunk snapshots, whose chunks are written, read and verified separately.
 
 use std::{cell::RefCell, fs, io::Read as _};
 
@@ -61,7 +61,7 @@ fn open_snapshot_stays_readable_after_its_file_is_removed() {
     for index in 3..6 {
         storage.compact(snapshot_at(1, index), 0).unwrap();
     }
-    assert!(!snapshot_path(directory.path(), EntryId::new(1, 2)).exists(), "it has lost its name");
+    assert!(!snapshot_path(directory.path(), EntryId::new(1, 2)).exists(), "the file must be unlinked");
     reader.read_to_end(&mut read).unwrap();
     assert_eq!(read, data_of(&large(2)));
 }
@@ -85,8 +85,9 @@ fn leaders_snapshot_is_installed_while_a_local_one_is_being_written() {
     assert_eq!(snapshot_in(&open(directory.path())), large(20));
 }
 
+/// Covers hazard 14 in `docs/disk-format.md`.
 #[test]
-fn hazard_14_missing_or_reordered_chunks_are_rejected() {
+fn missing_or_reordered_chunks_are_rejected() {
     const PIECE: usize = (1 << 20) + 4;
     let directory = directory();
     let mut storage = open(directory.path());

@@ -1,10 +1,9 @@
-//! Work that must not delay commits: preparing the next segment, and removing files that are no longer
-//! needed.
+//! Background work that must not delay commits: preallocating the next segment and removing obsolete files.
 //!
-//! When the current segment is half full, the background worker makes sure that a spare file is ready to
-//! become the next one. If the disk is full, making the spare file fails at this point, while the current
-//! segment still has room. The background worker does not start earlier, because filling a whole new file
-//! with zeros is expensive. Until then, an old segment may become free, which can be reused without that.
+//! When the current segment is half full, the background worker ensures that a spare file is ready to succeed
+//! it. A full disk is thus detected while the current segment still has room. The worker does not start
+//! earlier, because zero-filling a new file is expensive and an old segment may become available for
+//! recycling in the meantime.
 
 use std::{
     collections::VecDeque,
@@ -33,14 +32,13 @@ use crate::{
     snapshot,
 };
 
-/// Keeps a spare file ready and removes old files, either on a background thread or during the call.
+/// Keeps a spare file ready and removes old files, either on a background thread or inline.
 pub(crate) struct BackgroundWorker {
     runner: Arc<TaskRunner>,
     /// The queue of the background thread, or `None` if there is no thread.
     tasks: Option<Sender<Task>>,
 }
 
-/// A task of the background worker.
 type Task = Box<dyn FnOnce(&TaskRunner) + Send>;
 
 struct TaskRunner {
@@ -48,7 +46,7 @@ struct TaskRunner {
     segment_bytes: u64,
     spares: Mutex<Spares>,
     changed: Condvar,
-    /// Whether the log is being closed. In that case, making a spare file can be abandoned.
+    /// Set when the log is closing, to abort any preallocation in progress.
     is_closing: AtomicBool,
 }
 
@@ -56,17 +54,17 @@ struct TaskRunner {
 struct Spares {
     ready: VecDeque<SpareFile>,
     in_progress: bool,
-    /// The shortage because of which the last attempt to make a spare file failed. Reset when one is ready.
+    /// The resource exhaustion error from the last preallocation attempt. Reset once a spare file is ready.
     failure: Option<Arc<OpenError>>,
-    /// Whether a caller has learned of this shortage.
+    /// Whether `failure` has been reported to a caller.
     is_failure_reported: bool,
     /// The number in the name of the next spare file.
     next_number: u64,
 }
 
 impl BackgroundWorker {
-    /// Creates the background worker. `ready` are the spare files that were found when the log was opened.
-    /// `next_number` is a number that no existing file has.
+    /// Creates the background worker. `ready` holds the spare files found when the log was opened, and
+    /// `next_number` is the next unused spare number.
     pub(crate) fn new(
         shared: Arc<Shared>,
         segment_bytes: u64,
@@ -83,21 +81,21 @@ impl BackgroundWorker {
         }
     }
 
-    /// Leaves all further tasks to the thread that gets the result.
+    /// Sends all future tasks to the returned queue instead of running them inline.
     pub(super) fn delegate(&mut self) -> TaskQueue {
         let (sender, tasks) = unbounded();
         self.tasks = Some(sender);
         TaskQueue { tasks, worker: WorkerGuard(Arc::clone(&self.runner)) }
     }
 
-    /// Lets the thread end when it has removed the old files.
+    /// Tells the background thread to exit once it has removed the obsolete files.
     pub(super) fn close(&mut self) {
         self.runner.is_closing.store(true, Ordering::Relaxed);
         self.tasks = None;
     }
 
-    /// Orders a spare file, because the current segment is half full. If making it fails, the log continues
-    /// in the current segment, and this function can be called again.
+    /// Requests a spare file once the current segment is half full. If preallocation fails, the log continues
+    /// in the current segment and the request can be retried.
     pub(crate) fn request_spare(&self) {
         {
             let mut spares = self.runner.spares.lock();
@@ -109,8 +107,8 @@ impl BackgroundWorker {
         self.submit(Box::new(TaskRunner::prepare_spare));
     }
 
-    /// Returns a file of at least `size` bytes that can become a segment. If one is being made, waits for it.
-    /// If there is none, makes one.
+    /// Returns a spare file of at least `size` bytes. Waits for a preallocation in progress, or creates a
+    /// file if there is none.
     ///
     /// # Errors
     /// Returns [`OpenError::Io`] if the disk is full. In that case, the log has not changed.
@@ -121,7 +119,7 @@ impl BackgroundWorker {
                 self.runner.changed.wait(&mut spares);
             }
             while let Some(spare) = spares.ready.pop_front() {
-                // With a segment that is cut short, the log could not be opened again.
+                // Discard a truncated spare file: as a segment, it would prevent the log from being reopened.
                 if spare.file.size().is_ok_and(|size| size != spare.size) {
                     drop(self.runner.shared.files.remove(&spare.path));
                     continue;
@@ -137,19 +135,19 @@ impl BackgroundWorker {
         Ok(spare)
     }
 
-    /// Returns a spare file that was not used to the list.
+    /// Puts an unused spare file back in the pool.
     pub(crate) fn give_back(&self, spare: SpareFile) {
         self.runner.spares.lock().ready.push_front(spare);
     }
 
-    /// Returns why no spare file could be made, if none is ready.
+    /// Returns the last preallocation error, if no spare file is ready.
     pub(crate) fn failure(&self) -> Option<Arc<OpenError>> {
         let spares = self.runner.spares.lock();
         if spares.ready.is_empty() { spares.failure.clone() } else { None }
     }
 
-    /// Like [`failure`](Self::failure), but tries again before it first reports a shortage. In an idle log,
-    /// the failed attempt may be long ago.
+    /// Like [`failure`](Self::failure), but retries before first reporting an error, because in an idle log
+    /// the error may be stale.
     pub(crate) fn confirm_failure(&self) -> Option<Arc<OpenError>> {
         let mut spares = self.runner.spares.lock();
         let has_failed = spares.failure.is_some() && spares.ready.is_empty();
@@ -171,7 +169,7 @@ impl BackgroundWorker {
         self.runner.segment_bytes
     }
 
-    /// Reuses or removes segments that are no longer needed.
+    /// Recycles or removes obsolete segments.
     pub(crate) fn retire(&self, segments: Vec<Arc<Segment>>) {
         if !segments.is_empty() {
             self.submit(Box::new(|runner| {
@@ -182,7 +180,7 @@ impl BackgroundWorker {
         }
     }
 
-    /// Removes snapshots of a group, which are no longer needed.
+    /// Removes a group's obsolete snapshots.
     pub(crate) fn remove_snapshots(&self, group: GroupId, snapshots: Vec<EntryId>) {
         if !snapshots.is_empty() {
             self.submit(Box::new(move |runner| snapshot::remove(&runner.shared, group, &snapshots)));
@@ -194,8 +192,8 @@ impl BackgroundWorker {
             None => self.runner.execute(task),
             Some(tasks) => {
                 if tasks.send(task).is_err() {
-                    // The background thread has panicked. From now on, segments are made by the calls that
-                    // need them, and old ones are not removed.
+                    // The background thread panicked. From now on, segments are created inline on demand and
+                    // old ones are not removed.
                     self.runner.spares.lock().in_progress = false;
                 }
             }
@@ -203,9 +201,9 @@ impl BackgroundWorker {
     }
 }
 
-/// The tasks of the background thread.
+/// The background thread's task queue.
 pub(super) struct TaskQueue {
-    // This is dropped first, so that no task is accepted after the work was marked as finished.
+    // Dropped before `worker`, so that no task is accepted after `in_progress` is cleared.
     tasks: Receiver<Task>,
     worker: WorkerGuard,
 }
@@ -217,8 +215,7 @@ impl TaskQueue {
     }
 }
 
-/// Marks the work of the background thread as finished when it ends, even by a panic, so that no other thread
-/// waits for it.
+/// Clears `in_progress` when the background thread exits or panics, so that no thread waits for it forever.
 struct WorkerGuard(Arc<TaskRunner>);
 
 impl Drop for WorkerGuard {
@@ -228,11 +225,11 @@ impl Drop for WorkerGuard {
     }
 }
 
-/// Returns the maximum number of spare files. Only one is made at a time, so there are more only if old
-/// segments are reused.
+/// Returns the maximum number of spare files. Only one is preallocated at a time; any others are recycled
+/// segments.
 ///
-/// When segments are small, a new snapshot may free several of them at once. Keeping them saves the time to
-/// fill new files with zeros. Together, they need no more space than two segments of the default size.
+/// With small segments, one snapshot may free several at once, and keeping them avoids zero-filling new
+/// files. Together, they take no more space than two default-size segments.
 pub(crate) fn spares_max(segment_bytes: u64) -> usize {
     usize::try_from((2 * DiskOptions::SEGMENT_BYTES_DEFAULT / segment_bytes).clamp(2, 8)).unwrap_or(2)
 }
@@ -275,19 +272,20 @@ impl TaskRunner {
             Some(error) => raise!(
                 self.shared.conditions,
                 Kind::LogNotExtended,
-                "cannot prepare the next file of the log, so this server may stop when the current one is full: {error}"
+                "cannot preallocate the next log segment, so this server may stop when the current one is \
+                 full: {error}"
             ),
             None => drop(self.shared.conditions.clear(Kind::LogNotExtended)),
         }
         prepared
     }
 
-    /// Makes an old segment a spare file, or removes it. If that fails, the file remains until the log is
-    /// opened again.
+    /// Recycles an old segment as a spare file, or removes it. On failure, the file remains until the log is
+    /// reopened.
     fn retire(&self, segment: Arc<Segment>) {
         let sequence = segment.sequence();
         let has_room = self.spares.lock().ready.len() < spares_max(self.segment_bytes);
-        // Only reuse the file if no reader uses this segment any more, because readers must not see the new
+        // Recycle the file only if no reader still holds the segment, because readers must not see the new
         // contents.
         let retired = match Arc::try_unwrap(segment) {
             Ok(segment) if has_room && segment.header.size == self.segment_bytes => self.reuse(segment),
@@ -295,7 +293,7 @@ impl TaskRunner {
             Err(held) => self.remove(&held),
         };
         match retired {
-            Ok(()) => debug!(self.shared.logger, "segment {sequence} is no longer needed -> free it"),
+            Ok(()) => debug!(self.shared.logger, "freed obsolete segment {sequence}"),
             Err(error) => self.shared.record_leftover(&error),
         }
     }

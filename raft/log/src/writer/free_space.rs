@@ -10,17 +10,17 @@ use crate::{
 const SEGMENTS_MIN: u64 = 8;
 
 impl Shared {
-    /// Warns that an old file of the log could not be deleted. The log tries again when it is opened the next
-    /// time.
+    /// Warns that an obsolete log file could not be deleted. Deletion is retried when the log is reopened.
     pub(crate) fn record_leftover(&self, error: &OpenError) {
         event!(
             self.conditions,
             "file_not_deleted",
-            "cannot delete an old file of the log, which uses disk space until this server is restarted: {error}"
+            "cannot delete an obsolete log file ({error}); it will use disk space until this server \
+             restarts"
         );
     }
 
-    /// Checks the free space, and returns it in bytes.
+    /// Returns the free disk space in bytes, and raises a condition if it is low.
     pub(crate) fn check_free_space(&self, segment_bytes: u64) -> Option<u64> {
         // Do not warn if the file system cannot report its free space.
         let free = self.files.free_bytes(&self.directory).ok()?;
@@ -32,8 +32,8 @@ impl Shared {
             raise!(
                 self.conditions,
                 Kind::DiskAlmostFull,
-                "the disk of {directory} is almost full, with {mib} MiB left: free some space; when the disk is \
-                 full, this node refuses commands"
+                "the disk holding {directory} is almost full ({mib} MiB left); free some space before this \
+                 node starts rejecting commands"
             );
         }
         Some(free)

@@ -1,4 +1,4 @@
-//! Writes the log for all groups, with one buffer, one write and one flush.
+//! The log writer, which batches all groups into one buffer, one write and one fsync.
 
 pub(crate) mod background;
 pub(crate) mod free_space;
@@ -32,10 +32,10 @@ pub(crate) struct LogWriter {
     pub(super) background: BackgroundWorker,
     pub(super) staged: StagedWrite,
     pub(super) groups: Groups,
-    /// The segments that the last record has not released, oldest first. The last one is being written.
+    /// The segments not yet released by the last record, oldest first. The last one is the active segment.
     pub(super) segments: VecDeque<Arc<Segment>>,
     pub(super) segment_gc: SegmentGc,
-    /// Whether the last write has no entries, so that no later one has to confirm it.
+    /// Whether the last write has no entries, and so needs no confirming write.
     pub(super) is_confirmed: bool,
     /// Whether the last write records that the log was closed.
     pub(super) is_closed: bool,
@@ -50,8 +50,7 @@ pub(super) fn require(holds: bool, otherwise: &str) -> Result<(), StorageError> 
 }
 
 impl LogWriter {
-    /// Stages a frame of a group with these entries. Changes to the next segment if it does not fit into the
-    /// current one.
+    /// Stages a group frame with `entries`, rotating to a new segment if it does not fit in the current one.
     ///
     /// # Errors
     /// Returns [`StorageError::Full`] if the disk has no room for another segment. In that case, nothing was
@@ -62,13 +61,13 @@ impl LogWriter {
         entries: impl Iterator<Item = &'a Entry> + Clone,
     ) -> Result<(), StorageError> {
         if let Some(start) = frame.start().filter(|start| decode::<LogStart>(&encode(start)).is_none()) {
-            return Err(invalid(format!("{} are no valid members", start.membership)));
+            return Err(invalid(format!("invalid membership: {}", start.membership)));
         }
         let frame = frame.with(entries.clone()).ok_or_else(|| invalid("an entry is larger than 4 GiB"))?;
         self.stage_frame(Frame::Group(frame), entries)
     }
 
-    /// Like [`stage`](Self::stage), for any frame. It must already list the entries.
+    /// Like [`stage`](Self::stage), but for any kind of frame. `frame` must already describe `entries`.
     pub(super) fn stage_frame<'a>(
         &mut self,
         frame: Frame,
@@ -77,8 +76,8 @@ impl LogWriter {
         let size = frame.size();
         let fits_reserve =
             |writer: &Self| size.entries == 0 && writer.staged.has_room(size, Reserve::ToConfirm);
-        let stays = fits_reserve(self) && self.background.failure().is_some();
-        if !stays && !self.staged.has_room(size, Reserve::ToVote) {
+        let uses_reserve = fits_reserve(self) && self.background.failure().is_some();
+        if !uses_reserve && !self.staged.has_room(size, Reserve::ToVote) {
             match self.next_segment(size) {
                 Err(StorageError::Full(_)) if fits_reserve(self) => {}
                 changed => changed?,
@@ -88,9 +87,9 @@ impl LogWriter {
         Ok(())
     }
 
-    /// Changes to another segment that has room for a frame of this size.
+    /// Rotates to a new segment with room for a frame of `size`.
     pub(super) fn next_segment(&mut self, size: WriteSize) -> Result<(), StorageError> {
-        // Otherwise the next segment could be created in a directory that has taken the place of this log's.
+        // If the log directory has been replaced, do not create the next segment in the replacement.
         self.staged.segment().check_name().map_err(|error| self.shared.fail(error))?;
         let sizes = std::iter::successors(Some(self.background.segment_bytes()), |bytes| {
             Some((bytes + bytes / 8).next_multiple_of(PAGE))
@@ -99,7 +98,7 @@ impl LogWriter {
         let mut sizes = sizes
             .filter(|bytes| fits(Zones::of(*bytes), Zones::of(*bytes).first_write(), size, Reserve::ToVote));
         let bytes =
-            sizes.next().ok_or_else(|| invalid("these entries are larger than a file of the log can be"))?;
+            sizes.next().ok_or_else(|| invalid("the entry batch exceeds the maximum segment size"))?;
         let spare = self.background.take_spare(bytes).map_err(OpenError::into_retryable)?;
         let activated = self.flush().and_then(|()| {
             let sequence = self.staged.segment().sequence().saturating_add(1);
@@ -114,8 +113,8 @@ impl LogWriter {
                 return Err(error);
             }
         };
-        // From now on, recovery notices if the next segment is missing. Apart from that, the log is complete
-        // without the seal.
+        // The seal lets recovery detect that the next segment is missing. The log is otherwise complete
+        // without it.
         match self.write_last(Frame::Seal, Reserve::Nothing) {
             Err(StorageError::Full(error)) => {
                 debug!(self.shared.logger, "cannot seal the old segment: {error}");
@@ -140,7 +139,7 @@ impl LogWriter {
         Ok(path)
     }
 
-    /// Writes a frame that ends the use of the segment, if there is room for it. Nothing may be staged.
+    /// Writes a seal or close frame, if there is room for it. There must be no staged frames.
     fn write_last(&mut self, frame: Frame, reserve: Reserve) -> Result<(), StorageError> {
         let size = frame.size();
         if !self.staged.has_room(size, reserve) {
@@ -164,16 +163,16 @@ impl LogWriter {
     /// Writes the staged frames, makes them durable, and publishes them to readers.
     ///
     /// # Errors
-    /// Returns [`StorageError::Full`] if the disk had no room for them. They stay staged, and the next flush
-    /// writes them to the same place again. After any other error, the log has failed for good.
+    /// Returns [`StorageError::Full`] if the disk is full. The frames stay staged, and the next flush retries
+    /// at the same offset. Any other error is fatal to the log.
     pub(super) fn flush(&mut self) -> Result<(), StorageError> {
         if self.staged.is_empty() { Ok(()) } else { self.write(self.first_needed()) }
     }
 
-    /// Makes one write with one flush, and then frees the segments before `first_segment`.
+    /// Performs one write and one fsync, then frees the segments before `first_segment`.
     ///
-    /// So a segment is released only by a later write than the one that has made it obsolete. If a crash cuts
-    /// off a copy, the original is still there.
+    /// A segment is never released by the write that made it obsolete, only by a later one. If a crash tears
+    /// a copy of its data, the original therefore still exists.
     fn write(&mut self, first_segment: u64) -> Result<(), StorageError> {
         self.is_closed = false;
         let was_half_full = self.staged.is_half_full();
@@ -194,8 +193,8 @@ impl LogWriter {
         Ok(())
     }
 
-    /// Makes a write without frames, if that confirms entries or releases segments. If the disk is full, a
-    /// later write does this.
+    /// Writes an empty record if that would confirm entries or release segments. If the disk is full, this is
+    /// left to a later write.
     pub(super) fn confirm(&mut self) -> Result<(), StorageError> {
         let is_useful = !self.is_confirmed || self.first_needed() > self.first_segment();
         if !is_useful
@@ -210,11 +209,11 @@ impl LogWriter {
         }
     }
 
-    /// Makes the frame that `stage` stages durable by itself, and confirms it.
+    /// Persists the frame staged by the `stage` callback in a write of its own, and confirms it.
     ///
     /// # Errors
     /// Returns [`StorageError::Full`] if the disk is full. The frame then has no effect, unless a crash
-    /// follows at once. After any other error of a write, the log has failed for good.
+    /// follows immediately. Any other write error is fatal to the log.
     pub(super) fn write_alone(
         &mut self,
         stage: impl FnOnce(&mut Self) -> Result<(), StorageError>,
@@ -234,8 +233,7 @@ impl LogWriter {
         mut start: LogStart,
     ) -> Result<(), StorageError> {
         self.write_alone(|writer| {
-            // The garbage collection of segments, or a repair, may have moved the beginning of the log
-            // further in the meantime.
+            // Segment garbage collection or a repair may have advanced the log's base in the meantime.
             start.base = std::cmp::max_by_key(log.state.read().base(), start.base, |base| base.index);
             writer.stage(GroupFrame::new(log.id, hard_state, Change::Compact(start)), std::iter::empty())
         })
@@ -252,7 +250,7 @@ impl Drop for LogWriter {
         if let Err(error) = self.write_last(Frame::Close, Reserve::ToSeal) {
             warn!(
                 self.shared.logger,
-                "the log could not be closed cleanly, so the next start will check it as after a crash: {error}"
+                "cannot close the log cleanly ({error}); the next start will run crash recovery"
             );
         }
     }

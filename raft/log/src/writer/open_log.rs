@@ -52,11 +52,11 @@ impl OpenLog {
     /// Locks the writer of the log for the current thread.
     ///
     /// # Errors
-    /// Returns an error if a write or a flush has failed before, for any group.
+    /// Fails if an earlier write or fsync failed for any group.
     pub(crate) fn writer(&self) -> Result<WriterGuard<'_>, StorageError> {
         let writer = self.writer.lock();
-        // This check must come after taking the lock, because a write of another group may have failed while
-        // this thread was waiting.
+        // Check after taking the lock, because another group's write may have failed while this thread was
+        // waiting.
         self.shared.check()?;
         Ok(WriterGuard(writer))
     }
@@ -70,8 +70,8 @@ impl Drop for OpenLog {
     }
 }
 
-/// Executes the background tasks, and confirms the last write when the log is idle. Until another write
-/// follows it, recovery cannot tell damage to its entries from a crash that has cut it off.
+/// Runs background tasks, and confirms the last write when the log is idle. Until another write follows it,
+/// recovery cannot distinguish corruption of its entries from a torn write.
 fn maintain(tasks: &TaskQueue, writer: &Mutex<LogWriter>) {
     let mut before = None;
     while let next @ (Ok(()) | Err(RecvTimeoutError::Timeout)) = tasks.execute_next(CONFIRM_INTERVAL) {
@@ -80,14 +80,14 @@ fn maintain(tasks: &TaskQueue, writer: &Mutex<LogWriter>) {
         let Some(mut writer) = next.err().and_then(|_| writer.try_lock()).map(WriterGuard) else { continue };
         let end = Some((writer.staged.segment().sequence(), writer.staged.end()));
         if std::mem::replace(&mut before, end) == end && !writer.shared.has_failed() {
-            // An error has failed the log, and its next user learns that.
+            // An error marks the log as failed, so the next caller will see it.
             let _failed = writer.confirm();
         }
     }
 }
 
-/// Exclusive access to the writer of the log. If a thread panics while it has access, the log fails, so that
-/// no other thread continues from a half-finished write.
+/// Exclusive access to the log writer. A panic while holding the guard fails the log, so that no other thread
+/// continues from a half-finished write.
 pub(crate) struct WriterGuard<'a>(MutexGuard<'a, LogWriter>);
 
 impl Deref for WriterGuard<'_> {
@@ -108,7 +108,7 @@ impl Drop for WriterGuard<'_> {
     fn drop(&mut self) {
         if thread::panicking() {
             let path = self.0.shared.directory.clone();
-            let cause = io::Error::other("the thread has panicked");
+            let cause = io::Error::other("a thread panicked while holding the writer lock");
             self.0.shared.fail(OpenError::Io { action: "write the log in", path, cause });
         }
     }

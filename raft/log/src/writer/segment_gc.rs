@@ -1,15 +1,15 @@
-//! Frees old segments that only a few groups still need. A group with few writes keeps the segment with its
-//! last entries, and the log can only remove whole segments, oldest first.
+//! Garbage collection of old segments that only a few groups still need. A mostly idle group pins the segment
+//! holding its last entries, and the log can only remove whole segments, oldest first.
 //!
-//! When the log changes to a new segment and less than a quarter of its data is still needed, it looks for
-//! the groups that need the older half of the segments. If such a group has little data, they are copied to
-//! the end of the log, together with other writes and a few groups at a time. If it has much data or damaged
-//! entries, it is asked for a snapshot first, and copied if it still needs these segments when the log is
-//! larger by another quarter. So no group can keep the log from shrinking, not even one that has failed. If
-//! little data keep the oldest segment, they are copied however much of the log is needed.
+//! On segment rotation, if less than a quarter of the log is live data, the collector finds the groups that
+//! pin the older half of the segments. Small groups are copied to the end of the log a few at a time,
+//! piggybacked on other writes. A group that is large or has corrupt entries is first asked to take a
+//! snapshot, and is copied if it still pins these segments after the log has grown by another quarter. No
+//! group, not even a failed one, can therefore keep the log from shrinking. If only a little data pins the
+//! oldest segment, it is copied regardless of how much of the log is live.
 //!
-//! When a group is copied, entries that its snapshot contains are kept only if they are small. If a follower
-//! is catching up with them, they stay where they are instead, and the log grows up to a limit: see
+//! When a group is copied, entries covered by its snapshot are kept only if they are small. If a follower
+//! needs them to catch up, they stay in place instead and the log grows up to a limit: see
 //! [`StorageWriter::retain_kept_entries`](crate::consensus::StorageWriter::retain_kept_entries).
 
 use std::sync::Arc;
@@ -27,52 +27,53 @@ use crate::{
     groups::GroupLog,
 };
 
-/// The number of segments that are always kept, whatever they contain.
+/// Garbage collection runs only when the log has more segments than this.
 const SEGMENTS_KEPT: usize = 4;
-/// The maximum ratio of the log's size to the size of the data that is still needed.
+/// The maximum space amplification: the ratio of log size to live data.
 const BYTES_PER_NEEDED_BYTE: u64 = 4;
-/// A group with more data than a segment's size divided by this is asked for a snapshot first.
+/// A group larger than the segment size divided by this is asked for a snapshot before it is copied.
 const GROUPS_PER_SEGMENT: u64 = 64;
-/// A group with less data than this can always be written again, however small segments are.
+/// A group smaller than this can always be copied, regardless of the segment size.
 const GROUP_BYTES_MIN: u64 = 4096;
-/// The amount of data that is written again with each flush, in addition to a quarter of the other data. It
-/// is the smaller one of this size and this fraction of a segment, so that no flush takes much longer.
+/// The base copy budget per flush is the smaller of `BYTES_PER_FLUSH` and the segment size divided by
+/// `FLUSHES_PER_SEGMENT`, which limits the added latency. A quarter of the size of the new data is added on
+/// top.
 const BYTES_PER_FLUSH: u64 = 64 << 10;
 const FLUSHES_PER_SEGMENT: u64 = 16;
-/// The additional cost of writing a group again, because its data has to be read first.
+/// The fixed cost charged to the budget for each copied group, to account for reading its data.
 const GROUP_COST: u64 = 1024;
-/// The minimum size of a group's data in the log, apart from its entries.
+/// The minimum space that a group occupies in the log, excluding its entries.
 const GROUP_BYTES_NEEDED: u64 = 256;
 
-/// The data that still have to be copied.
+/// The garbage collection plan: the data that remains to be copied.
 #[derive(Default)]
 pub(crate) struct SegmentGc {
     groups: Vec<Arc<GroupLog>>,
-    /// Data are copied if they are still in a segment before this one.
+    /// Live data in segments before this one is copied.
     segment: u64,
     /// If a group has more data than this, only the entries after its snapshot are copied.
     group_bytes_max: u64,
-    /// By how much the log is larger than [`BYTES_PER_NEEDED_BYTE`] allows.
+    /// The number of bytes by which the log exceeds the [`BYTES_PER_NEEDED_BYTE`] limit.
     excess_bytes: u64,
 }
 
 impl LogWriter {
-    /// Stages some of the copies that are due, so that they share a flush with a new frame of `bytes`.
+    /// Stages some pending copies, so that they share an fsync with a new frame of size `bytes`.
     pub(crate) fn collect_garbage(&mut self, bytes: u64) -> Result<(), StorageError> {
-        // The budget is for each write.
+        // The budget is per write, so spend it only before the first frame.
         if !self.staged.is_empty() {
             return Ok(());
         }
         let usual = BYTES_PER_FLUSH.min(self.staged.segment().header.size / FLUSHES_PER_SEGMENT);
         match self.stage_copies(usual + bytes / 4) {
-            // The next change of segments tries again.
+            // The copy is retried after the next segment rotation.
             Err(StorageError::Full(_)) => Ok(()),
             staged => staged,
         }
     }
 
-    /// Copies everything to a new segment, and frees all earlier ones. If `has_read_errors`, does that only
-    /// if all entries can be read, because the errors may be temporary.
+    /// Copies all live data to a new segment and frees all earlier ones. If `has_read_errors` is set, does so
+    /// only if every entry is readable, because the errors may be transient.
     pub(crate) fn evacuate(&mut self, has_read_errors: bool) -> Result<(), StorageError> {
         if has_read_errors {
             for log in self.groups.iter() {
@@ -92,8 +93,8 @@ impl LogWriter {
                 SegmentGc { groups, segment, group_bytes_max: u64::MAX, excess_bytes: u64::MAX };
             let before = self.staged.segment().sequence();
             self.stage_copies(u64::MAX).and_then(|()| self.flush())?;
-            // Only another change of segments replaces the plan. Otherwise, a group that is left could not be
-            // read.
+            // Loop only if a segment rotation replaced the plan. Otherwise, any remaining group is
+            // unreadable.
             if self.staged.segment().sequence() == before {
                 break;
             }
@@ -105,7 +106,7 @@ impl LogWriter {
         DiskReader { shared: Arc::clone(&self.shared), group: Arc::clone(log) }
     }
 
-    /// Stages copies until they have used up `budget`.
+    /// Stages copies until `budget` is exhausted.
     fn stage_copies(&mut self, mut budget: u64) -> Result<(), StorageError> {
         if self.groups.has_removals_before(self.segment_gc.segment) {
             self.stage_frame(Frame::Removals(self.groups.all_removed()), std::iter::empty())?;
@@ -117,12 +118,13 @@ impl LogWriter {
             let reader = self.reader(&log);
             let entries = match read_after(&reader, start.base.index) {
                 Ok(entries) => entries,
-                // The node of this group will get the same error when it reads its log.
+                // The group's node will get the same error when it reads its log.
                 Err(error) => {
                     let group = log.id;
                     warn!(
                         self.shared.logger,
-                        "{group} still needs an old file of the log, which cannot be read: {error}"
+                        "cannot free an old log segment because group {group} has unreadable entries: \
+                         {error}"
                     );
                     continue;
                 }
@@ -136,16 +138,16 @@ impl LogWriter {
         Ok(())
     }
 
-    /// Returns where the log of a group begins in its copy, or `None` if it need not be copied now.
+    /// Returns the [`LogStart`] for a group's copy, or `None` if the group should not be copied now.
     fn start_of_copy(&self, log: &GroupLog) -> Option<LogStart> {
         let gc = &self.segment_gc;
         let state = log.state.read();
-        // A group is copied from its durable state, so no frame of it may be staged.
+        // A group is copied from its durable state, so it must have no staged frames.
         if state.first_segment().is_none_or(|first| first >= gc.segment) || self.staged.has(log.id) {
             return None;
         }
-        // Entries that the snapshot contains are only useful to followers that are behind, unless the
-        // snapshot is damaged.
+        // Entries covered by the snapshot are only useful to lagging followers, unless the snapshot is
+        // corrupt.
         let base = state.base();
         let snapshot = state.start.snapshot;
         if snapshot.index <= base.index
@@ -158,7 +160,7 @@ impl LogWriter {
             .then(|| LogStart { base: snapshot, ..state.start.clone() })
     }
 
-    /// Looks for groups that keep old segments alive. Called after the log has changed to a new segment.
+    /// Finds the groups that pin old segments. Called after each segment rotation.
     pub(super) fn plan_gc(&mut self) {
         let count = self.segments.len();
         if count <= SEGMENTS_KEPT {
@@ -172,7 +174,8 @@ impl LogWriter {
         else {
             return self.plan_cheap_gc(group_bytes_max);
         };
-        // This depends only on the files, so that a restart does not begin the wait for snapshots again.
+        // The threshold depends only on the files, so that a restart does not reset the grace period for
+        // snapshots.
         let allowed = (size - excess_bytes).max(size / count as u64 * (SEGMENTS_KEPT as u64 + 1));
         let is_overdue = size >= allowed + allowed / 4;
         let mut plan =
@@ -189,7 +192,8 @@ impl LogWriter {
                 drop(state);
                 debug!(
                     self.shared.logger,
-                    "{} still needs old files of the log, with {bytes} bytes -> ask for a snapshot", log.id
+                    "requesting a snapshot of group {}, which pins old log segments with {bytes} bytes of \
+                     entries", log.id
                 );
                 if let Some(ask) = &log.usage.lock().on_compaction_needed {
                     ask();
@@ -199,8 +203,8 @@ impl LogWriter {
         self.segment_gc = plan;
     }
 
-    /// Frees the oldest segment if the groups that need it have little data together. Otherwise one idle
-    /// group would let the log of a busy one grow to several times its size.
+    /// Plans to free the oldest segment if the groups that pin it hold little data in total. Otherwise one
+    /// idle group could make a busy group's log grow to several times its size.
     fn plan_cheap_gc(&mut self, group_bytes_max: u64) {
         let segment = self.segments[1].sequence();
         let is_old =
@@ -219,7 +223,7 @@ fn needed_bytes(log: &Arc<GroupLog>) -> u64 {
     GROUP_BYTES_NEEDED + state.bytes_after(state.base().index)
 }
 
-/// Reads all entries after `base`. A damaged one is returned as zeros, with its defect.
+/// Reads all entries after `base`. A corrupt entry is returned with a zeroed payload and its defect.
 fn read_after(reader: &DiskReader, base: LogIndex) -> Result<Vec<(Entry, Option<Defect>)>, StorageError> {
     let mut entries = Vec::new();
     let last = reader.last_index()?;

@@ -1,4 +1,4 @@
-//! The next write of the log: the frames of all groups that are staged, and their entries.
+//! The log's next write: the staged frames and entries of all groups.
 
 use std::sync::Arc;
 
@@ -15,24 +15,25 @@ use crate::{
     segment::{Segment, Zones},
 };
 
-/// If the buffer is larger than this after a write, its memory is freed.
+/// The buffer is shrunk to this capacity after each write.
 const BUFFER_BYTES_KEPT: usize = 4 << 20;
-/// The usual room for the record in the buffer. A larger record has to move the entries.
+/// The space reserved for the record at the front of the buffer. A larger record requires shifting the
+/// entries.
 const RECORD_ROOM: usize = 4096;
 
-/// The room that a write leaves free at the end of each zone, so that the log can go on for a while on a full
-/// disk.
+/// The space that a write must leave free at the end of each zone, so that the log can keep operating for a
+/// while on a full disk.
 #[derive(Clone, Copy)]
 pub(crate) enum Reserve {
-    /// For some frames without entries.
+    /// Space for a few frames without entries, such as votes.
     ToVote,
-    /// For one write without frames, and the seal.
+    /// Space for one empty record and the seal.
     ToConfirm,
     ToSeal,
     Nothing,
 }
 
-/// Returns whether a write with frames of this size, which begins `at`, leaves the `reserve` free.
+/// Returns whether writing `frames` at offsets `at` leaves `reserve` free.
 pub(super) fn fits(zones: Zones, at: Offsets, frames: WriteSize, reserve: Reserve) -> bool {
     let reserve = match reserve {
         Reserve::ToVote => PAGE.min(zones.end.index / 4),
@@ -47,10 +48,10 @@ pub(super) fn fits(zones: Zones, at: Offsets, frames: WriteSize, reserve: Reserv
 /// Frames of one segment that are not durable yet.
 pub(crate) struct StagedWrite {
     segment: Arc<Segment>,
-    /// The end of the segment's durable writes, where this one begins.
+    /// The end of the segment's durable writes, where this write starts.
     end: Offsets,
-    /// Whether the page at the end of the data zone cannot be read. Then only the seal is written, and only
-    /// to the index zone.
+    /// Whether the data zone page at the write position is unreadable. If so, only the seal is written, and
+    /// only to the index zone.
     pub(crate) is_blocked: bool,
     /// The end of the unused markers, or 0 if a failed write may have overwritten some.
     unused_end: u64,
@@ -59,12 +60,12 @@ pub(crate) struct StagedWrite {
     size: WriteSize,
     /// Room for the record, followed by the entries.
     buffer: Vec<u8>,
-    /// The placeholders, by their offsets from the first entry.
+    /// The placeholders and their offsets relative to the first entry.
     defects: Vec<(u64, Defect)>,
 }
 
 impl StagedWrite {
-    /// Returns an empty write that begins at `end`.
+    /// Creates an empty write that starts at `end`.
     pub(crate) fn new(end: Offsets, segment: Arc<Segment>) -> Self {
         let unused_end = segment.zones().unused(end.index).end;
         let buffer = vec![0; RECORD_ROOM];
@@ -93,7 +94,7 @@ impl StagedWrite {
         self.record.frames.is_empty()
     }
 
-    /// Returns the room after the durable writes, in both zones together.
+    /// Returns the total space left in both zones after the durable writes.
     pub(crate) fn free_bytes(&self) -> u64 {
         let limit = self.segment.zones().end;
         (limit.index - self.end.index) + (limit.data - self.end.data)
@@ -120,8 +121,8 @@ impl StagedWrite {
         self.frames_of(group).next().is_some()
     }
 
-    /// Returns the term of the group's entry at `index`, if the staged frames decide it. The log must contain
-    /// that entry.
+    /// Returns the term of the group's entry at `index`, if a staged frame determines it. The log must
+    /// contain that entry.
     pub(crate) fn term(&self, group: GroupId, index: LogIndex) -> Option<Term> {
         self.frames_of(group).rev().find_map(|frame| {
             let run = frame.runs.iter().rfind(|run| run.first.index <= index).map(|run| run.first);
@@ -139,7 +140,7 @@ impl StagedWrite {
     ) {
         debug_assert!(
             self.has_room(size, Reserve::Nothing),
-            "a frame is staged only if it fits into the segment"
+            "a staged frame must fit in the segment"
         );
         if let Some(codec) = frame.of_group().map(|frame| self.segment.codec(frame.group)) {
             self.buffer.reserve(to_usize(size.entries + PAGE));
@@ -151,12 +152,12 @@ impl StagedWrite {
         self.record.frames.push(frame);
     }
 
-    /// Has recovery discard this write as a whole if it is torn.
+    /// Makes recovery discard this entire write if it is torn.
     pub(crate) const fn make_atomic(&mut self) {
         self.record.is_atomic = true;
     }
 
-    /// Replaces those entries of the last frame with placeholders that have a defect.
+    /// Replaces each defective entry in the last frame with a placeholder.
     pub(crate) fn put_placeholders(&mut self, defects: impl Iterator<Item = Option<Defect>>) {
         let Some(frame) = self.record.frames.last().and_then(Frame::of_group) else { return };
         let codec = self.segment.codec(frame.group);
@@ -189,8 +190,8 @@ impl StagedWrite {
         let staged = self.buffer.len();
         self.buffer.resize(start + to_usize(end.data - at.data), 0);
         self.buffer.extend(marker.encode(*seed, end.data, &[]));
-        // If the last page were written only in part, the kernel would have to read the rest of it from the
-        // disk first.
+        // Pad to a page boundary, because a partial page write would make the kernel read the rest of the
+        // page from disk first.
         self.buffer.extend_from_slice(&ZEROS[..to_usize((end.data + HEAD_BYTES).wrapping_neg() % PAGE)]);
         let written =
             if self.is_blocked { Ok(()) } else { file.write_all_at(&self.buffer[start..], at.data) };
@@ -208,8 +209,8 @@ impl StagedWrite {
         Ok(size)
     }
 
-    /// Applies the durable write to `groups`, and prepares for the next one. Returns the groups whose logs
-    /// have a new beginning.
+    /// Applies the durable write to `groups` and resets for the next one. Returns the groups whose logs were
+    /// compacted or replaced.
     pub(crate) fn publish(
         &mut self,
         size: WriteSize,
@@ -226,7 +227,8 @@ impl StagedWrite {
         Ok(compacted)
     }
 
-    /// Discards the staged frames. If a part of them is in the file, the next write overwrites its heads.
+    /// Discards the staged frames. If they were partially written, the next write overwrites their record
+    /// headers.
     pub(crate) fn forget(&mut self) {
         self.record.frames.clear();
         self.record.is_atomic = false;

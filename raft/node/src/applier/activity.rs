@@ -1,36 +1,36 @@
-//! Shows other threads what a state machine is doing, even while it blocks its own.
+//! Lets other threads observe a state machine's progress, even while it blocks the applier thread.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use crate::{consensus::LogIndex, env::thread_role::ThreadRole};
 
-/// The number of bits for the kind of the call.
+/// Number of low bits of `Activity::calls` that encode the call kind.
 const KIND_BITS: u32 = 3;
 
-/// The progress of an applier. Each counter is changed by one thread at a time.
+/// An applier's progress. Each counter has only one writer at a time.
 #[derive(Default)]
 pub(crate) struct Activity {
-    /// The number of calls so far, followed by the kind of the current one plus 1, or by 0 if there is none.
+    /// High bits: the number of calls so far. Low bits: the current [`Call`] plus 1, or 0 when idle.
     calls: AtomicU64,
     last_applied: AtomicU64,
-    /// Counts the beginnings and the ends of syncs on another thread. So it is odd during one.
+    /// Incremented when a background sync starts and when it completes, so it is odd during a sync.
     syncs: AtomicU64,
-    /// Whether the node waits for the end of the applier. The main loop sets this.
+    /// Set by the main loop when the node is waiting for the applier to stop.
     pub(crate) is_stopping: AtomicBool,
 }
 
 /// A method of the [state machine](crate::StateMachine).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Call {
-    /// It applies a command.
+    /// Applying a command.
     Apply,
-    /// It answers a query.
+    /// Answering a query.
     Query,
-    /// It begins a snapshot.
+    /// Starting a snapshot.
     Snapshot,
-    /// It reads a snapshot.
+    /// Restoring from a snapshot.
     Restore,
-    /// It makes its state durable.
+    /// Making the state durable.
     Sync,
 }
 
@@ -50,7 +50,7 @@ impl Activity {
         self.calls.store(count << KIND_BITS, Ordering::Relaxed);
     }
 
-    /// Runs a sync on another thread than the applier's.
+    /// Runs `sync` and marks it as in progress. Called on a background thread, not by the applier.
     pub(super) fn during_sync<T>(&self, sync: impl FnOnce() -> T) -> T {
         self.syncs.fetch_add(1, Ordering::Relaxed);
         let result = sync();
@@ -58,13 +58,13 @@ impl Activity {
         result
     }
 
-    /// Returns the number of the sync that runs on another thread, if one does.
+    /// Returns the sequence number of the background sync in progress, if any.
     pub(crate) fn current_sync(&self) -> Option<u64> {
         let count = self.syncs.load(Ordering::Relaxed);
         if count.is_multiple_of(2) { None } else { Some(count) }
     }
 
-    /// Records that the state machine contains the log up to `index`.
+    /// Records that the state machine has applied the log up to `index`.
     pub(crate) fn on_applied(&self, index: LogIndex) {
         self.last_applied.store(self.last_applied().max(index).0, Ordering::Relaxed);
     }
@@ -79,15 +79,14 @@ impl Activity {
         Some((call, count.wrapping_add(self.last_applied().0)))
     }
 
-    /// Returns the index of the last entry that was applied. It is updated before the clients get their
-    /// answers.
+    /// Returns the applied index, which is updated before clients receive their responses.
     pub(crate) fn last_applied(&self) -> LogIndex {
         LogIndex(self.last_applied.load(Ordering::Relaxed))
     }
 }
 
 impl Call {
-    /// Returns the name of the method, for messages.
+    /// Returns the method name, for use in log and error messages.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Apply => "apply",

@@ -1,18 +1,17 @@
-//! State machines that store their state themselves, for example in a database. This module checks that their
-//! state fits the log.
+//! Checks that an on-disk state machine, such as one backed by a database, is consistent with the log.
 //!
-//! Such a state machine stores metadata together with its state. The metadata says which entries of the log
-//! the state contains. When the log is compacted, the storage gets a **checkpoint marker** instead of a
-//! snapshot. The checkpoint marker records that the state machine had synced everything up to this entry.
+//! An on-disk state machine persists metadata with its state that records which log entries it has applied.
+//! On log compaction, the storage saves a **checkpoint marker** instead of a snapshot. The marker records
+//! that the state machine has synced everything up to the marker's entry.
 //!
-//! The state machine commits after each batch, but a crash may undo the commits since its last sync. The
-//! checkpoint marker is written only after a sync has ended that began after its entry. So even after a crash, the state is never behind the
-//! checkpoint marker. If it is, the data were lost or replaced by an older copy, and the node must not start
-//! with them.
+//! The state machine commits after each batch, but a crash may roll back the commits since its last sync. A
+//! checkpoint marker is written only once a sync that started after its entry has completed, so the state is
+//! never behind the marker, even after a crash. If it is, the data was lost or replaced by an older copy, and
+//! the node must not start.
 //!
-//! The state is not ahead of the log either, because an entry is applied only when it is committed, and
-//! durable in this node's log. The exception is a log that has lost entries through damage. Such a node skips
-//! these entries when they come again, and makes no copies of its state until then.
+//! The state is never ahead of the log either, because an entry is applied only once it is committed and
+//! durable in the local log. The exception is a log that lost entries to corruption. The node then skips
+//! those entries when it receives them again, and does not snapshot or export its state until then.
 
 use std::{
     io::{self, Read},
@@ -28,11 +27,12 @@ use crate::{
     error::StartError,
 };
 
-/// The contents of a checkpoint marker. If its entry is no command, the index of the last one may follow.
+/// Contents of a checkpoint marker. If the marker's entry is not a command, the index of the last command may
+/// follow.
 const CHECKPOINT_MARKER: &[u8] = b"quorate: the state machine keeps its state durably by itself";
 
-/// Returns a writer for the checkpoint marker at `last`, for a state machine that has synced up to `seen`.
-/// If that `sync` runs on another thread, the writer waits for it, and fails with it.
+/// Returns a writer for the checkpoint marker at `last`, given a state machine that has synced up to `seen`.
+/// If `sync` runs in the background, the writer waits for it and propagates its error.
 pub(super) fn checkpoint_marker(
     last: LogIndex,
     seen: LogIndex,
@@ -50,7 +50,8 @@ pub(super) fn checkpoint_marker(
     })
 }
 
-/// If `snapshot` is a checkpoint marker, returns the last entry that the state machine has synced for it.
+/// If `snapshot` is a checkpoint marker, returns the index up to which it records the state machine as
+/// synced.
 pub fn checkpoint_index(snapshot: &Snapshot) -> io::Result<Option<LogIndex>> {
     // Do not read a real snapshot, which may be large.
     let index_bytes = snapshot.data.size().checked_sub(CHECKPOINT_MARKER.len() as u64);
@@ -64,8 +65,8 @@ pub fn checkpoint_index(snapshot: &Snapshot) -> io::Result<Option<LogIndex>> {
 }
 
 impl<S: StateMachine> Applier<S> {
-    /// Prepares the state machine for the start. It begins with its own stored state, or with `snapshot` if
-    /// that contains more. Raises `applied` to the last entry that need not be applied again.
+    /// Recovers the state machine at startup from its own persisted state, or from `snapshot` if that is
+    /// newer. Advances `applied` to the last entry that need not be replayed.
     pub(crate) fn recover(
         &mut self,
         log: &dyn Storage,
@@ -93,11 +94,11 @@ impl<S: StateMachine> Applier<S> {
     }
 }
 
-/// Checks that a stored state with the last entry `id` belongs to this log.
+/// Checks that a persisted state whose last applied entry is `id` belongs to this log.
 fn require_entry(log: &dyn Storage, id: EntryId) -> Result<(), StartError> {
     let last = log.last_index()?;
     let is_of_log = if id.index > last {
-        // The state may be ahead of such a log. The leader will send these entries again.
+        // The state may be ahead of a log that lost entries. The leader will retransmit them.
         log.initial_state()?.hard_state.has_lost_entries
     } else {
         log.term(id.index)? == id.term

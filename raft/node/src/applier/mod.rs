@@ -1,9 +1,9 @@
-//! Executes jobs with the state machine: applies batches, answers queries, and begins snapshots.
+//! Runs jobs on the state machine: applies batches, answers queries and starts snapshots.
 //!
-//! A command or a query may take long, and clients may send thousands at once. So the applier works in [time
-//! slices](time_slice), and keeps the rest as its **backlog**. Entries and queries have a slice each, so that
-//! neither can starve the other. A query may be answered later than its place among the jobs, because a newer
-//! state is as correct.
+//! Commands and queries can be slow, and clients may send thousands at once, so the applier works in [time
+//! slices](time_slice) and keeps the remaining work as its **backlog**. Entries and queries get a slice each,
+//! so that neither can starve the other. A query may run after jobs that were queued behind it, because
+//! reading a newer state is equally correct.
 
 pub(crate) mod activity;
 pub(crate) mod checkpoint;
@@ -48,38 +48,39 @@ use crate::{
 
 /// A job for the state machine.
 pub(crate) enum ApplyJob {
-    /// Apply committed entries, and pass the responses to the clients. Each waiter has the index of its first
-    /// command.
+    /// Apply committed entries and respond to their clients. Each waiter is paired with the index of its
+    /// first command.
     Apply { entries: Vec<Entries>, waiters: Vec<(LogIndex, Waiter)> },
-    /// Answer a query. The entries that it must see were in earlier jobs.
+    /// Answer a query. Earlier jobs contain the entries that it must observe.
     Answer(AnyQuery, Waiter),
-    /// Answer a query for which the state is new enough already, without waiting for earlier jobs.
+    /// Answer a query ahead of earlier jobs, because the state is already fresh enough for it.
     AnswerFirst(AnyQuery, Waiter),
-    /// Begin a copy of the current state, which contains the log up to `last`, for a client.
+    /// Start exporting the current state, which covers the log up to `last`, to a client.
     Export { last: EntryId, membership: Box<Membership>, waiter: Waiter },
-    /// Replace the state with a snapshot from the leader, which contains the log up to `last`.
+    /// Replace the state with a snapshot from the leader that covers the log up to `last`.
     Restore { last: EntryId, data: SnapshotData },
-    /// Begin a snapshot of the current state. For a checkpoint marker, an earlier `Sync` covers that state.
+    /// Start a snapshot of the current state. For a checkpoint marker, an earlier `Sync` covers that state.
     BeginSnapshot(Box<SnapshotPlan>),
-    /// Make the commits of a state machine that stores its state itself durable, if possible on another thread.
+    /// Make an on-disk state machine's commits durable, in the background if possible.
     Sync,
-    /// Sync for the last time. Earlier jobs get one more time slice. The rest of their entries stays in the log.
+    /// Run the final sync. Earlier jobs get one more time slice, and their unapplied entries remain in the
+    /// log.
     Stop,
 }
 
-/// A query. Only the applier needs its type.
+/// A type-erased query. Only the applier needs the concrete type.
 pub(crate) type AnyQuery = Box<dyn Any + Send>;
 
-/// What the applier has done in one run.
+/// The results of one applier run.
 #[derive(Default)]
 pub(crate) struct ApplyReport {
-    /// The index of the last entry that the state machine contains, if it has changed.
+    /// The new applied index, if it changed.
     pub(crate) applied: Option<LogIndex>,
-    /// The status of the state machine. It is set only together with `applied`.
+    /// The state machine's status. Set only when `applied` is.
     pub(crate) status: Report,
-    /// Why the applier is halted, if it is.
+    /// The failure that halted the applier, if any.
     pub(crate) failure: Option<Arc<Failure>>,
-    /// Whether a `Sync` has ended. If it runs on another thread, the [`Syncer`] reports that instead.
+    /// Whether a `Sync` job completed. Background syncs are reported by the [`Syncer`] instead.
     pub(crate) has_synced: bool,
     pub(crate) entries: u64,
     pub(crate) batches: u64,
@@ -88,43 +89,44 @@ pub(crate) struct ApplyReport {
     pub(crate) responses: usize,
     /// The number of queries and exports that were answered.
     pub(crate) answers: usize,
-    /// The time spent on entries, and that in which the state was copied for the snapshot.
+    /// Time spent applying entries. `copy_time` is the time spent copying the state for a snapshot.
     pub(crate) apply_time: Duration,
     pub(crate) copy_time: Duration,
     pub(crate) snapshot_task: Option<SnapshotTask>,
 }
 
-/// The clients of the jobs that the applier has taken. They are shared, so that another thread can answer
+/// The clients waiting for jobs that the applier has dequeued. Shared so that another thread can respond to
 /// them if the state machine hangs.
 #[derive(Default)]
 pub(crate) struct Waiters {
-    /// In the order of the log, each with the index of its first command.
+    /// Waiters in log order, each with the index of its first command.
     pub(super) commands: VecDeque<(LogIndex, Waiter)>,
     pub(super) queries: VecDeque<(AnyQuery, Waiter)>,
-    /// The client of the query or the export that the state machine is working on.
+    /// The client waiting for the query or export in progress.
     pub(super) current: Option<Waiter>,
 }
 
-/// Owns the state machine, and executes the jobs of its node. It may be called on any thread.
+/// Owns a node's state machine and executes its jobs. May be called on any thread.
 pub(crate) struct Applier<S: StateMachine> {
-    /// Without it, each sync blocks. It is dropped before the state machine, which its sync may use.
+    /// If `None`, syncs block the applier. Dropped before the state machine, which a running sync may still
+    /// use.
     pub(crate) syncer: Option<Syncer>,
     state_machine: S,
     pub(super) waiters: Arc<Mutex<Waiters>>,
-    /// The entries for which there was no time yet.
+    /// Entries that did not fit into earlier time slices.
     backlog: VecDeque<Entries>,
-    /// Whether clients wait for any entry of the backlog.
+    /// Whether a client is waiting for any entry in the backlog.
     is_awaited: bool,
-    /// The outcomes of the entries in the current batch for which clients may wait.
+    /// Outcomes in the current batch that clients may be waiting for.
     outcomes: Vec<(LogIndex, Outcome<S::Response>)>,
     /// The index of the command that is being applied.
     applying: Option<LogIndex>,
-    /// The last entry that the state machine contains. Entries up to here may still come after a start, and
-    /// are skipped.
+    /// The last applied entry. After a restart, entries up to this one may be delivered again and are
+    /// skipped.
     pub(crate) applied_id: EntryId,
-    /// The last entry of which the state machine knows. Most are told only of commands and snapshots.
+    /// The last entry passed to the state machine. Most state machines see only commands and snapshots.
     last_seen: LogIndex,
-    /// Whether the state machine [stores its state itself](StateMachine::recover).
+    /// Whether this is an [on-disk state machine](StateMachine::recover).
     pub(crate) is_durable: bool,
     /// See [`Options::epoch`](crate::Options::epoch).
     epoch: u64,
@@ -133,14 +135,14 @@ pub(crate) struct Applier<S: StateMachine> {
     is_in_batch: bool,
 }
 
-/// An [`Applier`] with a state machine of any type.
+/// An [`Applier`] with its state machine type erased.
 pub(crate) trait AnyApplier: Send {
-    /// Executes the backlog, and then the jobs that are in `queue` now. Entries of adjacent jobs form one
-    /// batch. Entries and queries get the time `slice` each.
+    /// Executes the backlog, then the jobs currently in `queue`. Entries from consecutive jobs form one
+    /// batch. Entries and queries each get a time budget of `slice`.
     ///
     /// # Errors
-    /// [`StopReason`] if the state machine could not be restored, does not know a command, or panicked. It
-    /// must not be called again after that.
+    /// Returns a [`StopReason`] if the state machine cannot be restored, does not recognize a command, or
+    /// panics. The applier must not be run again afterwards.
     fn run(&mut self, queue: &JobQueue<ApplyJob>, slice: Duration) -> Result<ApplyReport, StopReason>;
 
     /// Returns whether there is work left for another run.
@@ -183,7 +185,6 @@ impl<S: StateMachine> Applier<S> {
         }
     }
 
-    /// Returns the state machine in its current state.
     #[cfg(test)]
     pub(crate) const fn state_machine(&self) -> &S {
         &self.state_machine
@@ -201,12 +202,12 @@ impl<S: StateMachine> Applier<S> {
         if self.is_durable { self.state_machine.sync().map_err(StateError::new) } else { Ok(()) }
     }
 
-    /// Waits for the sync that runs on another thread, if one does. Fails if that has failed.
+    /// Waits for the background sync, if any, and returns its result.
     fn wait_for_sync(&self) -> Result<(), StopReason> {
         self.syncer.as_ref().map_or(Ok(()), Syncer::wait)
     }
 
-    /// Begins a sync on another thread. If that is not possible, syncs on this one.
+    /// Starts a background sync, falling back to a blocking sync on this thread.
     fn begin_sync(&mut self, report: &mut ApplyReport) -> Result<(), StopReason> {
         self.wait_for_sync()?;
         if let Some(syncer) = &mut self.syncer
@@ -236,8 +237,8 @@ impl<S: StateMachine> Applier<S> {
             self.waiters.lock().queries.push_back((query, waiter));
         }
         let is_last = queue.with_jobs(|jobs| matches!(jobs.back(), Some(ApplyJob::Stop)));
-        // Leave out jobs that arrive meanwhile. Otherwise the clients of the first jobs would wait for the
-        // last one.
+        // Leave newly arriving jobs for the next run, so that they do not delay the responses to earlier
+        // ones.
         let mut due = queue.with_jobs(|jobs| jobs.len());
         let mut for_queries = TimeSlice::new(slice);
         self.answer(&mut for_queries, &mut report);
@@ -256,7 +257,7 @@ impl<S: StateMachine> Applier<S> {
         if is_last {
             self.backlog.clear();
             let waiters = std::mem::take(&mut *self.waiters.lock());
-            // This calls the clients' callbacks, so it must not hold the lock.
+            // Dropping waiters runs client callbacks, so the lock must not be held.
             drop(waiters);
             if let Some(stop) = queue.abandon().pop_back() {
                 self.execute(stop, &mut report)?;
@@ -269,9 +270,9 @@ impl<S: StateMachine> Applier<S> {
         Ok(report)
     }
 
-    /// Executes a job. Entries and queries only become the backlog.
+    /// Executes a job. Entries and queries are only added to the backlog.
     fn execute(&mut self, job: ApplyJob, report: &mut ApplyReport) -> Result<(), StopReason> {
-        debug_assert!(self.backlog.is_empty(), "a job begins when the earlier entries are applied");
+        debug_assert!(self.backlog.is_empty(), "earlier entries must be applied before a job starts");
         match job {
             ApplyJob::Apply { entries, waiters } => {
                 self.is_awaited = !waiters.is_empty();
@@ -300,7 +301,8 @@ impl<S: StateMachine> Applier<S> {
             ApplyJob::Restore { last, data } => {
                 self.begin(Call::Restore, report)?;
                 self.wait_for_sync()?;
-                // If the log has lost entries, the state may be newer than the snapshot. It must not go back.
+                // If the log lost entries, the state may be newer than the snapshot and must not be rolled
+                // back.
                 if last >= self.applied_id {
                     self.restore(last, &data)?;
                     self.activity.on_applied(last.index);
@@ -328,29 +330,28 @@ impl<S: StateMachine> Applier<S> {
         Ok(())
     }
 
-    /// Prepares for a call that must see only whole batches.
+    /// Prepares for a state machine call that must not observe a partial batch.
     fn begin(&mut self, call: Call, report: &mut ApplyReport) -> Result<(), StopReason> {
         self.end_batch(report)?;
         self.activity.begin(call);
         Ok(())
     }
 
-    /// Tells the client of the current query or export its outcome, if there is one. Dropping the result wakes
-    /// that client.
+    /// Delivers the outcome, if any, of the current query or export. Dropping the result wakes the client.
     fn complete_current<T: Send + 'static>(
         &self,
         outcomes: impl IntoIterator<Item = Outcome<T>>,
     ) -> Vec<WakeUp> {
-        // Release the lock before the client gets its outcome, because a callback may take long.
+        // Release the lock before delivering the outcome, because the client's callback may be slow.
         let waiter = self.waiters.lock().current.take();
         waiter.map_or_else(Vec::new, |waiter| waiter.complete(outcomes))
     }
 
-    /// Begins a snapshot, and returns the function that writes it. For a state machine that stores its state
-    /// itself, the log only needs a checkpoint marker.
+    /// Starts a snapshot and returns the function that writes it. For an on-disk state machine, the log needs
+    /// only a checkpoint marker.
     fn begin_snapshot(&mut self, plan: &SnapshotPlan) -> Result<WriteSnapshotFn, StopReason> {
         if self.failure().is_some() {
-            // The driver did not know of the failure yet.
+            // The driver requested the snapshot before it learned of the failure.
             return Ok(Box::new(|_| Err(io::Error::other("the state machine has failed"))));
         }
         if self.is_durable && plan.saver.is_some() {
@@ -360,12 +361,12 @@ impl<S: StateMachine> Applier<S> {
         self.copy(plan.last, false)
     }
 
-    /// Returns a copy of the current state, which contains the log up to `last`. If the state machine stores
-    /// its state itself, it syncs first, so that its files contain the whole state.
+    /// Returns a copy of the current state, which covers the log up to `last`. An on-disk state machine is
+    /// synced first, so that its files contain the complete state.
     fn copy(&mut self, last: EntryId, is_export: bool) -> Result<WriteSnapshotFn, StopReason> {
         if last < self.applied_id {
-            // The log has lost entries, and has not received them again yet.
-            return Ok(Box::new(|_| Err(io::Error::other("the state is ahead of the log"))));
+            // The log lost entries that the leader has not retransmitted yet.
+            return Ok(Box::new(|_| Err(io::Error::other("the state machine is ahead of the log"))));
         }
         self.wait_for_sync()?;
         self.sync()?;
@@ -375,7 +376,7 @@ impl<S: StateMachine> Applier<S> {
         Ok(self.state_machine.snapshot())
     }
 
-    /// Applies entries of the backlog until the slice is over.
+    /// Applies entries from the backlog until the time slice expires.
     fn apply(&mut self, slice: &mut TimeSlice, report: &mut ApplyReport) -> Result<(), StopReason> {
         if self.backlog.is_empty() {
             return Ok(());
@@ -413,10 +414,10 @@ impl<S: StateMachine> Applier<S> {
         Ok(())
     }
 
-    /// Applies an entry. The outcome is unknown if the state machine has passed over it, because it may apply
-    /// it after a restart.
+    /// Applies an entry. If the state machine skips it, the outcome is unknown, because the entry may still
+    /// be applied after a restart.
     fn apply_entry(&mut self, entry: &Entry) -> Result<Outcome<S::Response>, StopReason> {
-        debug_assert!(self.applying < Some(entry.id.index), "entries are applied in the order of the log");
+        debug_assert!(self.applying < Some(entry.id.index), "entries must be applied in log order");
         let index = entry.id.index;
         self.applying = Some(index);
         let result = if self.failure().is_none() { self.call_apply(entry) } else { Ok(None) };
@@ -429,7 +430,7 @@ impl<S: StateMachine> Applier<S> {
             Err(error) => StateError::new(error).into(),
         })?;
         self.applied_id = entry.id;
-        // This also shows that a long batch makes progress.
+        // Updating the index per entry also shows that a long batch is making progress.
         self.activity.on_applied(index);
         // No client waits for an entry without a response.
         Ok(response.map_or(Outcome::Unknown(UnknownReason::Undecided), Outcome::Applied))
@@ -447,7 +448,7 @@ impl<S: StateMachine> Applier<S> {
         if is_intercepted { Ok(None) } else { self.state_machine.apply(entry.id, entry.data()).map(Some) }
     }
 
-    /// Ends the batch, and then passes the responses to the clients.
+    /// Finishes the batch, then delivers the responses to the clients.
     fn end_batch(&mut self, report: &mut ApplyReport) -> Result<(), StopReason> {
         if !self.is_in_batch {
             return Ok(());
@@ -456,13 +457,13 @@ impl<S: StateMachine> Applier<S> {
         self.state_machine.end_batch().map_err(StateError::new)?;
         report.batches += 1;
         if let Some(index) = self.failure().map(|failure| failure.index) {
-            // A failed commit also undoes commands whose `apply` has succeeded.
+            // A failed commit also rolls back commands whose `apply` succeeded.
             for (_, outcome) in self.outcomes.iter_mut().filter(|(entry, _)| *entry >= index) {
                 *outcome = Outcome::Unknown(UnknownReason::StateMachineFailed { index });
             }
         }
         let Some(&(last, _)) = self.outcomes.last() else { return Ok(()) };
-        // Release the lock before the clients get their outcomes, because a callback may take long.
+        // Release the lock before delivering the outcomes, because client callbacks may be slow.
         let waiters = self.waiters.lock().take_commands(last);
         let mut outcomes = std::mem::take(&mut self.outcomes).into_iter();
         let mut wakes = Vec::new();
@@ -471,26 +472,26 @@ impl<S: StateMachine> Applier<S> {
             let own = outcomes.by_ref().skip_while(|(index, _)| *index < first).map(|(_, outcome)| outcome);
             wakes.extend(waiter.complete(own));
         }
-        // Fill all tickets before any thread is woken. Then a client that waits for many responses finds all
-        // of them, and does not compete with this thread for the processor after each one.
+        // Complete all tickets before waking any thread. A client waiting for many responses then finds them
+        // all at once, instead of competing with this thread for the CPU after each one.
         drop(wakes);
         Ok(())
     }
 
-    /// Answers the waiting queries until the slice is over.
+    /// Answers pending queries until the time slice expires.
     fn answer(&mut self, slice: &mut TimeSlice, report: &mut ApplyReport) {
         let mut wakes = Vec::new();
         while !slice.is_over()
             && let Some(query) = self.next_query()
         {
-            debug_assert!(!self.is_in_batch, "queries see only whole batches");
+            debug_assert!(!self.is_in_batch, "queries must not observe a partial batch");
             self.activity.begin(Call::Query);
             let answer = query.downcast().ok().map(|query| self.state_machine.query(*query));
             report.answers += 1;
             wakes.extend(self.complete_current(answer.map(Outcome::Applied)));
             slice.end_call(&self.activity);
         }
-        // As with responses, fill all tickets before any thread is woken.
+        // As for commands, complete all tickets before waking any thread.
         drop(wakes);
     }
 
@@ -510,8 +511,7 @@ fn take_urgent_query(jobs: &mut VecDeque<ApplyJob>) -> Option<(AnyQuery, Waiter)
 }
 
 impl Waiters {
-    /// Takes the waiters of the commands up to `last`. If a batch goes on after that, its other commands
-    /// stay.
+    /// Takes the waiters for commands up to `last`, splitting a batch that extends beyond it.
     fn take_commands(&mut self, last: LogIndex) -> Vec<(LogIndex, Waiter)> {
         let count = self.commands.partition_point(|(first, _)| *first <= last);
         let mut taken: Vec<_> = self.commands.drain(..count).collect();

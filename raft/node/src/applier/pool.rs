@@ -1,9 +1,9 @@
-//! The threads that call the state machines of a host. No main loop ever does, so a slow call costs no
-//! election.
+//! The thread pool that runs a host's state machines. Main loops never call a state machine, so a slow call
+//! cannot trigger an election.
 //!
-//! Tasks take turns, for one time slice each. Only about as many run at a time as there are processors,
-//! because more would take the processors from the main loops. A task that has run for longer than [`SLOW`],
-//! now or the last time, does not count for that limit. So it does not keep the other groups waiting.
+//! Tasks are scheduled round-robin, one time slice each. Concurrency is limited to about the number of CPUs,
+//! to avoid starving the main loops. A task whose current or previous run took longer than [`SLOW`] does not
+//! count toward the limit, so it cannot hold up other groups.
 
 use std::{
     collections::VecDeque,
@@ -31,23 +31,22 @@ use crate::{
     util::{latch::LatchGuard, panics::call},
 };
 
-/// The time slice for the entries of a task, and that for its queries.
+/// Length of a time slice. Each run gets one slice for entries and one for queries.
 const SLICE: Duration = Duration::from_millis(10);
-/// A run that takes this long is in a call that is slow or hangs.
+/// A run that takes this long is assumed to be in a slow or hung state machine call.
 const SLOW: Duration = Duration::from_millis(25);
-/// The number of tasks that may run at a time even with fewer processors, because some of them wait for a
-/// disk.
+/// Minimum concurrency limit, even with fewer CPUs, because some tasks block on disk I/O.
 const RUNNING_MIN: usize = 4;
 const THREADS_MAX: usize = 512;
-/// The time for which a thread waits for another task before it ends.
+/// How long an idle thread waits for a task before exiting.
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
 
-/// The state machine of one node, and its jobs.
+/// One node's state machine and job queue.
 pub(crate) struct ApplyTask {
     pub(crate) queue: JobQueue<ApplyJob>,
     waiters: Arc<Mutex<Waiters>>,
-    /// `None` after the end. The guard is dropped last, because a caller that waits for it may open the state
-    /// again.
+    /// `None` once the task has stopped. The guard is dropped last, because a caller waiting on it may reopen
+    /// the state machine.
     applier: Mutex<Option<(Box<dyn AnyApplier>, LatchGuard)>>,
     activity: Arc<Activity>,
     report: Reporter<ApplyReport>,
@@ -57,7 +56,7 @@ pub(crate) struct ApplyTask {
     was_slow: AtomicBool,
 }
 
-/// Schedules tasks on the threads. When this is dropped, they end after the last task.
+/// Schedules tasks on the applier threads. Once the pool is dropped, the threads exit after the last task.
 pub(crate) struct ApplierPool(Arc<Pool>);
 
 struct Pool {
@@ -70,12 +69,12 @@ struct Pool {
 #[derive(Default)]
 struct State {
     waiting: VecDeque<Arc<ApplyTask>>,
-    /// When each of the running tasks began, unless it is known to be slow.
+    /// Start time of each running task, or `None` if the task is known to be slow.
     running: Vec<Option<Instant>>,
     threads: usize,
-    /// The number of idle threads that look at the waiting tasks again after [`SLOW`].
+    /// Number of idle threads that will recheck the task queue after [`SLOW`].
     polling: usize,
-    /// Whether an idle thread was woken or started, and has not looked at the waiting tasks yet.
+    /// Whether a thread was woken or spawned and has not checked the task queue yet.
     is_waking: bool,
     is_closed: bool,
 }
@@ -103,21 +102,21 @@ impl ApplyTask {
         })
     }
 
-    /// Drops the jobs that have not begun and all later ones, and tells all clients that the node has
-    /// stopped.
+    /// Drops all queued and future jobs, and tells all clients that the node has stopped.
     pub(crate) fn give_up(&self) {
         let jobs = self.queue.abandon();
         let waiters = std::mem::take(&mut *self.waiters.lock());
-        // Drop these after the locks are released, because this calls the clients' callbacks.
+        // Drop outside the locks, because dropping runs client callbacks.
         drop((jobs, waiters));
     }
 
-    /// Takes the clients of all commands, which are still applied, and of the queries that have not begun.
+    /// Takes the waiters for all commands and for queries that have not started. The commands will still be
+    /// applied.
     pub(crate) fn take_waiters(&self) -> Waiters {
         let mut commands = std::mem::take(&mut self.waiters.lock().commands);
         let mut queries = std::mem::take(&mut self.waiters.lock().queries);
         self.queue.with_jobs(|jobs| {
-            // A query is dropped only after the lock is released, because that may call code of its client.
+            // Queries are dropped only after the lock is released, because dropping one may run client code.
             for job in std::mem::take(jobs) {
                 match job {
                     ApplyJob::Apply { entries, waiters } => {
@@ -140,7 +139,7 @@ impl ApplyTask {
         Waiters { commands, queries, current: None }
     }
 
-    /// Runs the applier for one time slice, and reports that. Returns whether there is more to do.
+    /// Runs the applier for one time slice and reports the result. Returns whether work remains.
     pub(crate) fn run(&self) -> bool {
         let mut applier = self.applier.lock();
         let begin = Instant::now();
@@ -164,7 +163,7 @@ impl ApplyTask {
         self.was_slow.store(begin.elapsed() >= SLOW, Ordering::Relaxed);
         let next = self.queue.end_run(applier.as_ref().is_some_and(|(applier, _)| applier.has_backlog()));
         if next == Next::End {
-            // If the state machine panics now, this thread must survive, because it serves other nodes too.
+            // This thread also serves other nodes, so it must survive a state machine that panics on drop.
             call(drop, applier.take());
         }
         next == Next::Again
@@ -172,8 +171,8 @@ impl ApplyTask {
 }
 
 impl ApplierPool {
-    /// Starts the first thread, which stays until the end. So no task depends on a thread that cannot be
-    /// started.
+    /// Starts the pool with one thread. It always keeps at least one, so tasks still run if spawning more
+    /// threads fails.
     pub(crate) fn start(name: String) -> io::Result<Self> {
         let running_max = thread::available_parallelism().map_or(0, usize::from).max(RUNNING_MIN);
         let pool = Arc::new(Pool { name, running_max, state: Mutex::default(), has_work: Condvar::new() });
@@ -206,8 +205,8 @@ impl Pool {
         quick_tasks.count() < self.running_max
     }
 
-    /// Makes sure that an idle thread will look at the waiting tasks, because each running task may turn out
-    /// to be slow.
+    /// Ensures that an idle thread will check the task queue, because any running task may turn out to be
+    /// slow.
     fn wake_thread(self: &Arc<Self>, state: &mut State) {
         if state.waiting.is_empty() || state.is_waking || (state.polling > 0 && !self.has_room(state)) {
             return;
@@ -216,7 +215,7 @@ impl Pool {
             state.is_waking = true;
             self.has_work.notify_one();
         } else if state.threads < THREADS_MAX {
-            // If no thread can be started, the tasks wait for the running ones.
+            // If spawning fails, the queued tasks wait for a busy thread to become free.
             state.is_waking = self.spawn(state).is_ok();
         }
     }
@@ -241,7 +240,7 @@ impl Pool {
                 self.wake_thread(&mut state);
                 let unfinished = unlocked(&mut state, || {
                     THREAD_ROLE.set(task.activity.role());
-                    // A finished task is dropped here, without the lock.
+                    // A finished task is dropped here, outside the lock.
                     if task.run() { Some(task) } else { None }
                 });
                 if let Some(task) = unfinished {

@@ -1,4 +1,4 @@
-//! Makes the commits of a state machine durable on another thread, while it goes on applying commands.
+//! Makes a state machine's commits durable in the background while it keeps applying commands.
 
 use std::{
     io,
@@ -19,14 +19,14 @@ use crate::{
     },
 };
 
-/// Runs the syncs of one state machine on the threads of a pool. Dropping it waits for the last one.
+/// Runs one state machine's syncs on a thread pool. Dropping the syncer waits for the last sync.
 pub(crate) struct Syncer {
     pool: Arc<BlockingPool>,
     report: Reporter<()>,
     pub(super) latest: Option<Arc<SyncEnd>>,
 }
 
-/// Lets threads wait for the end of a sync.
+/// Lets threads wait for a sync to complete.
 pub(super) struct SyncEnd {
     ended: Latch,
     failure: OnceLock<StopReason>,
@@ -37,14 +37,14 @@ impl Syncer {
         Self { pool, report, latest: None }
     }
 
-    /// Begins a sync. The previous one has ended. Fails if no thread can be started.
+    /// Starts a sync. The previous sync must have completed. Fails if no thread can be spawned.
     pub(super) fn begin(&mut self, sync: SyncFn, activity: Arc<Activity>) -> io::Result<()> {
         let (running, ended) = LatchGuard::new();
         let end = Arc::new(SyncEnd { ended, failure: OnceLock::new() });
         self.latest = Some(Arc::clone(&end));
         let report = Arc::clone(&self.report);
         self.pool.run(Box::new(move || {
-            // The applier may wait for this thread, which therefore must not wait for the node.
+            // The applier may block on this thread, so blocking on the node here could deadlock.
             THREAD_ROLE.set(activity.role());
             let result = match activity.during_sync(|| catch_unwind(AssertUnwindSafe(sync))) {
                 Ok(result) => result.map_err(|error| StateError::new(error).into()),

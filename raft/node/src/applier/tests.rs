@@ -1,4 +1,4 @@
-//! Batches and their responses, and state machines that panic.
+//! Tests for batching, response delivery and state machine panics.
 
 use std::{
     future::Future,
@@ -22,7 +22,7 @@ use crate::{
 
 const SLOW: Duration = Duration::from_millis(2);
 
-/// Counts commands. Panics at the command `panic`, and does not know the command `newer`.
+/// Counts commands. Panics on the command `panic`, and reports the command `newer` as unknown.
 #[derive(Default)]
 struct Counter {
     count: usize,
@@ -34,9 +34,9 @@ impl StateMachine for Counter {
     type Answer = usize;
 
     fn apply(&mut self, _id: EntryId, command: &Bytes) -> Result<usize, BoxError> {
-        assert_ne!(&**command, b"panic", "it was told to");
+        assert_ne!(&**command, b"panic", "injected panic");
         if &**command == b"newer" {
-            return Err(UnknownCommand::new("it is of a newer version").into());
+            return Err(UnknownCommand::new("requires a newer version").into());
         }
         if &**command == b"slow" {
             std::thread::sleep(SLOW);
@@ -54,7 +54,7 @@ impl StateMachine for Counter {
     }
 
     fn restore(&mut self, _last: EntryId, _snapshot: &mut dyn Read) -> Result<(), BoxError> {
-        Err(BoxError::from("of another version"))
+        Err(BoxError::from("incompatible version"))
     }
 }
 
@@ -68,7 +68,7 @@ fn applier() -> Applier<Counter> {
     Applier::new(Counter::default(), 0)
 }
 
-/// Returns the job for entries with these commands, beginning at index `first`.
+/// Returns a job that applies `commands`, starting at index `first`.
 fn apply(first: u64, commands: &[&'static str], waiters: Vec<(u64, Waiter)>) -> ApplyJob {
     let ids = (first..).map(|index| EntryId::new(1, index));
     let entries: Vec<_> = ids.zip(commands).map(|(id, command)| Entry::command(id, *command)).collect();
@@ -93,7 +93,7 @@ fn each_client_gets_the_response_to_its_own_entry() {
 }
 
 #[test]
-fn a_client_gets_the_responses_to_all_commands_that_it_waits_for() {
+fn batch_waiter_gets_all_its_responses() {
     let (together, mut to_together) = many::<usize>(4);
     let mut together = together;
     let (alone, mut to_alone) = client();
@@ -107,7 +107,7 @@ fn a_client_gets_the_responses_to_all_commands_that_it_waits_for() {
 }
 
 #[test]
-fn a_batch_that_exceeds_its_time_slice_is_continued_with_the_right_clients() {
+fn batch_resumes_after_time_slice_expires() {
     let (together, mut to_together) = many::<usize>(2);
     let ((alone, mut to_alone), (query, mut to_query)) = (client(), query());
     let jobs = [apply(1, &["slow"; 4], vec![(1, together), (4, alone)]), query];
@@ -150,8 +150,9 @@ fn query_sees_exactly_the_entries_dispatched_before_it() {
     assert_eq!(to_between.try_take(), Some(Outcome::Applied(2)));
 }
 
+/// Regression test for known bug I3.
 #[test]
-fn i3_panic_resolves_all_pending_tickets() {
+fn panic_resolves_all_pending_tickets() {
     let (clients, tickets): (Vec<_>, Vec<_>) = (1..=3).map(|_| client()).unzip();
     let mut applier = applier();
     let awaited = (1..=3).zip(clients).collect();
@@ -173,13 +174,13 @@ fn undecodable_snapshot_stops_the_applier() {
     assert!(matches!(reason, StopReason::Restore(_)), "{reason}");
 }
 
-/// Checks, when it is woken, whether the ticket of another client has its outcome.
-struct Neighbour {
+/// A waker that checks whether another client's ticket is already complete.
+struct Neighbor {
     ticket: Mutex<Ticket<usize>>,
     found: Mutex<Option<Outcome<usize>>>,
 }
 
-impl Wake for Neighbour {
+impl Wake for Neighbor {
     fn wake(self: Arc<Self>) {
         *self.found.lock() = self.ticket.lock().try_take();
     }
@@ -189,12 +190,12 @@ impl Wake for Neighbour {
 fn all_tickets_of_a_batch_are_completed_before_any_is_woken() {
     let (first, mut to_first) = client();
     let (second, to_second) = client();
-    let neighbour = Arc::new(Neighbour { ticket: Mutex::new(to_second), found: Mutex::default() });
-    let waker = Arc::clone(&neighbour).into();
+    let neighbor = Arc::new(Neighbor { ticket: Mutex::new(to_second), found: Mutex::default() });
+    let waker = Arc::clone(&neighbor).into();
     assert!(Pin::new(&mut to_first).poll(&mut Context::from_waker(&waker)).is_pending());
     let jobs = [apply(1, &["a", "b"], vec![(1, first), (2, second)])];
     applier().run_all(jobs).unwrap();
-    assert_eq!(neighbour.found.lock().take(), Some(Outcome::Applied(2)));
+    assert_eq!(neighbor.found.lock().take(), Some(Outcome::Applied(2)));
     assert_eq!(to_first.try_take(), Some(Outcome::Applied(1)));
 }
 
@@ -204,9 +205,9 @@ fn unknown_committed_command_stops_the_applier() {
     let (newer, mut to_newer) = client();
     let mut applier = applier();
     let jobs = [apply(1, &["a", "newer", "b"], vec![(1, before), (2, newer)])];
-    let Err(reason) = applier.run_all(jobs) else { panic!("it goes on") };
+    let Err(reason) = applier.run_all(jobs) else { panic!("expected the applier to stop") };
     assert!(matches!(reason, StopReason::UnknownCommand { index: LogIndex(2), .. }), "{reason}");
-    assert!(reason.to_string().contains("update this server"), "{reason}");
+    assert!(reason.to_string().contains("upgrade this server"), "{reason}");
     assert_eq!(applier.state_machine().count, 1);
     drop(applier);
     for ticket in [&mut to_before, &mut to_newer] {

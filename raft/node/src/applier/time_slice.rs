@@ -1,4 +1,4 @@
-//! The time for which the applier works before it reports, and before its thread does other work.
+//! Limits how long the applier runs before it reports progress and yields its thread.
 
 use std::{sync::atomic::Ordering, time::Duration};
 
@@ -8,29 +8,28 @@ use crate::env::Instant;
 /// Reading the clock would noticeably slow down calls that take less than this.
 const CHEAP_CALL: Duration = Duration::from_nanos(250);
 
-/// While calls are that cheap, the clock is read only once for this number of them.
+/// While calls are cheaper than [`CHEAP_CALL`], the clock is read only once per this many calls.
 const CHEAP_CALLS_PER_READING: u32 = 16;
 
-/// A time slice for calls of the state machine. A call cannot be interrupted, so the last one may exceed the
-/// slice.
+/// A time budget for state machine calls. Calls cannot be preempted, so the last one may overrun the slice.
 pub(super) struct TimeSlice {
     begin: Instant,
     length: Duration,
-    /// The last reading of the clock.
+    /// Elapsed time at the last clock reading.
     used: Duration,
-    /// The number of calls since that reading.
+    /// Number of calls since the last clock reading.
     calls: u32,
-    /// The number of calls after which the next reading is due.
+    /// Number of calls between clock readings.
     calls_per_reading: u32,
 }
 
 impl TimeSlice {
-    /// Begins a slice now.
     pub(super) fn new(length: Duration) -> Self {
         Self { begin: Instant::now(), length, used: Duration::ZERO, calls: 0, calls_per_reading: 1 }
     }
 
-    /// Records the end of a call. A node that stops cannot wait for many slow calls that follow cheap ones.
+    /// Records a completed call. During shutdown the clock is read after every call, so that slow calls
+    /// following cheap ones cannot delay the stop.
     pub(super) fn end_call(&mut self, activity: &Activity) {
         self.calls += 1;
         if self.calls < self.calls_per_reading && !activity.is_stopping.load(Ordering::Relaxed) {
@@ -43,7 +42,8 @@ impl TimeSlice {
         self.calls = 0;
     }
 
-    /// Returns whether the slice is used up. It never is before the first call, so there is always progress.
+    /// Returns whether the slice has expired. Always `false` before the first call, which guarantees
+    /// progress.
     pub(super) fn is_over(&self) -> bool {
         self.used > self.length
     }

@@ -1,5 +1,5 @@
-//! Records when this node last received a message from each member, how far each has got, and which
-//! members do not answer.
+//! Tracks when this node last heard from each member, each member's progress, and which members are
+//! unresponsive.
 
 use std::time::Duration;
 
@@ -8,13 +8,13 @@ use crate::consensus::{Envelope, LogIndex, Message, NodeId, RawNode, StateRole};
 
 #[derive(Default)]
 pub(crate) struct Contacts {
-    /// Former members are not removed, because there are only few.
+    /// Former members are never removed, because there are few of them.
     heard: Vec<Contact>,
-    /// The members that this leader has never heard, each with the tick in which it noticed them.
+    /// Members that this leader has never heard from, each with the tick at which it first noticed them.
     unheard: Vec<(NodeId, u64)>,
     /// The tick in which the leader, or its term, last changed.
     leadership_since: u64,
-    /// How far the log is committed, according to the last leader that this node has heard.
+    /// The commit index reported by the last leader that this node heard from.
     pub(super) leader_commit: LogIndex,
 }
 
@@ -22,9 +22,9 @@ struct Contact {
     node: NodeId,
     /// The tick in which the last message arrived.
     tick: u64,
-    /// Whether the member was reported as down after that message.
+    /// Whether the member was reported down since its last message.
     is_down: bool,
-    /// What it has applied, if its last answer to a heartbeat has said that.
+    /// The member's applied index, if its last heartbeat response included it.
     applied: Option<LogIndex>,
 }
 
@@ -33,7 +33,7 @@ impl Contacts {
         self.leadership_since = now;
     }
 
-    /// Starts the timeout of each new member.
+    /// Starts the liveness timeout for each new member.
     pub(super) fn on_tick(&mut self, raw: &RawNode, now: u64) {
         if raw.role() != StateRole::Leader {
             return;
@@ -58,7 +58,7 @@ impl Contacts {
         {
             self.leader_commit = leader_commit;
         } else if let Message::AppendRequest { commit, .. } = envelope.message {
-            // Heartbeats overtake appends, so this may be old.
+            // Heartbeats can overtake appends, so this commit index may be stale.
             self.leader_commit = self.leader_commit.max(commit);
         }
         let node = envelope.from;
@@ -71,12 +71,12 @@ impl Contacts {
         } else if raw.membership().contains(node) {
             // A server may have thousands of these lists, and most have two entries.
             self.heard.reserve_exact(1);
-            // Record only members. Otherwise a non-member could fill the memory with any number of ids.
+            // Track only members, so that a non-member cannot exhaust memory by sending arbitrary IDs.
             self.heard.push(Contact { node, tick: now, is_down: false, applied: None });
         }
     }
 
-    /// Records that the members for which `is_down` returns `true` seem to have ended.
+    /// Marks the members for which `is_down` returns `true` as suspected down.
     pub(super) fn on_down(&mut self, is_down: impl Fn(&NodeId) -> bool) {
         for contact in self.heard.iter_mut().filter(|contact| is_down(&contact.node)) {
             contact.is_down = true;
@@ -103,8 +103,8 @@ impl Contacts {
         self.last(node).is_none_or(|heard| context.now() > heard + context.election_ticks)
     }
 
-    /// Returns the members that do not answer this leader. On a follower this is empty, because a follower
-    /// only hears from its leader.
+    /// Returns the members that are not responding to this leader. Empty on a follower, which hears only from
+    /// its leader.
     pub(super) fn silent_members(&self, raw: &RawNode, context: &Context) -> Vec<NodeId> {
         if raw.role() != StateRole::Leader {
             return Vec::new();
@@ -112,26 +112,24 @@ impl Contacts {
         let is_silent = |node: &NodeId| {
             let Some(since) = self.last(*node).or_else(|| self.unheard_since(*node)) else { return false };
             let since = since.max(self.leadership_since);
-            // Every member answers each heartbeat. So after two election timeouts without an answer,
-            // something is wrong.
+            // Members respond to every heartbeat, so two election timeouts of silence indicate a problem.
             *node != raw.id() && context.now() > since + 2 * context.election_ticks
         };
         raw.membership().members().filter(is_silent).collect()
     }
 
-    /// Returns whether this node, which is not the leader, has missed some heartbeats.
+    /// Returns whether this non-leader node has missed several heartbeats.
     pub(crate) fn misses_its_leader(&self, raw: &RawNode, context: &Context) -> bool {
         let heard = raw.leader().and_then(|leader| self.last(leader));
         let since = heard.unwrap_or_default().max(self.leadership_since);
-        // The news that the leader has quiesced arrives up to one interval after a heartbeat was due, and
-        // later if the delay of the network varies. A follower that gave up before that would wake the leader
-        // each time.
+        // The leader's quiesce notification arrives up to one interval after a heartbeat was due, or later
+        // with network jitter. A follower that timed out sooner would wake the leader every time.
         let timeout = (3 * context.heartbeat_ticks).max(context.election_ticks / 3);
         context.now() > since + timeout
     }
 
-    /// Returns the voter that could serve soonest, of those that have answered this leader recently, and the
-    /// last entry that it has applied. It is the `avoided` one only if there is no other.
+    /// Returns the recently responsive voter that could start serving soonest as the leader, with its applied
+    /// index. Picks `avoided` only if there is no alternative.
     pub(super) fn successor(
         &self,
         avoided: Option<NodeId>,
@@ -161,11 +159,12 @@ impl Contacts {
     }
 }
 
-/// A voter that could succeed this leader. The fields are compared in their order, and the greatest is the best.
+/// A voter that could succeed this leader. Fields are compared in declaration order, and the greatest
+/// candidate wins.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Candidate {
     is_preferred: bool,
-    /// The last entry that it is known to have applied.
+    /// The voter's last known applied index.
     applied: LogIndex,
     matched: LogIndex,
     heard_at: u64,

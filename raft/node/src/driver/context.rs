@@ -1,4 +1,4 @@
-//! What all parts of a driver use: its options, its time, its counters, and its conditions.
+//! State shared by all parts of a driver: options, time, counters and conditions.
 
 use std::time::Duration;
 
@@ -12,26 +12,27 @@ use crate::{
     status::Counters,
 };
 
-/// The time without a leader, in election timeouts, after which a node warns. An election may need a second
-/// attempt. And when a cluster starts, the other nodes may still be starting.
+/// Number of election timeouts without a leader before a node warns. Allows for an election that needs a
+/// second round, and for peers that are still starting up.
 const ELECTION_TIMEOUTS: u64 = 10;
 
-/// After this number of attempts to send a snapshot, a leader warns.
+/// Number of attempts to send a snapshot after which the leader warns.
 const SNAPSHOT_ATTEMPTS: u32 = 5;
 
 pub(crate) struct Context {
     pub(crate) options: Options,
     pub(crate) election_ticks: u64,
     pub(crate) heartbeat_ticks: u64,
-    /// The maximum size of the stored entries that wait for the applier of a follower.
+    /// Maximum total size of the stored entries waiting to be applied on a follower.
     pub(super) max_backlog_bytes: u64,
-    /// The maximum size of single commands that are proposed as one batch.
+    /// Maximum total size of individually submitted commands that are proposed as one batch.
     pub(super) max_shared_bytes: usize,
     pub(crate) counters: Counters,
     pub(crate) conditions: Conditions,
     /// The number of requests and messages that were dropped because of overload, as of the last tick.
     rejected_count: u64,
-    /// The number of applied entries when a leader last lacked committed entries of this node.
+    /// The count of applied entries when a leader was last found to lack entries that this node has
+    /// committed.
     diverged_at: Option<u64>,
 }
 
@@ -52,18 +53,17 @@ impl Context {
         }
     }
 
-    /// Returns the number of ticks so far, in which a driver measures all times.
+    /// Returns the number of ticks so far. The driver measures all time in ticks.
     pub(crate) const fn now(&self) -> u64 {
         self.counters.ticks
     }
 
-    /// Returns the number of ticks for which a request waits for a cluster that makes no progress.
+    /// Returns how many ticks a request waits while the cluster makes no progress.
     pub(crate) fn request_timeout(&self) -> u64 {
         self.options.request_timeout_ticks(self.election_ticks)
     }
 
-    /// Returns for how many ticks the state machine of a leader may be stuck, or behind that of another
-    /// voter.
+    /// Returns how many ticks a leader's state machine may stall, or lag behind another voter's.
     pub(super) const fn stall_ticks(&self) -> u64 {
         5 * self.election_ticks
     }
@@ -85,8 +85,8 @@ impl Context {
         }
     }
 
-    /// Checks in each tick whether the node is overloaded. `rejected_count` is the number of requests and
-    /// messages that were dropped since the node was started because the queues were full.
+    /// Checks for overload on every tick. `rejected_count` is the total number of requests and messages
+    /// dropped because of full queues since the node started.
     pub(crate) fn check_overload(&mut self, rejected_count: u64) {
         let rejected_count = rejected_count + self.counters.requests_rejected;
         if rejected_count > self.rejected_count {
@@ -94,14 +94,14 @@ impl Context {
             event!(
                 self.conditions,
                 "overloaded",
-                "this node is overloaded, and has dropped {rejected_count} requests and messages: check whether the \
-                 state machine is slow or the machine busy, or have clients send less"
+                "this node is overloaded and has dropped {rejected_count} requests and messages; check for \
+                 a slow state machine, a busy host or excessive client load"
             );
         }
     }
 
-    /// Warns if an iteration of the loop `took` more than half an election timeout. A heartbeat that is less
-    /// late does no harm.
+    /// Warns if a main loop iteration `took` more than half an election timeout. Shorter heartbeat delays are
+    /// harmless.
     pub(crate) fn warn_if_slow(&self, took: Duration) {
         let took = took.as_millis();
         let timeout = self.options.tick.as_millis() * u128::from(self.election_ticks);
@@ -109,8 +109,8 @@ impl Context {
             event!(
                 self.conditions,
                 "slow_loop",
-                "one iteration of the main loop took {took} ms, and the election timeout is {timeout} ms, so other nodes may \
-                 elect another leader: check whether this machine is overloaded, and whether the transport or the storage blocks"
+                "a main loop iteration took {took} ms, which may trigger an election (election timeout: \
+                 {timeout} ms); check for an overloaded host or blocking transport or storage calls"
             );
         }
     }
@@ -119,7 +119,8 @@ impl Context {
         let mut silent = Vec::new();
         for member in contacts.silent_members(raw, self) {
             let message = format!(
-                "{member} does not answer: check that it is running, and that it and this node can reach each other"
+                "{member} is not responding; check that it is running and that the network works in both \
+                 directions"
             );
             silent.push((self.conditions.about(member), Kind::MemberSilent, message));
         }
@@ -133,8 +134,8 @@ impl Context {
                 && progress.snapshot_attempts >= SNAPSHOT_ATTEMPTS
             {
                 let message = format!(
-                    "a snapshot of {} bytes does not reach {member}: check that the transport allows this size \
-                     (`max_snapshot_bytes`), and that {member} has room for it",
+                    "cannot deliver a snapshot of {} bytes to {member}; check that it fits within the \
+                     transport's `max_snapshot_bytes` and the receiver's free space",
                     snapshot.data.size()
                 );
                 found.push((self.conditions.about(member), Kind::SnapshotUndelivered, message));
@@ -150,35 +151,35 @@ impl Context {
         }
         let ticks = u32::try_from(ELECTION_TIMEOUTS * self.election_ticks).unwrap_or(u32::MAX);
         let message = if !raw.membership().contains(raw.id()) {
-            "this node hears no leader, and is not a member as far as it knows: if it is being added, check that a majority of \
-             the voters is running, and can reach it at its address"
+            "this node has no leader and does not consider itself a member; if it is being added, check \
+             that a majority of the voters is running and can reach its address"
         } else if self.counters.messages == 0 {
-            "there is no leader, and no message from another node has arrived yet: check that the others are running, and \
-             that they have the right address of this one"
+            "there is no leader, and no peer has contacted this node yet; check that the peers are running \
+             and have the correct address for this node"
         } else if writes.are_slow(self) {
-            "there is no leader, and this node's disk is slow: a write takes longer than the election timeout; check \
+            "there is no leader, and this node's disk is slow (writes exceed the election timeout); check \
              that a majority of the voters is reachable and has healthy disks"
         } else {
-            "there is no leader, so commands are refused: check that a majority of the voters is running, and that they \
-             can reach each other"
+            "there is no leader, so commands are rejected; check that a majority of the voters is running \
+             and mutually reachable"
         };
         let conditions = self.conditions.after(self.options.tick.saturating_mul(ticks));
         raise!(conditions, Kind::NoLeader, "{message}"; "membership" => %raw.membership());
     }
 
-    /// Counts a message that the core has refused, and warns about it.
+    /// Counts and logs a message that the core rejected.
     pub(crate) fn on_wrong_message(&mut self, error: &StepError) {
         self.counters.messages_rejected += 1;
         if let StepError::CommittedLogDiverged { .. } = error {
             self.diverged_at = Some(self.counters.entries_applied);
             raise!(self.conditions, Kind::LogDiverged, "cannot follow the leader: {error}");
         } else if let StepError::FollowerLogDiverged { .. } = error {
-            event!(self.conditions, "follower_diverged", "a follower refuses the log: {error}");
+            event!(self.conditions, "follower_diverged", "a follower rejected this leader's log: {error}");
         } else {
             event!(
                 self.conditions,
                 "invalid_message",
-                "ignored an invalid message: {error}; check that no two nodes have the same id or address";
+                "ignored an invalid message (possibly a duplicate node ID or address): {error}";
                 "ignored" => self.counters.messages_rejected
             );
         }

@@ -1,4 +1,4 @@
-//! The jobs for the applier, and what the driver knows about its progress.
+//! Dispatches jobs to the applier and tracks its progress.
 
 use std::sync::Arc;
 
@@ -18,33 +18,35 @@ use crate::{
 };
 
 pub(crate) struct Dispatch {
-    /// The next jobs for the applier, in their order.
+    /// Jobs to send to the applier, in order.
     pub(crate) jobs: Vec<ApplyJob>,
-    /// The last entry that was given to the applier, either by itself or as part of a snapshot.
+    /// The last entry dispatched to the applier, either directly or as part of a snapshot.
     pub(crate) last: EntryId,
-    /// The index of the last entry that the state machine contains, as of the applier's last report.
+    /// The applied index, as of the applier's last report.
     pub(crate) applied: LogIndex,
-    /// Why the applier is [halted](crate::extension), if it is.
+    /// The failure that [halted](crate::extension) the applier, if any.
     pub(super) failure: Option<Arc<Failure>>,
-    /// Whether the state machine [stores its state itself](StateMachine::recover).
+    /// Whether the node runs an [on-disk state machine](StateMachine::recover).
     pub(super) is_durable: bool,
-    /// If it does: the number of ticks since it got the first entries that it has not been told to sync.
+    /// For an on-disk state machine, the age in ticks of the oldest dispatched entry that no sync request
+    /// covers.
     unsynced_ticks: Option<u32>,
-    /// Whether it was told to sync, and has not finished that.
+    /// Whether a requested sync has yet to complete.
     pub(crate) is_syncing: bool,
-    /// For how many ticks that sync has been running on another thread.
+    /// Number of ticks that the current background sync has been running.
     sync_ticks: u64,
     pub(crate) activity: Arc<Activity>,
-    /// The call that the state machine was in at the last tick, with its progress.
+    /// The state machine call in progress at the last tick, with its progress counter.
     call: Option<(Call, u64)>,
-    /// For how many ticks that has not changed.
+    /// Number of ticks since `call` last changed.
     stalled_ticks: u64,
-    /// While the applier cannot take all committed entries: about how many bytes the log has after `last`.
+    /// Approximate size of the log after `last`. Tracked while the applier cannot keep up with the committed
+    /// entries.
     pub(super) backlog_bytes: u64,
 }
 
 impl Dispatch {
-    /// `applied` is the last entry that the state machine contains at the start.
+    /// `applied` is the state machine's last applied entry at startup.
     pub(super) fn new<S: StateMachine>(applier: &Applier<S>, applied: EntryId) -> Self {
         let is_durable = applier.is_durable;
         Self {
@@ -53,7 +55,7 @@ impl Dispatch {
             applied: applied.index,
             failure: None,
             is_durable,
-            // The previous process may have ended between a commit and its sync.
+            // The previous process may have exited between a commit and its sync.
             unsynced_ticks: if is_durable { Some(0) } else { None },
             is_syncing: false,
             sync_ticks: 0,
@@ -64,12 +66,12 @@ impl Dispatch {
         }
     }
 
-    /// Has the applier apply committed entries, and answer the clients that wait for them.
+    /// Queues a job that applies committed entries and responds to the clients waiting for them.
     pub(crate) fn apply(&mut self, entries: Vec<Entries>, waiters: Vec<(LogIndex, Waiter)>) {
         for run in &entries {
             debug_assert!(
                 run.first_id().is_none_or(|first| first.index == self.last.index.next()),
-                "the applier gets every committed entry once, in order"
+                "committed entries must be dispatched exactly once, in order"
             );
             self.last = run.last_id().unwrap_or(self.last);
             self.backlog_bytes = self.backlog_bytes.saturating_sub(run.bytes() as u64);
@@ -80,18 +82,18 @@ impl Dispatch {
         self.jobs.push(ApplyJob::Apply { entries, waiters });
     }
 
-    /// Has the applier restore a durable snapshot: one from the leader, or the stored one if it has replaced
-    /// damaged entries.
+    /// Queues a job that restores a durable snapshot: either the leader's, or the local one if it replaced
+    /// corrupt entries.
     pub(crate) fn restore(&mut self, snapshot: Snapshot, context: &Context) {
         let Snapshot { last, data, .. } = snapshot;
-        info!(context.logger(), "restoring a snapshot with the state up to entry {last}");
-        debug_assert!(last.index > self.last.index, "a snapshot moves the state machine forward");
+        info!(context.logger(), "restoring a snapshot at entry {last}");
+        debug_assert!(last.index > self.last.index, "a snapshot must advance the state machine");
         self.last = last;
         self.jobs.push(ApplyJob::Restore { last, data });
     }
 
-    /// Has a state machine that stores its state itself make its commits durable, if it has new ones. Does
-    /// nothing while an earlier sync is in progress.
+    /// Queues a sync if an on-disk state machine has unsynced commits. Does nothing while an earlier sync is
+    /// in progress.
     pub(crate) fn sync(&mut self) {
         if self.unsynced_ticks.is_some() && !self.is_syncing {
             self.unsynced_ticks = None;
@@ -107,8 +109,8 @@ impl Dispatch {
             self.is_syncing = false;
         }
         if let Some(index) = report.applied {
-            debug_assert!(index >= self.applied, "the applied index never decreases");
-            debug_assert!(index <= self.last.index, "the applier reports only entries that it was given");
+            debug_assert!(index >= self.applied, "the applied index must not decrease");
+            debug_assert!(index <= self.last.index, "the applier must report only dispatched entries");
             self.applied = index;
         }
     }
@@ -122,23 +124,23 @@ impl Dispatch {
         }
     }
 
-    /// Returns whether a follower must ignore further entries. It can compact only what it has applied, so
-    /// its log would grow without a limit. If it does not catch up, it gets a snapshot instead.
+    /// Returns whether a follower must ignore further entries. It can compact only applied entries, so its
+    /// log would otherwise grow without bound. If it does not catch up, it receives a snapshot instead.
     pub(crate) fn is_backlog_full(&self, context: &Context) -> bool {
         self.backlog_bytes > context.max_backlog_bytes
     }
 
-    /// Returns for how many ticks the state machine has been stuck: in a call, or in a sync on another thread.
+    /// Returns how many ticks the state machine has been stuck in a call or a background sync.
     pub(super) fn stuck_ticks(&self) -> u64 {
         if self.is_syncing { self.stalled_ticks.max(self.sync_ticks) } else { self.stalled_ticks }
     }
 
-    /// Returns `true` once for each `ticks` in which the state machine is stuck in something else than a
-    /// command.
-    pub(super) fn is_stuck_beside_commands(&self, ticks: u64) -> bool {
+    /// Returns `true` once every `ticks` ticks while the state machine is stuck in anything other than
+    /// applying a command.
+    pub(super) fn is_stuck_outside_apply(&self, ticks: u64) -> bool {
         let is_in_other_call = !matches!(self.call, Some((Call::Apply, _)));
-        (is_in_other_call && is_another(self.stalled_ticks, ticks))
-            || (self.is_syncing && is_another(self.sync_ticks, ticks))
+        (is_in_other_call && is_interval_boundary(self.stalled_ticks, ticks))
+            || (self.is_syncing && is_interval_boundary(self.sync_ticks, ticks))
     }
 
     /// Returns whether the requests that wait for the state machine time out in this tick.
@@ -146,12 +148,12 @@ impl Dispatch {
         is_timeout(self.stalled_ticks, role, context)
     }
 
-    /// Returns the same for the requests that also wait for a sync on another thread: those for snapshots.
+    /// Like `has_timed_out`, but for snapshot requests, which also wait for a background sync.
     pub(crate) fn has_sync_timed_out(&self, role: StateRole, context: &Context) -> bool {
         is_timeout(self.stuck_ticks(), role, context)
     }
 
-    /// Begins a sync if the oldest commit without one has waited long enough.
+    /// Starts a sync if the oldest unsynced commit has waited for `sync_state_after`.
     pub(super) fn sync_if_due(&mut self, context: &Context) {
         let Some(ticks) = self.unsynced_ticks else { return };
         if context.options.tick.saturating_mul(ticks) >= context.options.sync_state_after {
@@ -181,7 +183,7 @@ impl Dispatch {
             raise!(
                 context.conditions,
                 Kind::ReplicaStalled,
-                "the state machine does not return from `{}`: look for an endless loop, a lock or a slow disk",
+                "the state machine is stuck in `{}`; check for an infinite loop, a held lock or a slow disk",
                 call.name()
             );
         } else {
@@ -190,14 +192,14 @@ impl Dispatch {
     }
 }
 
-/// Returns whether requests time out after the state machine has been stuck for `ticks`. On a server that
-/// leads, they do not: its clients have their own timeouts, and would only send them here again.
+/// Returns whether requests time out after the state machine has been stuck for `ticks`. They never do on a
+/// server that is the leader: its clients have their own timeouts and would only retry on this node.
 fn is_timeout(ticks: u64, role: StateRole, context: &Context) -> bool {
     let is_leading_server = role == StateRole::Leader && !context.options.monitor_state_machine;
-    !is_leading_server && is_another(ticks, context.request_timeout())
+    !is_leading_server && is_interval_boundary(ticks, context.request_timeout())
 }
 
-/// Returns whether another `interval` has just ended after so many `ticks`.
-const fn is_another(ticks: u64, interval: u64) -> bool {
+/// Returns whether `ticks` is a positive multiple of `interval`.
+const fn is_interval_boundary(ticks: u64, interval: u64) -> bool {
     ticks > 0 && ticks.is_multiple_of(interval)
 }

@@ -1,7 +1,7 @@
 //! Decides when this node holds a leadership guard, and for how long.
 //!
-//! The module [`leadership`](crate::leadership) explains why no two nodes hold a guard at the same time.
-//! Points 1 and 2 of that explanation are implemented here.
+//! The [`leadership`](crate::leadership) module explains why no two nodes hold a guard at the same time. This
+//! module implements points 1 and 2 of that argument.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
@@ -15,32 +15,32 @@ use crate::{
 pub(crate) struct GuardIssuer {
     /// The epoch of the fencing tokens. It never decreases.
     epoch: u64,
-    /// The duration of a guard, from the time when the leader asks its followers whether it still is the
-    /// leader: ¾ of an election timeout.
+    /// How long a guard stays valid, measured from when the leader asks its followers to confirm its
+    /// leadership: ¾ of an election timeout.
     lasts: Duration,
-    /// The number of ticks for which a new leader waits before it asks for the first time, so that the guards
-    /// of earlier leaders have expired. This is an election timeout.
+    /// The election timeout in ticks. A new leader waits this long before its first leadership check, so that
+    /// earlier leaders' guards have expired.
     timeout: u64,
-    /// `None` while this node is not the leader, or if the program uses no guards. Boxed, because that is
-    /// usual.
+    /// `None` unless this node is the leader and the application uses guards. Boxed because `None` is the
+    /// common case.
     leading: Option<Box<Leading>>,
     guard: Option<Arc<SharedGuard>>,
 }
 
-/// The current leadership of this node.
+/// Guard state for this node's current term as the leader.
 struct Leading {
     term: Term,
     /// The tick in which this node noticed that it is the leader.
     since: u64,
-    /// The questions to the followers that are not answered yet, each with the time before it was sent.
+    /// Leadership checks in flight, each with a timestamp taken before it was sent.
     asked: VecDeque<(ReadId, Duration)>,
-    /// The first guard begins when the state machine has applied this entry, which was committed when the
-    /// followers first answered. The epoch is part of the state, and earlier leaders may have changed it.
+    /// The commit index at the first successful leadership check. No guard is issued until it is applied,
+    /// because the epoch is part of the replicated state and earlier leaders may have changed it.
     must_apply: Option<LogIndex>,
 }
 
 impl GuardIssuer {
-    /// `epoch` is the epoch of the state machine at the start.
+    /// `epoch` is the state machine's epoch at startup.
     pub(crate) fn new(context: &Context, epoch: u64) -> Self {
         let options = &context.options;
         let election_ticks = u32::try_from(context.election_ticks).unwrap_or(u32::MAX);
@@ -53,15 +53,14 @@ impl GuardIssuer {
         }
     }
 
-    /// Updates the epoch from the state machine. If it has become greater, the next answer of the followers
-    /// begins a guard with a greater token.
+    /// Updates the epoch from the state machine. If it increased, the next successful leadership check issues
+    /// a guard with a higher token.
     pub(crate) fn learn_epoch(&mut self, epoch: u64) {
         self.epoch = self.epoch.max(epoch);
     }
 
-    /// Handles the followers' answer to the question whether this node is still the leader, or a timeout. The
-    /// state machine contains all entries up to `applied`, and the log is committed up to `committed`.
-    /// Returns whether a guard has begun.
+    /// Handles the result or timeout of a leadership check, given the current applied index and commit index.
+    /// Returns whether a new guard was issued.
     pub(crate) fn on_verification(
         &mut self,
         answer: Verification,
@@ -84,13 +83,13 @@ impl GuardIssuer {
             return false;
         }
         if let Some(before) = self.guard.replace(Arc::new(SharedGuard::new(token, until))) {
-            debug_assert!(before.token() <= token, "fencing tokens never decrease");
+            debug_assert!(before.token() <= token, "fencing tokens must not decrease");
             before.end();
         }
         true
     }
 
-    /// Ends the guard, because this node is not the leader any more, or leads another term.
+    /// Revokes the guard because this node lost leadership or now leads in a different term.
     pub(crate) fn end(&mut self) {
         self.leading = None;
         if let Some(guard) = self.guard.take() {
@@ -98,9 +97,8 @@ impl GuardIssuer {
         }
     }
 
-    /// If this node is the leader, asks the followers with the next heartbeats whether it still is. If a
-    /// program uses leadership guards, call this before each tick, with the number of ticks so far and the
-    /// time before the tick.
+    /// On the leader, starts a leadership check with the next heartbeats. If the application uses leadership
+    /// guards, call this before each tick, with the number of ticks so far and the time before the tick.
     pub(crate) fn renew(&mut self, raw: &mut RawNode, ticks: u64, now: Duration) {
         if raw.role() != StateRole::Leader {
             self.leading = None;
@@ -116,10 +114,10 @@ impl GuardIssuer {
                 must_apply: None,
             })),
         };
-        // The first tick may have come directly after the election. So one more tick than `timeout` must
-        // pass.
+        // The first tick may have come immediately after the election, so wait one tick longer than
+        // `timeout`.
         let has_waited = ticks > leading.since + self.timeout;
-        // If this fails, too many reads are waiting. The next tick tries again.
+        // `verify_leader` fails if too many reads are pending. The next tick retries.
         if has_waited && let Ok(id) = raw.verify_leader() {
             leading.asked.push_back((id, now));
         }

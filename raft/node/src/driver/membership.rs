@@ -1,8 +1,8 @@
-//! Changes of membership, from their proposal until their clients are told.
+//! Tracks membership changes from proposal to client response.
 //!
-//! A change is active as soon as its entry is given to the applier. It is reported as done when the state
-//! machine has applied that entry and the change is [settled](crate::consensus::RawNode::settled). From then
-//! on, any majority of the new voters can elect a leader.
+//! A change becomes active as soon as its entry is dispatched to the applier. It is reported as complete once
+//! the state machine has applied the entry and the change is [settled](crate::consensus::RawNode::settled).
+//! From then on, any majority of the new voters can elect a leader.
 
 use slog::info;
 
@@ -20,32 +20,33 @@ use crate::{
 
 /// A request to change the membership.
 pub(crate) struct MembershipChange {
-    /// The membership from which the change was planned. It is refused if that is not the active one any
-    /// more.
+    /// The membership that the change was planned against. The change is rejected if this is no longer the
+    /// active membership.
     pub(crate) planned_from: Option<Membership>,
-    /// `None` only confirms that the active membership is the latest one, and waits until it is settled.
+    /// With `None`, the request only confirms that the active membership is the latest, and waits for it to
+    /// settle.
     pub(crate) change: Option<ConfChange>,
     pub(crate) completion: Completion<Membership>,
 }
 
 pub(crate) struct MembershipChanges {
-    /// Each client with the last tick in which it waits.
+    /// Pending requests, each with its deadline tick.
     pending: Vec<(Stage, Completion<Membership>, u64)>,
-    /// The commit index that the node knew when it was started.
+    /// The node's commit index at startup.
     commit_at_start: LogIndex,
 }
 
 enum Stage {
-    /// Nothing had to be changed as of the entry at `index`. A quorum must confirm that no later leader
-    /// could have made a change.
+    /// No change was needed as of `index`. A quorum must confirm that no newer leader could have changed the
+    /// membership.
     Verifying { read: ReadId, membership: Membership, index: LogIndex },
     /// The change is in the log.
     InLog(EntryId),
-    /// The joint configuration of the change is active. The leader leaves it by itself.
+    /// The change's joint configuration is active. The leader will leave it automatically.
     Leaving,
-    /// The membership is active since the entry at `index`. If there was a change, its `Ready` must be durable
-    /// too, because a node that was removed may be shut down as soon as the client has its response. If this node
-    /// then forgot the change in a crash, it would still count on the removed node.
+    /// The membership has been active since `index`. If it changed, the change's `Ready` must also be
+    /// durable, because a removed node may be shut down as soon as the client gets its response. If this node
+    /// then lost the change in a crash, it would still rely on the removed node for a quorum.
     Active { membership: Membership, index: LogIndex, ready: Option<u64> },
 }
 
@@ -54,7 +55,7 @@ impl MembershipChanges {
         Self { pending: Vec::new(), commit_at_start }
     }
 
-    /// Proposes a change. `dispatched` is the last entry that the applier was given.
+    /// Proposes a membership change. `dispatched` is the last entry dispatched to the applier.
     pub(crate) fn propose(
         &mut self,
         request: MembershipChange,
@@ -91,17 +92,17 @@ impl MembershipChanges {
         }
     }
 
-    /// Handles the committed changes in `ready`, which the core has put in effect, and then a change of
-    /// leadership.
+    /// Handles the committed membership changes in `ready`, which the core has already activated, and then
+    /// any leadership change.
     pub(crate) fn on_ready(&mut self, ready: &Ready, raw: &RawNode, context: &Context) {
         for AppliedConfChange { id, result, .. } in &ready.conf_changes {
             let is_own = |stage: &Stage| matches!(stage, Stage::InLog(own) if own == id);
-            // After a restart, old changes are applied again. Do not log them again.
+            // Do not log old changes that are replayed after a restart.
             let is_new = id.index > self.commit_at_start;
             match result {
                 Ok(membership) => {
                     if is_new {
-                        info!(context.logger(), # "membership", "the members of the cluster are now {membership}");
+                        info!(context.logger(), # "membership", "cluster membership changed to {membership}");
                     }
                     for (stage, ..) in &mut self.pending {
                         if is_own(stage) || matches!(stage, Stage::Leaving) {
@@ -119,7 +120,7 @@ impl MembershipChanges {
                 }
                 Err(error) => {
                     if is_new {
-                        info!(context.logger(), "refused a change of the membership: {error}"; "change" => %id);
+                        info!(context.logger(), "rejected a membership change: {error}"; "change" => %id);
                     }
                     let rejection =
                         Outcome::rejected(RejectionReason::ConfChange((*error).into()), raw.leader());
@@ -127,14 +128,14 @@ impl MembershipChanges {
                 }
             }
         }
-        // Only a leader has clients here, and a new leader does not know about them.
+        // Only a leader has pending requests, and the next leader will not know about them.
         if ready.leadership.is_some_and(|leadership| leadership.role != StateRole::Leader) {
             let lost = Outcome::Unknown(UnknownReason::LeadershipLost);
             self.end_if(|stage, _| !matches!(stage, Stage::Active { .. }), &lost);
         }
     }
 
-    /// Handles the answer of a quorum. If it was lost, the client waits for its deadline.
+    /// Handles the result of a leadership check. If the check failed, the request waits until its deadline.
     pub(crate) fn on_verification(&mut self, answer: Verification) {
         for (stage, ..) in &mut self.pending {
             if let Stage::Verifying { read, membership, index } = stage
@@ -146,8 +147,8 @@ impl MembershipChanges {
         }
     }
 
-    /// Tells the clients whose changes are done. `persisted` is the number of the last `Ready` that is
-    /// durable.
+    /// Responds to the clients whose changes are complete. `persisted` is the number of the last durable
+    /// `Ready`.
     pub(crate) fn settle(&mut self, raw: &RawNode, applied: LogIndex, persisted: u64) {
         for (stage, completion, deadline) in std::mem::take(&mut self.pending) {
             if let Stage::Active { membership, index, ready } = &stage
@@ -172,7 +173,7 @@ impl MembershipChanges {
         self.end_if(|_, deadline| now > deadline, &Outcome::Unknown(UnknownReason::Undecided));
     }
 
-    /// Tells `outcome` to each client whose stage and deadline meet the `condition`.
+    /// Completes with `outcome` every request whose stage and deadline satisfy `condition`.
     fn end_if(&mut self, condition: impl Fn(&Stage, u64) -> bool, outcome: &Outcome<Membership>) {
         for (_, completion, _) in
             self.pending.extract_if(.., |(stage, _, deadline)| condition(stage, *deadline))

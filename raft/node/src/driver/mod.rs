@@ -1,7 +1,7 @@
-//! The state of a node and of the clients that wait for it, without threads, channels or clocks.
+//! The state of a node and its pending client requests, free of threads, channels and clocks.
 //!
-//! Each module has one type that owns its part of that state. [`main_loop`](crate::main_loop) shows in which
-//! order they are called, and has the methods of the driver that step, propose, tick and advance.
+//! Each submodule has one type that owns part of this state. [`main_loop`](crate::main_loop) shows the order
+//! in which they are called, and defines the driver's step, propose, tick and advance methods.
 
 pub(crate) mod contacts;
 pub(crate) mod context;
@@ -31,7 +31,7 @@ use self::{
         compaction::Compaction,
         streaming::{StorageReads, StreamedSnapshots, StreamingStorage},
     },
-    transfers::{HandOver, Transfers},
+    transfers::{TransferReason, Transfers},
     writes::Writes,
 };
 use crate::{
@@ -52,13 +52,13 @@ use crate::{
     status::NodeStatus,
 };
 
-/// A [`RawNode`] together with the clients that wait for it. The driver makes all decisions of the runtime,
+/// A [`RawNode`] together with its pending client requests. The driver makes all of the runtime's decisions
 /// and never blocks.
 ///
-/// It puts messages into its outbox, and creates **jobs** for the writer and the applier. These must each
-/// execute and report their jobs in order. One report may cover many jobs. If an entry must be durable before
-/// it is applied, the driver creates the second job only after the report of the first. So each job may take
-/// as long as it needs.
+/// The driver puts messages into its outbox and creates **jobs** for the writer and the applier, each of
+/// which must execute and report its jobs in order. One report may cover many jobs. If an entry must be
+/// durable before it is applied, the apply job is created only after the write is reported, so jobs may take
+/// arbitrarily long.
 ///
 /// Dropping the driver tells its clients that the node has stopped.
 pub(crate) struct Driver {
@@ -83,16 +83,15 @@ pub(crate) struct Driver {
 }
 
 impl Driver {
-    /// Opens a node with the state that is in `storage`. If there is a snapshot, the state machine is
-    /// restored from it, unless it [stores its state itself](StateMachine::recover) and that contains as
-    /// much.
+    /// Opens a node from `storage`. If there is a snapshot, the state machine is restored from it, unless it
+    /// is an [on-disk state machine](StateMachine::recover) that is at least as up to date.
     ///
     /// # Errors
-    /// [`StartError`] if the configuration is not valid, or the storage cannot be read or is
+    /// Returns a [`StartError`] if the configuration is invalid, or the storage is unreadable or
     /// inconsistent.
     ///
     /// # Panics
-    /// If the state machine panics while it is restored.
+    /// Panics if the state machine panics during the restore.
     pub(crate) fn open<S: StateMachine>(
         mut config: Config,
         options: Options,
@@ -128,7 +127,7 @@ impl Driver {
         let commit = raw.hard_state().commit;
         let mut dispatch = Dispatch::new(&applier, applied);
         let mut compaction = Compaction::new(&context.options, seed, snapshot_index);
-        // What earlier runs have left counts too, or a node that is restarted often would exceed its limits.
+        // Count the entries left by earlier runs too, or a frequently restarted node would exceed its limits.
         dispatch.backlog_bytes = stored_bytes(&log, index, commit)?;
         compaction.on_dispatched(index, stored_bytes(&log, snapshot_index, index)?);
         compaction.snapshot_bytes = snapshot_bytes;
@@ -153,7 +152,7 @@ impl Driver {
         Ok((driver, applier))
     }
 
-    /// Lets all parts check their timeouts, after a tick of the [`RawNode`].
+    /// Lets every component check its timeouts after a [`RawNode`] tick.
     pub(super) fn check_timeouts(&mut self) {
         let raw = &mut self.raw;
         let context = &mut self.context;
@@ -169,10 +168,10 @@ impl Driver {
         context.check_conditions(raw, &self.contacts, &self.writes);
         if let Some(attempt) = self.writes.retry_if_full(context) {
             if attempt == 1 {
-                // A snapshot allows the storage to reuse old segments of the log for the next entries.
+                // A snapshot lets the storage recycle old log segments for new entries.
                 self.snapshots.compaction.force_snapshot();
             }
-            self.transfers.hand_over(HandOver::DiskFull, raw, &self.contacts, context);
+            self.transfers.transfer_to_successor(TransferReason::DiskFull, raw, &self.contacts, context);
         }
         self.transfers.transfer_leadership_if_slow(raw, &self.dispatch, &self.contacts, context);
         if !self.proposals.is_paused()
@@ -190,12 +189,13 @@ impl Driver {
             return;
         }
         if self.raw.membership().voters.nodes().eq([self.raw.id()]) {
-            // For example, a membership change may not be applied yet. The next iteration tries again.
+            // Campaigning can fail, for example while a membership change is unapplied. The next iteration
+            // retries.
             let _rejected = self.raw.campaign();
         }
     }
 
-    /// Takes a reading of the loop's clock, for the timestamps of the commands that are proposed next.
+    /// Advances the log clock to `now`, which determines the timestamps of the next proposals.
     pub(super) fn advance_log_clock(&mut self, now: Duration) {
         if let Some(log_clock) = &mut self.log_clock {
             log_clock.advance(now);
@@ -206,7 +206,7 @@ impl Driver {
         self.reads.ask(&mut self.raw);
     }
 
-    /// Fails if a read of the storage has failed, even if the core could do without it.
+    /// Returns an error if any storage read failed, even one that the core tolerated.
     pub(super) fn check_storage(&self) -> Result<(), StopReason> {
         match self.storage_reads.failure.get() {
             Some(reason) => Err(reason.clone()),
@@ -214,8 +214,8 @@ impl Driver {
         }
     }
 
-    /// Moves `messages` to the outbox. If this node could not serve clients, they do not say what it has
-    /// applied, so that its leader prefers another successor.
+    /// Moves `messages` to the outbox. If this node is unfit to serve clients, its heartbeat responses omit
+    /// the applied index, so that the leader prefers another successor.
     pub(super) fn queue_messages(&mut self, messages: &mut Vec<Envelope>) {
         self.outbox.append(messages);
         let is_stuck = self.dispatch.stuck_ticks() >= self.context.stall_ticks();
@@ -232,7 +232,7 @@ impl Driver {
         }
     }
 
-    /// Records what a `Ready` says about the leadership, and about the requests that are in progress.
+    /// Records the leadership changes and request outcomes reported in `ready`.
     pub(super) fn record_outcomes(&mut self, ready: &mut Ready) {
         let leader = self.raw.leader();
         if ready.leadership.is_some() || !ready.conf_changes.is_empty() {
@@ -265,13 +265,13 @@ impl Driver {
         }
     }
 
-    /// Creates the jobs that had to wait for those of the last `Ready`: queries, a snapshot, and a sync.
-    /// Releases what was held back or kept for that `Ready`.
+    /// Creates the query, snapshot and sync jobs that must follow the last `Ready`'s jobs, and releases
+    /// anything held for that `Ready`.
     pub(super) fn begin_queries_and_snapshots(&mut self, is_tick: bool) {
         let awaits_restore = self.snapshots.compaction.awaits_restore(self.dispatch.last.index);
         self.reads.dispatch(&mut self.dispatch, &self.raw, awaits_restore);
         self.snapshots.begin_if_due(&self.raw, &mut self.dispatch, &self.context);
-        // Only now, because a snapshot cannot begin during a sync, and slow syncs may follow each other.
+        // Sync last: a snapshot cannot start during a sync, so back-to-back slow syncs would starve it.
         if is_tick {
             self.dispatch.sync_if_due(&self.context);
         }
@@ -296,15 +296,16 @@ impl Driver {
         self.raw.on_entries_fetched();
     }
 
-    /// Begins to hand over. Continue to drive the node until it [may stop](Self::may_stop).
+    /// Starts a graceful shutdown, including a leadership transfer. Keep driving the node until it [may
+    /// stop](Self::may_stop).
     pub(super) fn begin_stop(&mut self) {
         if let Some(log_clock) = &mut self.log_clock {
-            log_clock.before_hand_over(&mut self.raw);
+            log_clock.before_stop(&mut self.raw);
         }
         self.transfers.begin_stop(&mut self.raw, &self.contacts, &self.context);
     }
 
-    /// Handles that the leader or the role of this node has changed.
+    /// Handles a change of this node's leader or role.
     fn on_leadership(&mut self, leadership: Leadership) {
         if leadership.leader.is_some() {
             self.context.counters.leader_changes += 1;
@@ -316,7 +317,7 @@ impl Driver {
         self.reads.ask_again();
     }
 
-    /// Passes a report of the applier on to all parts.
+    /// Passes an applier report to every component.
     pub(super) fn record_applied(&mut self, mut report: ApplyReport) {
         let counters = &mut self.context.counters;
         counters.entries_applied += report.entries;
@@ -333,7 +334,7 @@ impl Driver {
         self.dispatch.on_applied(report);
     }
 
-    /// Handles a report that the process of `server` seems to have ended. `group` is the group of this node.
+    /// Handles a report that `server` appears to be down. `group` is this node's group.
     pub(super) fn report_down(&mut self, group: GroupId, server: NodeId) {
         let is_on_server = |node: &NodeId| group.server_of(*node) == server;
         self.contacts.on_down(is_on_server);
@@ -341,20 +342,21 @@ impl Driver {
             self.raw.report_down(leader);
         }
         if self.transfers.is_stopping() && self.raw.role() == StateRole::Leader {
-            // It may have been the successor.
-            self.transfers.hand_over(HandOver::Stop, &mut self.raw, &self.contacts, &self.context);
+            // The failed server may have been the leadership transfer's target.
+            self.transfers.transfer_to_successor(TransferReason::Stop, &mut self.raw, &self.contacts, &self.context);
         }
     }
 
-    /// Returns whether there is something to do although nothing else arrives.
+    /// Returns whether the driver has work to do even if no new event arrives.
     pub(crate) fn has_work(&self) -> bool {
         self.raw.has_ready()
             || self.reads.is_time_to_ask()
             || self.proposals.has_next(&self.raw, &self.context)
     }
 
-    /// Returns whether the node may be quiesced: it has no work, and no client or operator waits for it.
-    /// Queries that the applier has do not count, because it answers them without the loop.
+    /// Returns whether the node may quiesce: it has no work and no pending client or operator requests.
+    /// Queries already dispatched to the applier do not count, because they are answered without the main
+    /// loop.
     pub(crate) fn is_idle(&self) -> bool {
         !self.has_work()
             && self.proposals.len() + self.reads.waiting() == 0
@@ -367,11 +369,11 @@ impl Driver {
             && self.raw.can_quiesce(|node| self.contacts.is_silent(node, &self.context))
     }
 
-    /// Returns whether a node that is stopping has transferred its leadership and answered its clients, or
-    /// the time for that is over. Without a leader, it does not wait for their answers.
+    /// Returns whether a stopping node has transferred leadership and responded to its clients, or has timed
+    /// out trying. If there is no leader, the node does not wait for pending requests.
     pub(crate) fn may_stop(&self) -> bool {
         let is_drained = self.proposals.len() + self.reads.waiting() == 0 || self.raw.leader().is_none();
-        // Until a change has ended, the other members may have no majority without this one.
+        // Until a membership change completes, the other members may need this node for a majority.
         let is_changing = self.raw.membership().auto_leave || !self.membership.is_idle();
         self.transfers.may_stop(is_drained && !is_changing, self.context.now())
     }
@@ -384,7 +386,7 @@ impl Driver {
         self.proposals.queue.shrink_to_fit();
     }
 
-    /// Returns the current status of the node, without what only its loop knows.
+    /// Returns the node's current status, except for the fields that the main loop fills in.
     pub(crate) fn status(&self) -> NodeStatus {
         let core = self.raw.status();
         let mut leader_commit = self.contacts.leader_commit.max(core.hard_state.commit);
@@ -413,7 +415,7 @@ impl Driver {
     }
 }
 
-/// Returns the size of the stored entries after `after`, up to `last`. It reads a MiB at a time.
+/// Returns the total size of the stored entries in `(after, last]`, reading 1 MiB at a time.
 fn stored_bytes(log: &impl Storage, mut after: LogIndex, last: LogIndex) -> Result<u64, StorageError> {
     let mut bytes = 0;
     while after < last {

@@ -1,4 +1,4 @@
-//! Clients that wait for the outcome of their commands.
+//! Tracks clients waiting for the outcome of their commands.
 
 use std::{
     cmp::Ordering,
@@ -13,32 +13,32 @@ use crate::{
     },
 };
 
-/// The clients that wait for entries in the log, or for proposals that were forwarded to the leader.
+/// The clients waiting for log entries to commit, or for proposals forwarded to the leader.
 ///
-/// Clients are matched to entries by their ids, not by their order. Another leader may replace some of the
+/// Clients are matched to entries by entry ID, not by order, because another leader may overwrite some of the
 /// entries. With a simple queue, each client would then get the response to another client's command.
 #[derive(Default)]
 pub(crate) struct PendingProposals {
-    /// Ordered by the index of the first entry for which each client waits.
+    /// Sorted by the index of each client's first entry.
     in_log: VecDeque<PendingProposal>,
     /// The total number of entries in `in_log`.
     entries_awaited: usize,
     forwarded: BTreeMap<ForwardId, Waiter>,
-    /// The last entry that is known to be committed, either by itself or as part of a snapshot.
+    /// The last entry known to be committed, either directly or as part of a snapshot.
     committed: EntryId,
     /// The tick in which `committed` was last updated.
     committed_at: u64,
 }
 
-/// A client that waits for one entry, or for several adjacent ones from the same leader.
+/// A client waiting for one entry, or for several consecutive entries from the same leader.
 struct PendingProposal {
-    /// The first of the entries. The others follow directly after it, in the same term.
+    /// The first awaited entry. The rest follow consecutively in the same term.
     first: EntryId,
-    /// Stands for the same number of requests as there are entries.
+    /// Represents one request per awaited entry.
     client: Waiter,
-    /// The tick in which the client began to wait.
+    /// The tick at which the client started waiting.
     since: u64,
-    /// The tick in which this node noticed that the leader of that term had stepped down.
+    /// The tick at which this node noticed that the leader that appended the entries had stepped down.
     lost_at: Option<u64>,
 }
 
@@ -46,21 +46,21 @@ impl PendingProposal {
     /// Returns whether the client's entries may still come after `committed` in the log. If not, each of them
     /// is either in the log up to `committed`, or will never be committed.
     ///
-    /// This follows from the safety properties of Raft:
+    /// The result follows from Raft's safety properties:
     ///
-    /// - No node ever commits another entry at the index of `committed` (§5.4.3, State Machine Safety).
-    /// - Every future leader has the log up to there (§5.4, Leader Completeness).
+    /// - No node ever commits a different entry at `committed.index` (§5.4.3, State Machine Safety).
+    /// - Every future leader has all entries up to `committed` (§5.4, Leader Completeness).
     /// - Terms never decrease along a log, so no entry of an older term can follow.
-    /// - A command is never proposed twice, so it cannot get into the log at another index.
+    /// - A command is never proposed twice, so it cannot appear at another index.
     fn is_open(&self, committed: EntryId) -> bool {
         self.client.count() > 0 && self.first.index > committed.index && self.first.term >= committed.term
     }
 
-    /// Returns how many of the client's entries may be in the log up to `committed`, if only the id of that
-    /// last entry is known.
+    /// Returns how many of the client's entries may be in the log up to `committed`, given only that entry's
+    /// ID.
     ///
-    /// A log that contains one of them also contains those before it (§5.3, Log Matching). So these are
-    /// always the first ones.
+    /// The counted entries always form a prefix, because a log that contains an entry also contains its
+    /// predecessors (§5.3, Log Matching).
     fn count_skipped_by(&self, committed: EntryId) -> usize {
         let end = match self.first.term.cmp(&committed.term) {
             Ordering::Less => committed.index,
@@ -70,7 +70,7 @@ impl PendingProposal {
         usize::try_from(end.0.saturating_sub(self.first.index.0)).unwrap_or(usize::MAX)
     }
 
-    /// Returns the client's entries that are in `run`. As above, these are always the first ones.
+    /// Returns the prefix of the client's entries that `run` contains.
     fn find_in<'a>(&self, run: &'a [Entry]) -> &'a [Entry] {
         let begin = run.first().map_or(0, |entry| self.first.index.0.saturating_sub(entry.id.index.0));
         let rest = usize::try_from(begin).ok().and_then(|begin| run.get(begin..)).unwrap_or_default();
@@ -79,14 +79,14 @@ impl PendingProposal {
         &rest[..own.count()]
     }
 
-    /// Splits off the client of the first `count` entries.
+    /// Splits off a waiter for the first `count` entries.
     fn split_front(&mut self, count: usize) -> Waiter {
         self.first = self.first.nth(count);
         self.client.split_front(count)
     }
 
-    /// Handles a jump of the log to `committed`, for example because of a snapshot. Tells the client about
-    /// the entries that are decided now. Returns the rest if some are still open.
+    /// Handles the log skipping ahead to `committed`, for example because of a snapshot. Resolves the entries
+    /// that are now decided, and returns the undecided remainder, if any.
     fn settle(mut self, committed: EntryId, leader: Option<NodeId>) -> Option<Self> {
         if !self.is_open(committed) {
             let passed = self.count_skipped_by(committed);
@@ -110,8 +110,7 @@ impl PendingProposals {
         self.entries_awaited + self.forwarded.len()
     }
 
-    /// Adds a client that waits for entries in the log: for `first`, and for those after it if `client` waits
-    /// for more than one request.
+    /// Registers `client` as waiting for consecutive log entries starting at `first`, one per request.
     pub(crate) fn wait_for_entries(&mut self, first: EntryId, client: Waiter, now: u64) {
         let waiter = PendingProposal { first, client, since: now, lost_at: None };
         let Some(waiter) = waiter.settle(self.committed, None) else { return };
@@ -120,22 +119,22 @@ impl PendingProposals {
         if self.in_log.back().is_none_or(begins_before) {
             self.in_log.push_back(waiter);
         } else {
-            // Another leader has replaced the end of the log, so later entries are waiting already.
+            // Another leader overwrote the log's tail, so there are already waiters at higher indexes.
             let position = self.in_log.partition_point(begins_before);
             self.in_log.insert(position, waiter);
         }
     }
 
-    /// Adds a client that waits for forwarded proposals: for `first`, and for those after it if `client`
-    /// waits for more than one request. The core reports each of them separately.
+    /// Registers `client` as waiting for consecutive forwarded proposals starting at `first`, one per
+    /// request. The core reports each one separately.
     pub(crate) fn wait_for_forwards(&mut self, first: ForwardId, mut client: Waiter) {
         for n in 0..client.count() {
             let replaced = self.forwarded.insert(first.nth(n), client.split_front(1));
-            debug_assert!(replaced.is_none(), "each forwarded proposal has its own id");
+            debug_assert!(replaced.is_none(), "forwarded proposal IDs must be unique");
         }
     }
 
-    /// Handles the leader's answer to a forwarded proposal.
+    /// Handles the leader's response to a forwarded proposal.
     pub(crate) fn on_forward(&mut self, forward: Forward, leader: Option<NodeId>, now: u64) {
         let Some(client) = self.forwarded.remove(&forward.id) else { return };
         let outcome = match forward.outcome {
@@ -147,9 +146,8 @@ impl PendingProposals {
         client.fail(outcome);
     }
 
-    /// Handles committed entries, which will be applied next. Calls `found` for each client with entries in
-    /// `run`, so that it gets the responses. Refuses clients whose entries were overwritten by those in
-    /// `run`.
+    /// Handles committed entries that are about to be applied. Calls `found` for each client with entries in
+    /// `run`, so that it gets the responses. Rejects the proposals that `run` overwrote.
     pub(crate) fn on_committed(
         &mut self,
         run: &[Entry],
@@ -158,12 +156,12 @@ impl PendingProposals {
         mut found: impl FnMut(&[Entry], Waiter),
     ) {
         let Some(last) = run.last().map(|entry| entry.id) else { return };
-        debug_assert!(last.index > self.committed.index, "no entry is committed twice");
+        debug_assert!(last.index > self.committed.index, "an entry must not be committed twice");
         let is_new_term = last.term > self.committed.term;
         self.committed = last;
         self.committed_at = now;
-        // The client that also waits for entries after `run`. There is at most one, because each index of a
-        // term has only one entry.
+        // The client whose entries extend beyond `run`. There is at most one, because a term has only one
+        // entry per index.
         let mut open = None;
         while self.in_log.front().is_some_and(|waiter| waiter.first.index <= last.index)
             && let Some(mut waiter) = self.in_log.pop_front()
@@ -183,21 +181,20 @@ impl PendingProposals {
             self.entries_awaited += waiter.client.count();
             self.in_log.push_front(waiter);
         }
-        // If a new term has begun, entries of older terms may be waiting further back. These can never be
-        // committed any more.
+        // Once an entry from a new term commits, older-term entries at higher indexes can never commit.
         if is_new_term {
             self.settle(leader);
         }
     }
 
-    /// Handles that the state machine is restored from a snapshot up to `last`.
+    /// Handles a restore from a snapshot that ends at `last`.
     pub(crate) fn on_restored(&mut self, last: EntryId, leader: Option<NodeId>, now: u64) {
         self.committed = last;
         self.committed_at = now;
         self.settle(leader);
     }
 
-    /// Tells all clients whose entries are decided.
+    /// Responds to all clients whose entries are decided.
     fn settle(&mut self, leader: Option<NodeId>) {
         let committed = self.committed;
         self.replace_each(|waiter| waiter.settle(committed, leader));
@@ -209,8 +206,8 @@ impl PendingProposals {
         self.entries_awaited = self.in_log.iter().map(|waiter| waiter.client.count()).sum();
     }
 
-    /// Handles a change of leadership. The entries of other terms may never be committed, so the timeout of
-    /// their clients begins now.
+    /// Handles a leadership change. Entries from other terms may never commit, so their clients' timeouts
+    /// start now.
     pub(crate) fn on_leadership(&mut self, leadership: Leadership, now: u64) {
         for waiter in &mut self.in_log {
             let has_its_leader = leadership.leader.is_some() && leadership.term == waiter.first.term;
@@ -226,7 +223,7 @@ impl PendingProposals {
         debug_assert_eq!(
             self.entries_awaited,
             self.in_log.iter().map(|waiter| waiter.client.count()).sum::<usize>(),
-            "`entries_awaited` counts the entries of all waiting clients"
+            "`entries_awaited` must count the entries of all waiting clients"
         );
         let committed_at = self.committed_at;
         let has_expired = |waiter: &PendingProposal| {

@@ -1,8 +1,9 @@
-//! The commands of clients, from their arrival until the applier gets them.
+//! Tracks client commands from arrival until they are dispatched to the applier.
 //!
-//! A batch of commands waits in a queue until it can be proposed. Usually that is at once, but it may have to
-//! wait for a leader, or for the end of a **pause**. A pause holds new commands back for a moment, so that a
-//! backup can copy all groups at the same point in time. It ends by itself, and safety never depends on it.
+//! A batch of commands is queued until it can be proposed. This is usually immediate, but the batch may have
+//! to wait for a leader or for a **pause** to expire. A pause briefly holds back new commands so that a
+//! backup can copy all groups at the same point in time. Pauses expire automatically, and safety never
+//! depends on them.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -24,43 +25,44 @@ use crate::{
     },
 };
 
-/// Commands wait one more tick for so many bytes of the largest one. Otherwise a command that needs longer
-/// than the timeout to cross a link would be repeated for ever.
+/// The request timeout grows by one tick per this many bytes of the largest pending command. Otherwise a
+/// command that takes longer than the timeout to transmit would be retried forever.
 const BYTES_PER_TICK: usize = 8 << 10;
 
-/// More than an entry and a timestamp add to the size of a command.
+/// Upper bound on the per-command overhead of the log entry and timestamp.
 const ENTRY_BYTES: usize = 64;
 
-/// One or more commands that a client has proposed together.
+/// One or more commands that a client proposed together.
 pub(crate) struct Proposal {
     pub(crate) commands: Vec<Bytes>,
-    /// The term that this node must lead: see [`Handle::propose_in_term`](crate::Handle::propose_in_term).
+    /// The term in which this node must be the leader. See
+    /// [`Handle::propose_in_term`](crate::Handle::propose_in_term).
     pub(crate) term: Option<Term>,
     pub(crate) waiter: Waiter,
 }
 
 pub(crate) struct Proposals {
-    /// Oldest first, each with the last tick in which it waits for a leader.
+    /// Queued proposals, oldest first, each with the tick until which it may wait for a leader.
     pub(super) queue: VecDeque<(Proposal, u64)>,
     /// The number of commands in the queue.
     queued: usize,
-    /// The clients whose commands were proposed, and are not committed yet.
+    /// Clients whose commands are proposed but not yet committed.
     pub(crate) pending: PendingProposals,
-    /// The number of commands whose clients the applier has.
+    /// Number of commands whose waiters were dispatched to the applier.
     pub(crate) dispatched: usize,
     /// The largest command that may still be waiting.
     largest: LargestCommand,
     pause: Option<Pause>,
     pub(crate) budget: MemoryBudget,
     pub(crate) check: Check,
-    /// The number of forwarded commands that the state machine did not know.
+    /// Number of forwarded commands that the state machine did not recognize.
     unknown: u64,
 }
 
 #[derive(Clone, Copy, Default)]
 struct LargestCommand {
     bytes: usize,
-    /// The tick in which it was proposed.
+    /// The tick at which the command was proposed.
     since: u64,
 }
 
@@ -73,7 +75,7 @@ struct Pause {
 }
 
 impl Proposals {
-    /// `committed` is the last entry that the state machine contains at the start.
+    /// `committed` is the state machine's last applied entry at startup.
     pub(super) fn new(committed: EntryId, check: Check) -> Self {
         let pending = PendingProposals::new(committed);
         let budget = MemoryBudget::of(usize::MAX);
@@ -90,12 +92,12 @@ impl Proposals {
         }
     }
 
-    /// Returns how many commands wait for their outcome.
+    /// Returns the number of commands awaiting an outcome.
     pub(crate) fn len(&self) -> usize {
         self.queued + self.pending.len() + self.dispatched
     }
 
-    /// Adds a proposal to the queue, unless too many commands wait already.
+    /// Queues a proposal, or rejects it if too many commands are pending.
     pub(crate) fn admit(&mut self, proposal: Proposal, raw: &RawNode, context: &mut Context) {
         if self.len() >= context.options.max_pending_requests {
             return reject_as_busy(proposal, raw, context);
@@ -104,8 +106,8 @@ impl Proposals {
         self.queue.push_back((proposal, context.now() + context.options.leader_timeout_ticks()));
     }
 
-    /// Does the same for single commands that share a batch. A batch is refused as a whole, so they stay
-    /// together only if none of them could be the reason for that. A follower cannot know this.
+    /// Like `admit`, but for independent commands that share a batch. A batch is rejected as a whole, so the
+    /// commands stay together only if none of them could cause a rejection, which only the leader can tell.
     pub(crate) fn admit_each(&mut self, mut proposal: Proposal, raw: &RawNode, context: &mut Context) {
         let bytes: usize = proposal.commands.iter().map(|command| command.len() + ENTRY_BYTES).sum();
         let has_room = self.len() + proposal.commands.len() <= context.options.max_pending_requests;
@@ -151,7 +153,7 @@ impl Proposals {
         None
     }
 
-    /// Has the client wait for the entries of its commands, or tells it why they were refused.
+    /// Registers the client as waiting for its entries, or tells it why the proposal was rejected.
     pub(crate) fn on_proposed(
         &mut self,
         proposed: Result<Option<Proposed>, ProposeError>,
@@ -163,7 +165,7 @@ impl Proposals {
         match proposed {
             Ok(Some(Proposed::Appended(first))) => self.pending.wait_for_entries(first, waiter, now),
             Ok(Some(Proposed::Forwarded(first))) => self.pending.wait_for_forwards(first, waiter),
-            Ok(None) => debug_assert!(false, "a proposal has at least one command"),
+            Ok(None) => debug_assert!(false, "a proposal must have at least one command"),
             Err(error) => waiter.fail(Outcome::Rejected(Rejection::of_proposal(error, raw.leader()))),
         }
     }
@@ -178,8 +180,8 @@ impl Proposals {
         let mut waiters = Vec::new();
         for run in entries {
             self.pending.on_committed(run, raw.leader(), now, |own, waiter| {
-                // Only commands have responses. If a client waits for another kind of entry, a peer has sent
-                // wrong information. The client then gets an unknown outcome.
+                // Only commands have responses. If a client is waiting for another kind of entry, a peer sent
+                // incorrect information, and the client gets an unknown outcome.
                 if let Some(first) = own.first()
                     && own.iter().all(|entry| entry.kind() == EntryKind::Normal)
                 {
@@ -200,8 +202,8 @@ impl Proposals {
         }
     }
 
-    /// Holds new commands back for `time`, and ends an earlier pause. Tells `client` the commit index as soon
-    /// as the earlier commands of this node are decided, but after half of that time at the latest.
+    /// Holds back new commands for `time`, replacing any earlier pause. Sends `client` the commit index once
+    /// this node's earlier commands are decided, or after half of `time` at the latest.
     pub(crate) fn pause(
         &mut self,
         time: Duration,
@@ -219,11 +221,11 @@ impl Proposals {
         }
     }
 
-    /// Answers the client of the pause if that is due, and ends the pause when its time is over.
+    /// Responds to the pause request when due, and lifts the pause when it expires.
     pub(crate) fn check_pause(&mut self, raw: &RawNode, now: u64) {
         let Some(pause) = &mut self.pause else { return };
         let commit = raw.hard_state().commit;
-        // A leader also has entries for which no client waits here.
+        // A leader may also have uncommitted entries that no local client is waiting for.
         let has_uncommitted = raw.role() == StateRole::Leader && raw.status().last_index != commit;
         let is_drained = self.pending.len() == 0 && !has_uncommitted;
         if (is_drained || now > pause.report_by)
@@ -240,9 +242,9 @@ impl Proposals {
         self.pause.is_some()
     }
 
-    /// Removes forwarded commands that the state machine [does not know](crate::StateMachine::check) from a
-    /// message, so that they never get into the log, together with the rest of their batches. Returns the
-    /// refusal for the follower.
+    /// Strips from a message every forwarded batch containing a command that the state machine [does not
+    /// recognize](crate::StateMachine::check), so that it never reaches the log. Returns the rejection to
+    /// send to the follower.
     pub(crate) fn remove_unknown(
         &mut self,
         envelope: &mut Envelope,
@@ -263,14 +265,15 @@ impl Proposals {
             event!(
                 context.conditions,
                 "command_unknown",
-                "refused a command that {from} has forwarded: {error}; update this server if {from} runs a newer version";
+                "rejected a command forwarded by {from}: {error}; upgrade this server if {from} runs a \
+                 newer version";
                 "rejected" => self.unknown
             );
             sequences.extend(batch.iter().filter_map(|proposal| Some(proposal.forward_id()?.sequence)));
         }
-        // Only the leader of that term may answer. Another node may have led that term before it was
-        // restarted with this version, and may have accepted another copy of the same command. Then a refusal
-        // would be wrong.
+        // Only the current leader of the message's term may respond. A non-leader may have led that term
+        // before it was restarted with this version, and may have accepted a duplicate of the command, so a
+        // rejection would be wrong.
         let term = raw.hard_state().term;
         let is_leader = raw.role() == StateRole::Leader && envelope.term == term;
         if !is_leader || sequences.is_empty() {

@@ -1,7 +1,7 @@
-//! Clients that wait until the state is current enough for their queries, or for a copy of it (thesis §6.4).
+//! Holds queries and exports until the state machine is fresh enough to serve them (thesis §6.4).
 //!
-//! A linearizable read goes through three [stages](Stage), and can time out in each of them. If its read
-//! index is lost, it goes back to the first one: a read changes nothing, so it is safe to ask again.
+//! A linearizable read goes through three [stages](Stage) and can time out in any of them. If its read index
+//! is lost, it returns to the first stage: reads have no side effects, so retrying is safe.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use crate::{
     },
 };
 
-/// The query of a client, or its request for an [export](crate::Handle::export).
+/// A client's query or [export](crate::Handle::export) request.
 pub(crate) struct Read {
     pub(crate) kind: ReadKind,
     pub(crate) consistency: Consistency,
@@ -25,16 +25,16 @@ pub(crate) struct Read {
 
 pub(crate) enum ReadKind {
     Query(AnyQuery),
-    /// A query that overtakes the jobs that wait for the applier.
+    /// A query that runs ahead of the applier's queued jobs.
     UrgentQuery(AnyQuery),
     Export,
 }
 
 struct WaitingRead {
     read: Read,
-    /// The tick in which it has arrived.
+    /// The tick at which the read arrived.
     since: u64,
-    /// The last tick in which its client still waits.
+    /// The last tick before the read times out.
     deadline: u64,
 }
 
@@ -45,15 +45,15 @@ pub(crate) struct Reads {
     is_time_to_ask: bool,
     /// The number of queries and exports in all stages.
     waiting: usize,
-    /// The number of those whose clients the applier has.
+    /// The number of queries and exports dispatched to the applier.
     pub(crate) dispatched: usize,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Stage {
-    /// The read waits until the applier was given all entries up to this index.
+    /// Waiting for all entries up to this index to be dispatched to the applier.
     At(LogIndex),
-    /// The node has asked for a read index. Reads that have arrived together share one.
+    /// Waiting for a requested read index. Reads that arrived together share one.
     AwaitsIndex(ReadId),
     /// The node has yet to ask for a read index.
     NeedsIndex { may_use_lease: bool },
@@ -71,7 +71,7 @@ impl Stage {
 }
 
 impl Reads {
-    /// Returns the number of queries and exports that the applier does not have yet.
+    /// Returns the number of queries and exports not yet dispatched to the applier.
     pub(super) const fn waiting(&self) -> usize {
         self.waiting
     }
@@ -81,7 +81,7 @@ impl Reads {
         self.waiting + self.dispatched
     }
 
-    /// Adds a read, unless too many wait already.
+    /// Adds a read, or rejects it if too many are pending.
     pub(crate) fn admit(&mut self, read: Read, leader: Option<NodeId>, context: &mut Context) {
         if self.len() >= context.options.max_pending_requests {
             context.counters.requests_rejected += 1;
@@ -97,7 +97,7 @@ impl Reads {
         self.stages.entry(stage).or_default().push(WaitingRead { read, since, deadline });
     }
 
-    /// Asks for a read index again, because something has changed since the last attempt.
+    /// Schedules a retry of the read index request, because something changed since the last attempt.
     pub(super) fn ask_again(&mut self) {
         self.is_time_to_ask = matches!(self.stages.last_key_value(), Some((Stage::NeedsIndex { .. }, _)));
     }
@@ -106,8 +106,8 @@ impl Reads {
         self.is_time_to_ask
     }
 
-    /// Asks for read indexes. All reads of the same kind share one, because they have arrived before it was
-    /// asked for.
+    /// Requests read indexes. All waiting reads of the same kind can share one, because they arrived before
+    /// it was requested.
     pub(crate) fn ask(&mut self, raw: &mut RawNode) {
         if !self.is_time_to_ask {
             return;
@@ -129,7 +129,7 @@ impl Reads {
         }
     }
 
-    /// Handles a read index, or its loss.
+    /// Handles the outcome of a read index request.
     pub(crate) fn on_read(&mut self, read: consensus::Read) {
         self.move_all(Stage::AwaitsIndex(read.id), |consistency| match read.outcome {
             ReadOutcome::At(index) => Stage::At(index),
@@ -145,11 +145,10 @@ impl Reads {
         }
     }
 
-    /// Gives the applier the reads whose entries are in its earlier jobs.
+    /// Dispatches the reads whose required entries were already dispatched to the applier.
     ///
-    /// While the node `awaits_restore` of a snapshot from the leader, the snapshot's membership is already
-    /// active, but the state machine does not have its state yet. An export would be inconsistent, so it
-    /// waits for that too.
+    /// While `awaits_restore` is set, the membership from the leader's snapshot is already active, but the
+    /// state machine is not restored yet. An export would be inconsistent, so it also waits for the restore.
     pub(crate) fn dispatch(&mut self, dispatch: &mut Dispatch, raw: &RawNode, awaits_restore: bool) {
         let last = dispatch.last;
         while let Some(stage) = self.stages.first_entry()
@@ -174,16 +173,16 @@ impl Reads {
         }
     }
 
-    /// Refuses the reads whose deadline has passed. The time in which the applier works on the committed
-    /// entries that a read waits for does not count, because another attempt would have to wait for as many.
-    /// That ends when the applier is stuck.
+    /// Rejects the reads whose deadline has passed. Unless the applier is stuck, time spent applying the
+    /// committed entries that a read needs does not count, because a retry would have to wait for just as
+    /// many.
     pub(super) fn on_tick(&mut self, raw: &RawNode, dispatch: &Dispatch, context: &Context) {
         let now = context.now();
         let is_stuck = dispatch.has_timed_out(raw.role(), context);
         let leader = raw.leader();
         let committed = Stage::At(raw.hard_state().commit);
         self.stages.retain(|stage, reads| {
-            // The core returns a read index only together with the entries up to there.
+            // The core releases a read index only together with the entries up to that index.
             let awaits_entries = matches!(stage, Stage::AwaitsIndex(_)) || *stage <= committed;
             if awaits_entries && dispatch.applied < dispatch.last.index {
                 for waiting in reads.iter_mut() {
@@ -207,7 +206,7 @@ impl Reads {
         debug_assert_eq!(
             self.waiting,
             self.stages.values().flatten().count(),
-            "`waiting` counts the reads of all stages"
+            "`waiting` must count the reads in all stages"
         );
         self.ask_again();
     }

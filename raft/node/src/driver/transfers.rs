@@ -1,5 +1,5 @@
-//! Transfers leadership (thesis §3.10): when an operator asks for it, and when this node cannot go on
-//! leading.
+//! Transfers leadership (thesis §3.10), either at an operator's request or when this node cannot continue as
+//! the leader.
 
 use slog::{debug, info, warn};
 
@@ -17,27 +17,27 @@ use crate::{
 
 #[derive(Default)]
 pub(crate) struct Transfers {
-    /// The clients that wait for a transfer to a node, oldest first.
+    /// Pending transfer requests with their targets, oldest first.
     requested: Vec<(NodeId, Completion<()>)>,
-    /// The clients whose target seems to lead already, each with the read that must confirm this, and the
-    /// last tick in which it waits.
+    /// Requests whose target appears to be the leader already, each with the read that must confirm this and
+    /// a deadline tick.
     verifying: Vec<(ReadId, Completion<()>, u64)>,
-    /// An entry that another voter has applied before this leader, and the tick in which that was noticed.
+    /// An index that another voter applied ahead of this leader, and the tick at which this was noticed.
     lag: Option<(LogIndex, u64)>,
-    /// The target of the last transfer, if that has timed out. It may be unable to win an election.
+    /// The last transfer's target, if the transfer timed out. That node may be unable to win an election.
     failed_target: Option<NodeId>,
-    /// If the node is stopping: the tick in which it stops at the latest.
+    /// During shutdown, the tick by which the node must stop.
     stop_deadline: Option<u64>,
-    /// Whether a node that is stopping waits for the end of a transfer.
-    is_handing_over: bool,
+    /// Whether a stopping node is waiting for its leadership transfer to complete.
+    awaits_transfer: bool,
 }
 
 /// Why a leader gives up its leadership.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum HandOver {
+pub(super) enum TransferReason {
     Stop,
     DiskFull,
-    /// The state machine is stuck, or far behind that of another voter.
+    /// The state machine is stuck, or lags far behind another voter's.
     Slow,
 }
 
@@ -55,15 +55,15 @@ impl Transfers {
         let leads = raw.role() == StateRole::Leader;
         if leader == Some(to) {
             if leads && raw.transfer_leader(to).is_ok() {
-                debug!(context.logger(), "asked to stay the leader -> cancel the transfer of leadership");
+                debug!(context.logger(), "canceling the leadership transfer because this node was asked to remain the leader");
             }
             return match raw.read_index() {
                 Ok(read) => self.verifying.push((read, completion, context.now() + context.election_ticks)),
                 Err(_) => completion.complete(Outcome::rejected(RejectionReason::Busy, leader)),
             };
         }
-        // A follower could forward the request to the leader, but would never learn the result. So it
-        // refuses.
+        // A follower rejects the request: it could forward it to the leader, but would never learn the
+        // result.
         let begun = if leads { raw.transfer_leader(to) } else { Err(TransferError::NotLeader { leader }) };
         match begun {
             Ok(()) => {
@@ -74,7 +74,8 @@ impl Transfers {
         }
     }
 
-    /// Handles the answer of a quorum. If it was lost, the client waits for its deadline.
+    /// Handles the read that confirms the current leader. If the read was lost, the request waits until its
+    /// deadline.
     pub(crate) fn on_read(&mut self, read: Read) {
         if read.outcome != ReadOutcome::Lost {
             for (_, completion, _) in self.verifying.extract_if(.., |(id, ..)| *id == read.id) {
@@ -92,16 +93,16 @@ impl Transfers {
         }
     }
 
-    /// Handles the end of a transfer.
+    /// Handles a completed or failed leadership transfer.
     pub(crate) fn on_end(&mut self, transfer: Transfer, leader: Option<NodeId>) {
         let Transfer { to, outcome } = transfer;
-        // If this node is stopping, it does not wait any longer. A cancelled transfer does not count, because
-        // `begin_stop` may have replaced it with a transfer to another node.
+        // A stopping node waits no longer, unless the transfer was canceled: `begin_stop` may have replaced
+        // it with a transfer to another node.
         if outcome != TransferOutcome::Cancelled {
-            self.is_handing_over = false;
+            self.awaits_transfer = false;
         }
         self.failed_target = if outcome == TransferOutcome::TimedOut { Some(to) } else { None };
-        // If there are several transfers to the same target, the oldest one has ended.
+        // With several transfers to the same target, the outcome belongs to the oldest.
         if let Some((_, completion)) = self.requested.extract_if(.., |(target, _)| *target == to).next() {
             completion.complete(if outcome == TransferOutcome::Done {
                 Outcome::Applied(())
@@ -116,14 +117,14 @@ impl Transfers {
         if !self.is_stopping() {
             self.stop_deadline = Some(context.now() + u64::from(context.options.stop_transfer_ticks));
             if context.options.stop_transfer_ticks > 0 {
-                self.hand_over(HandOver::Stop, raw, contacts, context);
+                self.transfer_to_successor(TransferReason::Stop, raw, contacts, context);
             }
         }
     }
 
-    /// Transfers leadership if another voter would answer clients much sooner. The heartbeats of a slow
-    /// leader go on, so no other node would start an election. A command that is slow everywhere is no
-    /// reason.
+    /// Transfers leadership if another voter would respond to clients much sooner. A slow leader keeps
+    /// sending heartbeats, so no other node would start an election. A command that is slow on every node
+    /// does not trigger a transfer.
     pub(super) fn transfer_leadership_if_slow(
         &mut self,
         raw: &mut RawNode,
@@ -135,45 +136,45 @@ impl Transfers {
         let Some((_, theirs)) = contacts.successor(None, raw, context) else { return };
         let (index, since) = lag.unwrap_or((theirs, context.now()));
         let is_behind = context.now() >= since + context.stall_ticks() && theirs >= index;
-        // Without commands, nobody gets ahead of a leader that hangs in a query. Nor of one whose sync hangs
-        // on another thread.
+        // Lag alone misses two cases: a leader that hangs in a query while no commands arrive, and a leader
+        // whose background sync hangs.
         let is_stuck =
-            dispatch.is_stuck_beside_commands(context.stall_ticks()) && theirs >= raw.hard_state().commit;
+            dispatch.is_stuck_outside_apply(context.stall_ticks()) && theirs >= raw.hard_state().commit;
         if is_behind || is_stuck {
-            self.hand_over(HandOver::Slow, raw, contacts, context);
+            self.transfer_to_successor(TransferReason::Slow, raw, contacts, context);
         } else {
             self.lag = Some((index, since));
         }
     }
 
-    /// Transfers leadership, if this node has it and another voter is reachable.
-    pub(super) fn hand_over(
+    /// Transfers leadership if this node is the leader and another voter is reachable.
+    pub(super) fn transfer_to_successor(
         &mut self,
-        reason: HandOver,
+        reason: TransferReason,
         raw: &mut RawNode,
         contacts: &Contacts,
         context: &Context,
     ) {
-        if reason == HandOver::Stop {
-            self.is_handing_over = false;
+        if reason == TransferReason::Stop {
+            self.awaits_transfer = false;
             self.failed_target = None;
         }
         let Some((to, _)) = contacts.successor(self.failed_target, raw, context) else { return };
         let logger = context.logger();
         match (reason, raw.transfer_leader(to)) {
-            (HandOver::Stop, Ok(()) | Err(TransferError::InProgress { .. })) => {
+            (TransferReason::Stop, Ok(()) | Err(TransferError::InProgress { .. })) => {
                 info!(logger, # "election", "transferring leadership to {to} before this node stops");
-                self.is_handing_over = true;
+                self.awaits_transfer = true;
             }
-            (HandOver::DiskFull, Ok(())) => {
-                debug!(logger, "storage is full -> try to transfer leadership"; "to" => %to);
+            (TransferReason::DiskFull, Ok(())) => {
+                debug!(logger, "transferring leadership because the storage is full"; "to" => %to);
             }
-            (HandOver::Slow, Ok(())) => warn!(
+            (TransferReason::Slow, Ok(())) => warn!(
                 logger,
-                "the state machine is stuck, or far behind that of {to} -> transfer leadership to it; check \
-                 whether this machine is overloaded, or its disk slow"
+                "transferring leadership to {to} because the local state machine is stuck or lagging; \
+                 check for an overloaded host or a slow disk"
             ),
-            (_, Err(error)) => debug!(logger, "{error} -> do not transfer leadership"),
+            (_, Err(error)) => debug!(logger, "not transferring leadership: {error}"),
         }
     }
 
@@ -183,13 +184,13 @@ impl Transfers {
 
     /// Returns whether the node is stopping, and its leadership transfer is still in progress.
     pub(crate) const fn is_transferring_before_stop(&self) -> bool {
-        self.is_handing_over
+        self.awaits_transfer
     }
 
-    /// Returns whether a node that is stopping can stop now. `is_drained` says whether it has answered its
-    /// clients.
+    /// Returns whether a stopping node can stop now. `is_drained` indicates whether it has responded to all
+    /// its clients.
     pub(super) fn may_stop(&self, is_drained: bool, now: u64) -> bool {
-        self.stop_deadline.is_some_and(|deadline| now >= deadline || (is_drained && !self.is_handing_over))
+        self.stop_deadline.is_some_and(|deadline| now >= deadline || (is_drained && !self.awaits_transfer))
     }
 
     pub(super) const fn is_idle(&self) -> bool {

@@ -1,7 +1,7 @@
-//! The jobs for the writer, the `Ready`s that wait for them, and a storage that is full.
+//! Tracks write jobs and the `Ready`s waiting for them, and handles full storage.
 //!
-//! While the storage is full, the node refuses commands, and checks for free space now and then. Reads,
-//! elections and changes of membership go on.
+//! While the storage is full, the node rejects commands and periodically checks for free space. Reads,
+//! elections and membership changes continue.
 
 use std::{collections::VecDeque, io, mem, sync::Arc};
 
@@ -13,20 +13,20 @@ use crate::{
     writer::{WriteJob, WriteReport},
 };
 
-/// The maximum number of ticks between two attempts to free space. Each attempt may write as much as a whole
-/// segment of the log.
+/// Maximum backoff, in ticks, between attempts to reclaim space. Each attempt may write up to a full log
+/// segment.
 const WAIT_MAX: u64 = 64;
 
 #[derive(Default)]
 pub(crate) struct Writes {
-    /// The next jobs for the writer, in their order.
+    /// Jobs to send to the writer, in order.
     pub(crate) jobs: Vec<WriteJob>,
-    /// The numbers of the `Ready`s that are being written, oldest first. Each says whether it contains
-    /// anything that must be durable. If not, it only has to wait for those before it.
+    /// Numbers of the `Ready`s being written, oldest first, each with whether it needs an fsync. A `Ready`
+    /// that needs none waits only for its predecessors.
     pub(super) pending: VecDeque<(u64, bool)>,
     /// The number of the last `Ready` that is durable.
     pub(crate) persisted: u64,
-    /// A commit index that need not be durable. It waits for the next write that must be, or for
+    /// A commit index update that need not be durable. Deferred until the next durable write or
     /// [`sync_commit_index`](Self::sync_commit_index).
     unwritten: Option<HardState>,
     /// The number of ticks since the last write.
@@ -35,11 +35,11 @@ pub(crate) struct Writes {
     current_write_ticks: u64,
     /// The number of ticks that the last finished write took.
     last_write_ticks: u64,
-    /// Whether a write of only the commit index is postponed, because it would wake another thread.
+    /// Whether to defer writes that only update the commit index, to avoid waking another thread.
     pub(super) defers_commit_writes: bool,
     /// See [`Options::sync_commit_index`](crate::Options::sync_commit_index).
     syncs_commit_index: bool,
-    /// `None` while there is room.
+    /// `None` while the storage has free space.
     out_of_space: Option<OutOfSpace>,
 }
 
@@ -48,7 +48,7 @@ struct OutOfSpace {
     reason: Arc<io::Error>,
     /// The number of attempts to free space.
     attempts: usize,
-    /// The tick of the next attempt, and the wait before it.
+    /// The tick of the next attempt. `wait` is the backoff that precedes it.
     next_attempt: u64,
     wait: u64,
 }
@@ -58,20 +58,21 @@ impl Writes {
         Self { defers_commit_writes, syncs_commit_index, ..Self::default() }
     }
 
-    /// Takes the snapshot, the entries and the hard state of `ready`, and has the writer write them.
+    /// Moves the snapshot, entries and hard state of `ready` into a write job.
     pub(crate) fn write(&mut self, ready: &mut Ready) {
         debug_assert!(
             self.pending.back().map_or(self.persisted, |(last, _)| *last) < ready.number,
-            "Readys come in the order of their numbers"
+            "Ready numbers must increase"
         );
         match self.pending.back_mut() {
-            // Both wait for the same write. So memory does not grow while a disk is full or slow.
+            // Coalesce `Ready`s that wait for the same write, so that memory stays bounded while the disk is
+            // full or slow.
             Some((last, false)) if !ready.must_sync => *last = ready.number,
             Some(_) | None => self.pending.push_back((ready.number, ready.must_sync)),
         }
         let postponed = self.unwritten.take();
         let hard_state = ready.hard_state.or(postponed);
-        // Nothing waits for a sync of only the commit index.
+        // Nothing waits for an fsync that only persists the commit index.
         let must_sync = ready.must_sync || (self.syncs_commit_index && hard_state.is_some());
         if must_sync || (hard_state.is_some() && !self.defers_commit_writes) {
             self.jobs.push(WriteJob::Write(Box::new(Ready {
@@ -88,13 +89,13 @@ impl Writes {
         }
     }
 
-    /// Has the writer install a snapshot. The latest commit index must be durable before that.
+    /// Queues a job that installs a snapshot. The latest commit index must be durable first.
     pub(super) fn compact(&mut self, job: WriteJob) {
         self.sync_commit_index();
         self.jobs.push(job);
     }
 
-    /// Stores the commit index if no write has done that for two election timeouts. An earlier sync could
+    /// Persists a deferred commit index after two election timeouts without a write. An earlier fsync could
     /// delay a vote.
     pub(super) fn on_tick(&mut self, context: &Context) {
         if !self.pending.is_empty() && !self.is_full() {
@@ -106,8 +107,8 @@ impl Writes {
         }
     }
 
-    /// Has the writer make a postponed commit index durable. Raft does not need that. But a node that
-    /// restarts after its majority is lost can only export what it knows to be committed.
+    /// Queues a durable write of the deferred commit index. Raft does not require this, but a node that
+    /// restarts after the majority is lost can export only what it knows to be committed.
     pub(crate) fn sync_commit_index(&mut self) {
         if let Some(hard_state) = self.unwritten.take() {
             let ready = Ready { hard_state: Some(hard_state), must_sync: true, ..Ready::default() };
@@ -115,8 +116,8 @@ impl Writes {
         }
     }
 
-    /// Removes the `Ready`s that need not wait any longer, given that all up to number `written` are durable.
-    /// Returns the number of the last one.
+    /// Removes the `Ready`s that are complete now that all writes up to number `written` are durable. Returns
+    /// the last removed number.
     pub(crate) fn take_persisted(&mut self, written: u64) -> Option<u64> {
         let done =
             self.pending.iter().take_while(|(number, must_sync)| *number <= written || !must_sync).count();
@@ -125,7 +126,7 @@ impl Writes {
         Some(last)
     }
 
-    /// Counts what the writer has reported, and records whether the storage is full.
+    /// Updates the counters from a writer report, and records whether the storage is full.
     pub(crate) fn on_report(&mut self, report: &mut WriteReport, raw: &mut RawNode, context: &mut Context) {
         context.counters.readys_written += report.readys;
         context.counters.entries_written += report.entries;
@@ -146,8 +147,8 @@ impl Writes {
         }
     }
 
-    /// Has the writer look for free space, if that is due in this tick. Returns the number of the attempt.
-    /// Each wait is twice as long as the one before.
+    /// If the storage is full and the exponential backoff has elapsed, tells the writer to reclaim space.
+    /// Returns the attempt number.
     pub(super) fn retry_if_full(&mut self, context: &Context) -> Option<usize> {
         let full = self.out_of_space.as_mut()?;
         if context.now() < full.next_attempt {
@@ -188,14 +189,14 @@ impl OutOfSpace {
             raise!(
                 conditions,
                 Kind::DiskFull,
-                "this process has no free file descriptor, so this node refuses commands: raise `ulimit -n`, or close \
-                 some files ({error})"
+                "this process is out of file descriptors, so this node rejects commands ({error}); raise \
+                 `ulimit -n`"
             );
         } else {
             raise!(
                 conditions,
                 Kind::DiskFull,
-                "the disk is full, so this node refuses commands: free some space ({error})"
+                "the disk is full, so this node rejects commands ({error}); free some space"
             );
         }
     }

@@ -1,4 +1,4 @@
-//! Lets threads wait until this node becomes the leader, or stops being the leader.
+//! Lets threads wait for this node to gain or lose leadership.
 
 use std::{fmt, ops::ControlFlow, sync::Arc, time::Duration};
 
@@ -8,15 +8,14 @@ use crate::{
     main_loop::shared::Shared,
 };
 
-/// An iterator that reports when this node becomes the leader, and when it stops being the leader.
-/// [`Handle::leadership`] creates one.
+/// An iterator that reports when this node gains or loses leadership. Created by [`Handle::leadership`].
 ///
-/// [`next`](Iterator::next) blocks until the next change, and returns `None` when the node has stopped.
-/// Starts and ends always alternate. A program that calls it rarely may miss a start together with its end,
-/// but never only one of them.
+/// [`next`](Iterator::next) blocks until the next change, and returns `None` once the node has stopped.
+/// `Started` and `Ended` always alternate. An application that polls rarely may miss a matching pair, but
+/// never just one of the two.
 ///
-/// A leader that cannot reach a majority for a moment loses its guard. If no other leader is elected
-/// meanwhile, it then gets a new guard with the same token.
+/// A leader that briefly cannot reach a majority loses its guard. If no other leader is elected in the
+/// meantime, it gets a new guard with the same token.
 ///
 /// ```
 /// # use quorate_node::{Handle, StateMachine, leadership::LeadershipChange};
@@ -30,14 +29,13 @@ use crate::{
 /// # }
 /// ```
 ///
-/// A thread receives `Ended` only when it asks for the next change. If the same thread does the leader's
-/// work, it must check the [guard](LeadershipGuard) between its steps. Otherwise it does not notice the end
-/// in time.
+/// A thread receives `Ended` only when it polls for the next change. If the same thread does the leader's
+/// work, it must check the [guard](LeadershipGuard) between steps to notice the loss of leadership in time.
 ///
 /// [`Handle::leadership`]: crate::Handle::leadership
 pub struct LeadershipChanges {
     node: Arc<Shared>,
-    /// The guard whose start was reported last, until its end is reported. So starts and ends alternate.
+    /// The guard reported as `Started` but not yet as `Ended`. Ensures that the two events alternate.
     held: Option<Arc<SharedGuard>>,
 }
 
@@ -74,7 +72,7 @@ impl Iterator for LeadershipChanges {
                 return ControlFlow::Break(Some(change));
             }
             match &self.held {
-                // No notification is sent when a guard expires. So wait only until that time.
+                // Guard expiry triggers no notification, so wait no longer than the guard's remaining time.
                 Some(held) => {
                     let guard = LeadershipGuard { shared: Arc::clone(held), clock: self.node.clock };
                     ControlFlow::Continue(guard.time_left())
@@ -86,7 +84,7 @@ impl Iterator for LeadershipChanges {
     }
 }
 
-/// Returns the end of the guard that is `held`, or the start of the `latest` one if none is held.
+/// Returns `Ended` if the `held` guard has expired, or `Started` if none is held and `latest` is valid.
 fn next_change(
     held: &mut Option<Arc<SharedGuard>>,
     latest: Option<Arc<SharedGuard>>,
@@ -142,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_guard_that_has_ended_already_never_starts() {
+    fn expired_guard_is_not_reported_as_started() {
         assert_eq!(told(&mut None, &guard(1, SECOND), SECOND), "nothing");
     }
 }

@@ -1,7 +1,7 @@
-//! The methods with which a program changes the membership (thesis §4).
+//! The membership change API (thesis §4).
 //!
-//! The node knows only one operation: it proposes a single change, and answers when that is settled.
-//! Everything else is a loop around it on the caller's thread.
+//! The node has only one primitive: propose a single change and respond once it is settled. The other methods
+//! call it in a loop on the caller's thread.
 
 use std::time::Duration;
 
@@ -18,47 +18,47 @@ use crate::{
 };
 
 impl<S> Handle<S> {
-    /// Proposes a single change of membership. Only the leader accepts it. The ticket completes when the
-    /// change is [settled](crate::consensus::RawNode::settled), with the membership that is active then. If
-    /// the leader leaves a joint configuration by itself, that is part of the change. If it loses its
-    /// leadership meanwhile, the outcome is [unknown](UnknownReason::LeadershipLost).
+    /// Proposes a single membership change. Only the leader accepts it. Once the change is
+    /// [settled](crate::consensus::RawNode::settled), the ticket completes with the active membership.
+    /// Automatically leaving a joint configuration counts as part of the change. If the node loses leadership
+    /// in the meantime, the outcome is [unknown](UnknownReason::LeadershipLost).
     ///
-    /// A new voter counts towards the quorum at once, even if its log is still empty. Then the cluster may
-    /// have to wait until it has caught up. [`add_voter`](Self::add_voter) avoids that.
+    /// A new voter counts toward the quorum immediately, even if its log is still empty, so the cluster may
+    /// stall until it catches up. [`add_voter`](Self::add_voter) avoids this.
     pub fn change_membership(&self, change: ConfChange) -> Ticket<Membership> {
         self.request_change(None, Some(change))
     }
 
-    /// Makes `node` a learner, which receives the log but has no vote. A voter loses its vote. Otherwise,
-    /// this is like [`set_membership`](Self::set_membership).
+    /// Makes `node` a learner, which receives the log but does not vote. An existing voter is demoted.
+    /// Otherwise behaves like [`set_membership`](Self::set_membership).
     pub fn add_learner(&self, node: NodeId, timeout: Duration) -> Outcome<Membership> {
         self.reach(timeout, |membership| as_learner(membership, node).into_iter().collect())
     }
 
-    /// Makes `node` a voter, when it has caught up. Otherwise, this is like
+    /// Makes `node` a voter once it has caught up. Otherwise behaves like
     /// [`set_membership`](Self::set_membership).
     pub fn add_voter(&self, node: NodeId, timeout: Duration) -> Outcome<Membership> {
         self.reach(timeout, |membership| as_voter(membership, node).into_iter().collect())
     }
 
-    /// Removes `node` from the cluster. A leader that removes itself then hands over. The removed node may
-    /// never learn that it was removed, so switch it off when the outcome is `Applied`. Otherwise, this is
-    /// like [`set_membership`](Self::set_membership).
+    /// Removes `node` from the cluster. A leader that removes itself then transfers leadership. The node may
+    /// never learn of its removal, so shut it down once the outcome is `Applied`. Otherwise behaves like
+    /// [`set_membership`](Self::set_membership).
     pub fn remove(&self, node: NodeId, timeout: Duration) -> Outcome<Membership> {
         self.reach(timeout, |membership| {
             membership.contains(node).then_some(ChangeStep::Remove(node)).into_iter().collect()
         })
     }
 
-    /// Replaces the whole membership, and waits at most for `timeout` until that is done. A node that is in
-    /// both lists becomes a voter. Only the leader accepts this. After any outcome, it is safe to ask again.
+    /// Replaces the whole membership, waiting up to `timeout` for the change to complete. A node in both
+    /// lists becomes a voter. Only the leader accepts this request. It is safe to retry after any outcome.
     ///
-    /// New voters are first added as learners, and promoted when they have caught up, so that the cluster
-    /// never has to wait for them (thesis §4.2.1). One that does [not catch up](MembershipError::NotCaughtUp)
-    /// in time stays a learner.
+    /// New voters are first added as learners and promoted once they have caught up, so that the cluster
+    /// never has to wait for them (thesis §4.2.1). A node that does [not catch
+    /// up](MembershipError::NotCaughtUp) in time remains a learner.
     ///
-    /// A new node must be running already. Its storage begins without members, or with those with which the
-    /// cluster began. The node learns of all later changes from the log.
+    /// A new node must already be running, with storage that has either no members or the cluster's initial
+    /// members. It learns of all later changes from the log.
     pub fn set_membership(
         &self,
         voters: &[NodeId],
@@ -68,8 +68,8 @@ impl<S> Handle<S> {
         self.reach(timeout, |membership| steps_to(membership, voters, learners))
     }
 
-    /// Changes the membership `from` the given one to these members at once. If they are the same, the ticket
-    /// only waits until the membership is settled.
+    /// Replaces the membership `from` with the given members in a single change. If nothing changes, the
+    /// ticket only waits for the membership to settle.
     pub fn replace_membership(
         &self,
         from: &Membership,
@@ -79,7 +79,8 @@ impl<S> Handle<S> {
         self.take_steps(from, steps_to(from, voters, learners))
     }
 
-    /// Makes changes until the goal is reached, to which `plan` returns the steps from a membership.
+    /// Proposes changes until the target membership is reached. `plan` returns the remaining steps from a
+    /// given membership.
     fn reach(&self, timeout: Duration, plan: impl Fn(&Membership) -> Vec<ChangeStep>) -> Outcome<Membership> {
         let begin = Instant::now();
         let time_left = || timeout.saturating_sub(begin.elapsed());
@@ -87,8 +88,8 @@ impl<S> Handle<S> {
             let core = self.status().core;
             let membership = &core.membership;
             let steps = plan(&core.membership);
-            // Only new voters of a valid change are added as learners. The node refuses all other changes
-            // itself.
+            // Add new voters as learners only if the change is valid. The node itself rejects invalid
+            // changes.
             let is_valid =
                 core.role == StateRole::Leader && membership.after(&change_of(steps.clone())).is_ok();
             let new_voters: Vec<_> =
@@ -104,8 +105,8 @@ impl<S> Handle<S> {
                     core.leader,
                 );
             }
-            // A node that has just become the leader may not have published that yet. It must not skip the
-            // learners.
+            // The status may be stale on a newly elected leader. Reject here so that it cannot skip the
+            // learner phase.
             if core.role != StateRole::Leader && self.stop_reason().is_none() {
                 let error = ConfChangeError::NotLeader { leader: core.leader };
                 return Outcome::Rejected(Rejection::of_conf_change(error, core.leader));
@@ -123,12 +124,11 @@ impl<S> Handle<S> {
         }
     }
 
-    /// Waits until the learner has caught up, or this node has lost its leadership. Returns `false` if the
-    /// time is over first.
+    /// Waits until the learner has caught up or this node has lost leadership. Returns `false` on timeout.
     ///
-    /// In each round, the learner must receive the entries that the log had when the round began. It has
-    /// caught up when that takes less than an election timeout, because the remaining entries then take no
-    /// longer either (thesis §4.2.1).
+    /// In each round, the learner must receive all entries that existed at the start of the round. It has
+    /// caught up once a round takes less than an election timeout, because the remaining entries will then
+    /// take no longer (thesis §4.2.1).
     fn catches_up(&self, learner: NodeId, time_left: impl Fn() -> Duration) -> bool {
         let mut round = None;
         while !time_left().is_zero() {
@@ -160,7 +160,8 @@ impl<S> Handle<S> {
     }
 }
 
-/// Returns whether a change was refused only because of another one, or because the leader is new or leaving.
+/// Returns whether a change was rejected only because of a concurrent change, a newly elected leader or a
+/// leadership transfer.
 fn is_temporary(reason: RejectionReason) -> bool {
     matches!(
         reason,
@@ -170,7 +171,7 @@ fn is_temporary(reason: RejectionReason) -> bool {
     )
 }
 
-/// Returns the steps from `membership` to exactly these members.
+/// Returns the steps that turn `membership` into exactly the given voters and learners.
 fn steps_to(membership: &Membership, voters: &[NodeId], learners: &[NodeId]) -> Vec<ChangeStep> {
     let gone = membership.members().filter(|node| !voters.contains(node) && !learners.contains(node));
     let learners = learners

@@ -1,4 +1,4 @@
-//! The handle with which clients and transports reach a running node.
+//! The handle through which clients and transports access a running node.
 
 pub(crate) mod leadership_changes;
 mod membership;
@@ -45,10 +45,10 @@ use crate::{
     typed::{Replicated, Typed},
 };
 
-/// Proposes commands to a running node, asks its state machine, and changes the membership. Clones refer to
-/// the same node.
+/// Proposes commands to a running node, queries its state machine, and changes the membership. Clones refer
+/// to the same node.
 ///
-/// No method blocks, except for those that take a timeout. A request returns a [`Ticket`] for its outcome.
+/// Only methods that take a timeout block. Other requests return a [`Ticket`] for their outcome.
 pub struct Handle<S> {
     pub(super) shared: Arc<Shared>,
     state_machine: PhantomData<fn(S)>,
@@ -57,22 +57,21 @@ pub struct Handle<S> {
 impl<S: StateMachine> Handle<S> {
     /// Proposes a command. A follower forwards it to the leader.
     ///
-    /// If no leader is known, the command is refused at once or waits for a leader, depending on
-    /// [`Options::leader_timeout`](crate::Options::leader_timeout). While the leader stays the
-    /// same, the commands of one caller are applied in the order in which they were proposed.
+    /// If no leader is known, the command is either rejected immediately or waits for one, depending on
+    /// [`Options::leader_timeout`](crate::Options::leader_timeout). As long as the leader does not change, a
+    /// caller's commands are applied in the order proposed.
     pub fn propose(&self, command: impl Into<Bytes>) -> Ticket<S::Response> {
         let (completion, ticket) = self.ticket();
         self.shared.propose(command.into(), completion);
         ticket
     }
 
-    /// Proposes many commands at once, which are applied in this order. One ticket returns the responses to
-    /// all of them.
+    /// Proposes a batch of commands, which are applied in order. A single ticket returns all responses.
     ///
-    /// This is cheaper than many calls of [`propose`](Self::propose). A leader accepts either all of the
-    /// commands or none. If it loses its leadership after that, it is possible that only the first ones are
-    /// applied: see [`PartlyApplied`](crate::UnknownReason::PartlyApplied). A follower forwards them in one
-    /// message, and refuses them if they are [too large](RejectionReason::TooLarge) for that.
+    /// Batching is cheaper than calling [`propose`](Self::propose) repeatedly. A leader accepts either all of
+    /// the commands or none. If it then loses leadership, only a prefix might be applied: see
+    /// [`PartlyApplied`](crate::UnknownReason::PartlyApplied). A follower forwards the batch in one message,
+    /// and rejects it if it is [too large](RejectionReason::TooLarge).
     pub fn propose_all<C: Into<Bytes>>(
         &self,
         commands: impl IntoIterator<Item = C>,
@@ -80,30 +79,30 @@ impl<S: StateMachine> Handle<S> {
         self.propose_batch(commands.into_iter().map(Into::into).collect(), None, Outcomes::all)
     }
 
-    /// Proposes a command only if this node is the leader of `term`. The command is never forwarded to
-    /// another leader. If this node does not lead `term`, the command is refused with
-    /// [`NotLeaderInTerm`](RejectionReason::NotLeaderInTerm), and does not get into any log.
+    /// Proposes a command only if this node is the leader in `term`. Otherwise the command is rejected with
+    /// [`NotLeaderInTerm`](RejectionReason::NotLeaderInTerm) and never enters any log. It is never forwarded
+    /// to another leader.
     ///
-    /// Use this in a service whose leader reads the state and decides on commands from it, such as a
-    /// scheduler. After it has read the state, another node may become the leader for a while and change the
-    /// state, and then this node may become the leader again. Its command would then be based on an old
-    /// state. So note the term first, then read, and then propose the command in that term:
+    /// Use this in a service whose leader derives commands from the state it reads, such as a scheduler.
+    /// After the read, another node may become the leader and change the state before this node regains
+    /// leadership. The command would then be based on a stale read. To prevent this, record the term, then
+    /// read, then propose in that term:
     ///
     /// ```
     /// # use quorate_node::{Handle, Outcome, StateMachine, Ticket};
     /// # fn example<S: StateMachine<Query = (), Answer = u64>>(handle: &Handle<S>) -> Option<Ticket<S::Response>> {
     /// let term = handle.status().core.hard_state.term;
     /// let Ok(Outcome::Applied(count)) = handle.query(()).wait(std::time::Duration::from_secs(1)) else {
-    ///     return None; // no leader has answered in time
+    ///     return None; // no leader responded in time
     /// };
     /// let ticket = handle.propose_in_term(term, (count + 1).to_string());
     /// # Some(ticket)
     /// # }
     /// ```
     ///
-    /// This protects against other leaders, but not against other clients: their commands may still be
-    /// applied in between during the same term. If that can happen, include the expected state in the
-    /// command, and have the state machine compare it.
+    /// The term check protects against other leaders, but not against other clients, whose commands may still
+    /// be applied between the read and the proposal. If that can happen, include the expected state in the
+    /// command and have the state machine compare it.
     pub fn propose_in_term(&self, term: Term, command: impl Into<Bytes>) -> Ticket<S::Response> {
         self.propose_batch(vec![command.into()], Some(term), Outcomes::only)
     }
@@ -111,14 +110,13 @@ impl<S: StateMachine> Handle<S> {
     /// Queries the state machine. The query is linearizable: the answer includes the effect of every command
     /// that any client knew to be applied before this call. Nothing is written to the log.
     ///
-    /// If there is no leader, the query waits for one, at most for
-    /// [`Options::leader_timeout`](crate::Options::leader_timeout).
+    /// If there is no leader, the query waits up to
+    /// [`Options::leader_timeout`](crate::Options::leader_timeout) for one.
     pub fn query(&self, query: S::Query) -> Ticket<S::Answer> {
         self.query_at(query, Consistency::Linearizable)
     }
 
-    /// Queries the state machine. `consistency` determines how current the answer must be: see
-    /// [`Consistency`].
+    /// Queries the state machine at the given [`Consistency`] level.
     pub fn query_at(&self, query: S::Query, consistency: Consistency) -> Ticket<S::Answer> {
         let (waiter, ticket) = self.waiter(1, |metrics| &metrics.queries, Outcomes::only);
         if let Some(waiter) = waiter {
@@ -154,52 +152,51 @@ impl<S> Handle<S> {
     /// Copies the whole state, for example for a backup. The copy includes the effect of every command that
     /// any client knew to be applied before this call. This works on followers too.
     ///
-    /// For the node, this is as expensive as beginning a snapshot ([`StateMachine::snapshot`]). It writes
-    /// nothing to its disk, and does not change its log. The caller's thread [writes](Export::write) the
-    /// copy.
+    /// An export costs the node as much as starting a snapshot ([`StateMachine::snapshot`]). The node writes
+    /// nothing to disk and does not change its log. The caller's thread [writes](Export::write) the copy.
     pub fn export(&self) -> Ticket<Export> {
         self.export_at(Consistency::Linearizable)
     }
 
-    /// Makes a snapshot of this node's state now, and compacts its log. The outcome is the index of the last
-    /// entry in the snapshot, when that is durable. It contains all that this node had applied at the call.
-    /// No earlier entries stay, except those that a leader's followers may still need.
+    /// Takes a snapshot of this node's state and compacts its log. Once the snapshot is durable, the ticket
+    /// completes with its last index. The snapshot covers everything that this node had applied at the time
+    /// of the call. Earlier entries are deleted, except for any that a leader's followers may still need.
     pub fn snapshot(&self) -> Ticket<LogIndex> {
         self.request(Request::Snapshot)
     }
 
-    /// Returns the id of the node.
+    /// Returns the node's ID.
     pub fn id(&self) -> NodeId {
         self.shared.id
     }
 
-    /// Like [`export`](Self::export). `consistency` says how current the copy must be. If the majority is
-    /// lost, ask for [`Consistency::AtLeast`] the commit index in the [status](Self::status).
+    /// Like [`export`](Self::export), but at the given consistency level. If the majority is lost, use
+    /// [`Consistency::AtLeast`] with the commit index from the [status](Self::status).
     pub fn export_at(&self, consistency: Consistency) -> Ticket<Export> {
         self.read(ReadKind::Export, consistency)
     }
 
-    /// Returns an index up to which the state machine of this node has applied the log. Answers that it gave
-    /// before this call do not depend on later entries.
+    /// Returns an index up to which this node's state machine has applied the log. No result returned before
+    /// this call depends on a later entry.
     pub fn last_applied(&self) -> LogIndex {
         self.shared.activity.last_applied()
     }
 
-    /// Returns totals since the node was started, for all nodes of its [`Host`](crate::Host) together.
+    /// Returns cumulative totals since startup, summed over all nodes on this node's [`Host`](crate::Host).
     pub fn totals(&self) -> Totals {
         self.shared.metrics.totals()
     }
 
-    /// Tells the node to transfer its leadership and then stop, without waiting for it. Use this to stop many
-    /// nodes at the same time.
+    /// Tells the node to transfer leadership and then stop, and returns immediately. Use this to stop many
+    /// nodes concurrently.
     pub fn begin_stop(&self) {
         self.shared.to_loop.control(Control::TransferAndStop);
     }
 
-    /// Transfers leadership to `to` (thesis §3.10). Only the leader accepts this. The outcome is `Applied`
-    /// when `to` has become the leader. If it has not within an election timeout, the transfer [has
-    /// failed](RejectionReason::NotTransferred). Commands may be refused for a moment meanwhile. If `to` leads
-    /// already, any node confirms that with a quorum.
+    /// Transfers leadership to `to` (thesis §3.10). Only the leader accepts this request. The outcome is
+    /// `Applied` once `to` is the leader. If that takes longer than an election timeout, the transfer
+    /// [fails](RejectionReason::NotTransferred). Commands may be rejected briefly during the transfer. If
+    /// `to` is already the leader, any node accepts the request and confirms this with a quorum.
     pub fn transfer_leader(&self, to: NodeId) -> Ticket<()> {
         self.request(|completion| Request::TransferLeader(to, completion))
     }
@@ -217,19 +214,19 @@ impl<S> Handle<S> {
         self.shared.status()
     }
 
-    /// Returns an iterator over the status of the node, with a new item whenever something important has
-    /// changed: see [`StatusChanges`].
+    /// Returns an iterator that yields the node's status after each significant change. See
+    /// [`StatusChanges`].
     #[must_use]
     pub fn status_changes(&self) -> StatusChanges {
         StatusChanges { node: Arc::clone(&self.shared), last: None }
     }
 
-    /// Returns an iterator that reports when this node becomes the leader and when it stops being the leader.
-    /// Use it for work that only one node may do at a time, such as running a scheduler or writing to a
-    /// shared disk. See [`LeadershipChanges`].
+    /// Returns an iterator that reports when this node gains or loses leadership. Use it for work that only
+    /// one node may do at a time, such as running a scheduler or writing to a shared disk. See
+    /// [`LeadershipChanges`].
     ///
-    /// After the first call, this node sends heartbeats in every tick while it is the leader, to confirm that
-    /// it still is.
+    /// After the first call, this node sends heartbeats on every tick while it is the leader, to confirm its
+    /// leadership.
     #[must_use]
     pub fn leadership(&self) -> LeadershipChanges {
         let changes = LeadershipChanges::new(&self.shared);
@@ -238,8 +235,8 @@ impl<S> Handle<S> {
         changes
     }
 
-    /// Returns the node's metrics, which can be rendered for Prometheus. Other parts of the program can add
-    /// their own metrics to them.
+    /// Returns the node's metrics, which can be rendered for Prometheus. The application can add its own
+    /// metrics.
     #[must_use]
     pub fn metrics(&self) -> Metrics {
         let mut metrics = Metrics::new(self.shared.id, Handle::<()>::new(Arc::clone(&self.shared)));
@@ -253,7 +250,7 @@ impl<S> Handle<S> {
         self.shared.stop_reason()
     }
 
-    /// Returns the waiter for a batch of `count` requests, and its ticket. An empty batch is done at once,
+    /// Returns the waiter and ticket for a batch of `count` requests. An empty batch completes immediately
     /// and has no waiter.
     fn waiter<T: Send + 'static, R: Send + 'static>(
         &self,
@@ -288,16 +285,17 @@ impl<S> Handle<S> {
         ticket
     }
 
-    /// Holds back new commands for `time`, for example to copy several groups at one instant. A time of zero ends
-    /// the pause. Commands that other nodes forward are not held back.
+    /// Holds back new commands for `time`, for example to copy several groups at the same point in time. A
+    /// duration of zero lifts the pause. Commands forwarded by other nodes are not held back.
     ///
-    /// The outcome is the commit index once the earlier commands are decided, or else after half of `time`.
+    /// The ticket completes with the commit index once earlier commands are decided, or after half of `time`
+    /// at the latest.
     pub fn pause_commands(&self, time: Duration) -> Ticket<LogIndex> {
         self.request(|completion| Request::Pause(time, completion))
     }
 
-    /// Returns a ticket that is applied when the [status](Self::status) names another leader than now. It
-    /// stays pending if the node stops.
+    /// Returns a ticket that completes when the leader in the [status](Self::status) changes. It stays
+    /// pending if the node stops.
     pub fn next_leader(&self) -> Ticket<()> {
         let (completion, ticket) = self.ticket();
         let mut waiters = self.shared.leader_waiters.lock();
@@ -306,8 +304,8 @@ impl<S> Handle<S> {
         ticket
     }
 
-    /// Returns whether this thread is inside a call of this node's state machine, or inside a callback that
-    /// its applier or a main loop makes. If it waited for the node, it would wait for itself.
+    /// Returns whether blocking on this node would deadlock the current thread. That is the case inside this
+    /// node's state machine, and inside a callback run by its applier or by a main loop.
     pub fn would_deadlock(&self) -> bool {
         self.shared.activity.role().needs_this_thread()
     }
@@ -316,15 +314,16 @@ impl<S> Handle<S> {
         Completion::ticket_of(self.shared.activity.role())
     }
 
-    /// Stops the node at once, without a leadership transfer. [`stop_reason`](Self::stop_reason) then returns `reason`.
+    /// Stops the node immediately, without a leadership transfer. [`stop_reason`](Self::stop_reason) then
+    /// returns `reason`.
     pub fn fail(&self, reason: StopReason) {
         self.shared.to_loop.send(Event::Stop(reason));
     }
 }
 
-/// If the node's queue is full, a message or a report is dropped. Raft sends messages again, and needs none
-/// of the reports. Snapshots, the ends of their transfers, and reports of a server that is down have room of
-/// their own.
+/// Messages and reports are dropped if the node's queue is full. Raft retransmits messages and does not
+/// depend on reports. Snapshots, final snapshot transfer results and server-down reports have reserved
+/// capacity.
 impl<S: 'static> Inbox for Handle<S> {
     fn deliver(&self, envelope: Envelope) {
         self.shared.deliver(Event::Message(envelope));
@@ -362,9 +361,9 @@ impl<S> fmt::Debug for Handle<S> {
     }
 }
 
-/// What only the crate `quorate` needs from its nodes.
+/// Node operations for internal use by the `quorate` crate.
 pub trait HandleExt<S> {
-    /// Proposes commands together. `convert` makes the ticket's outcome from theirs.
+    /// Proposes commands as a batch. `convert` combines their outcomes into the ticket's outcome.
     fn propose_batch<R: Send + 'static>(
         &self,
         commands: Vec<Bytes>,
@@ -374,13 +373,13 @@ pub trait HandleExt<S> {
     where
         S: StateMachine;
 
-    /// Like [`query_at`](Handle::query_at), but the metrics do not count it. A server's queries to its nodes
-    /// are not those of its clients, which it [records](Self::record_queries) itself.
+    /// Like [`query_at`](Handle::query_at), but not counted in the metrics. A server's queries to its nodes
+    /// are distinct from client queries, which it [records](Self::record_queries) itself.
     fn query_uncounted(&self, query: S::Query, consistency: Consistency) -> Ticket<S::Answer>
     where
         S: StateMachine;
 
-    /// Answers a query from the current state, before the committed entries that wait for the state machine.
+    /// Answers a query from the current state, ahead of committed entries that are waiting to be applied.
     fn query_urgently(&self, query: S::Query) -> Ticket<S::Answer>
     where
         S: StateMachine;
@@ -388,14 +387,14 @@ pub trait HandleExt<S> {
     /// Counts `count` queries with this outcome in the metrics.
     fn record_queries<T>(&self, outcome: &Outcome<T>, took: Duration, count: usize);
 
-    /// Like [`snapshot`](Handle::snapshot), for the entries up to `last`, which leave the log even if followers
-    /// lack them.
+    /// Like [`snapshot`](Handle::snapshot), but removes the entries up to `last` from the log even if
+    /// followers still need them.
     fn discard_log(&self, last: LogIndex) -> Ticket<LogIndex>;
 
     /// Returns what the state machine is doing, and a number that grows whenever it makes progress.
     fn current_call(&self) -> Option<(Call, u64)>;
 
-    /// Returns the number of the sync that runs on another thread, if one does.
+    /// Returns the sequence number of the background sync in progress, if any.
     fn current_sync(&self) -> Option<u64>;
 
     /// Returns whether the node is quiesced, and has neither failed nor stopped.
@@ -404,7 +403,7 @@ pub trait HandleExt<S> {
     /// Adds the metrics that all nodes of the [`Host`](crate::Host) share.
     fn collect_host(&self, out: &mut Encoder<'_>);
 
-    /// Returns how many entries the nodes of named groups on the [`Host`](crate::Host) have ever applied.
+    /// Returns the total number of entries applied by named groups on the [`Host`](crate::Host).
     fn group_entries_applied(&self) -> u64;
 }
 
@@ -419,8 +418,8 @@ impl<S> HandleExt<S> for Handle<S> {
         S: StateMachine,
     {
         let (waiter, ticket) = self.waiter(commands.len(), |metrics| &metrics.commands, convert);
-        // Check the commands here and not in the loop. The state machine may have to decode them, and the
-        // threads of clients can do that in parallel.
+        // Check the commands here rather than in the main loop. Checking may require decoding, which client
+        // threads can do in parallel.
         let is_known = commands.iter().all(|command| (self.shared.check)(command).is_ok());
         let Some(waiter) = waiter else { return ticket };
         let request = Request::Propose(Proposal { commands, term, waiter });

@@ -1,17 +1,16 @@
-//! Lets threads wait for changes of a node's status.
+//! Lets threads wait for a node's status to change.
 
 use std::{fmt, ops::ControlFlow, sync::Arc, time::Duration};
 
 use crate::{main_loop::shared::Shared, status::NodeStatus};
 
-/// An iterator over the status of a node, with a new item whenever something important has changed: the
-/// leader, the role of this node, the membership, which members are silent, whether the storage is full, and
-/// whether the node has stopped. [`Handle::status_changes`](crate::Handle::status_changes) creates one.
+/// An iterator that yields a node's status whenever one of the following changes: the leader, this node's
+/// role, the membership, the set of unresponsive members, whether the storage is full, or whether the node
+/// has stopped. Created by [`Handle::status_changes`](crate::Handle::status_changes).
 ///
-/// The first call of [`next`](Iterator::next) returns the current status. Each further call blocks until
-/// there is a change. If there were several changes since the last call, it returns only the latest status.
-/// The last item contains the reason why the node has [stopped](NodeStatus::stopped). After that, the
-/// iterator ends.
+/// The first call to [`next`](Iterator::next) returns the current status, and later calls block until it
+/// changes. If it changed several times since the last call, only the latest status is returned. The final
+/// item contains the reason why the node [stopped](NodeStatus::stopped).
 ///
 /// ```
 /// # use quorate_node::{Handle, StateMachine};

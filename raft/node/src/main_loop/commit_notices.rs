@@ -1,4 +1,4 @@
-//! Delays commit notices for a moment, because an append often makes them unnecessary.
+//! Briefly delays commit notices, because the next append often makes them redundant.
 
 use std::time::Duration;
 
@@ -6,28 +6,28 @@ use crate::consensus::{Envelope, LogIndex, Message, NodeId};
 
 /// Commit notices that have not been sent yet.
 ///
-/// A leader could tell its followers about each commit at once, so that they apply it soon, but usually
-/// nobody waits for that. When a client has got its response, it often sends the next command immediately,
-/// and the append with that command carries the new commit index too. So a notice is held back for [`DELAY`].
-/// Usually it then need not be sent at all, which saves a message and a wakeup for each follower.
+/// A leader could notify its followers of each commit immediately so that they apply it sooner, but usually
+/// nobody is waiting for that. A client often sends its next command right after getting a response, and the
+/// resulting append carries the new commit index anyway. A notice is therefore held back for [`DELAY`] and
+/// usually never sent, which saves one message and one wakeup per follower.
 ///
-/// If a follower has passed on a command or a query, its client waits for the commit. Its notice is sent at
-/// once.
+/// A follower that forwarded a command or query has a client waiting for the commit, so it is notified
+/// immediately.
 #[derive(Default)]
 pub(crate) struct CommitNotices {
     /// The latest notice for each follower.
     pub(super) held: Vec<Envelope>,
-    /// When they must be sent. `None` if there are none.
+    /// When the held notices must be sent, or `None` if there are none.
     due: Option<Duration>,
-    /// The followers whose clients wait for a commit, and its least index.
+    /// Followers with a client waiting for a commit, each with the minimum commit index it needs.
     awaited: Vec<(NodeId, LogIndex)>,
 }
 
 const DELAY: Duration = Duration::from_millis(1);
 
 impl CommitNotices {
-    /// Takes the notices out of `messages`, and adds those that are due or that a follower waits for. Drops a
-    /// notice if another message to the same follower carries the same or a later commit index.
+    /// Moves commit notices out of `messages`, and adds back those that are due or awaited by a follower.
+    /// Drops a notice if another message to the same follower carries at least the same commit index.
     pub(crate) fn filter(&mut self, messages: &mut Vec<Envelope>, now: Duration) {
         for envelope in &*messages {
             self.held.retain(|notice| {
@@ -51,8 +51,8 @@ impl CommitNotices {
             .retain(|(node, least)| !messages.iter().any(|envelope| announces(envelope, *node, *least)));
     }
 
-    /// Looks at a message that has arrived while the log is committed up to `commit`. If a follower has
-    /// passed on a command or a query, its client waits until the follower learns of a commit.
+    /// Inspects an incoming message, given the current commit index. A forwarded command or query means that
+    /// the follower has a client waiting to learn of a commit.
     pub(crate) fn on_message(&mut self, envelope: &Envelope, commit: LogIndex) {
         let least = if let Message::Propose { .. } = envelope.message {
             commit.next()
@@ -71,7 +71,7 @@ impl CommitNotices {
     }
 }
 
-/// Returns whether `node` learns from this message that the log is committed up to `least`, or further.
+/// Returns whether this message tells `node` of a commit index of `least` or higher.
 fn announces(envelope: &Envelope, node: NodeId, least: LogIndex) -> bool {
     envelope.to == node && commit_of(envelope).is_some_and(|commit| commit >= least)
 }
@@ -113,7 +113,7 @@ mod tests {
         messages
     }
 
-    /// Returns notices of commit 5 for n2 and n3, which are held since time 0.
+    /// Returns notices of commit index 5 for n2 and n3, held since time 0.
     fn holding() -> CommitNotices {
         let (mut notices, answer) = (CommitNotices::default(), to(2, Message::TimeoutNow));
         assert_eq!(
@@ -145,8 +145,8 @@ mod tests {
         let from = |node, message| Envelope { from: NodeId(node), ..to(1, message) };
         notices.on_message(&from(2, Message::ReadIndex { token: "a".into() }), LogIndex(5));
         notices.on_message(&from(3, Message::Propose { proposals: Vec::new(), order: None }), LogIndex(5));
-        assert_eq!(sent(&mut notices, vec![], now), [notice(2, 5)], "it was held when the query came");
+        assert_eq!(sent(&mut notices, vec![], now), [notice(2, 5)], "the query releases the notice");
         assert_eq!(sent(&mut notices, vec![notice(2, 6), notice(3, 6)], now), [notice(3, 6)]);
-        assert_eq!(sent(&mut notices, vec![notice(3, 7)], now), [], "it waits for nothing more");
+        assert_eq!(sent(&mut notices, vec![notice(3, 7)], now), [], "n3 awaits no further commit");
     }
 }

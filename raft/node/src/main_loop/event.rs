@@ -1,4 +1,4 @@
-//! What the channel of a main loop carries, and the end at which other threads send it.
+//! The events on a main loop's channel, and the sender that other threads use.
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,15 +20,15 @@ use crate::{
     writer::WriteReport,
 };
 
-/// Identifies a node among those of its host.
+/// Identifies a node within its host.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
 pub(crate) struct NodeKey(pub(crate) u64);
 
 /// An event for one node of a loop.
 ///
-/// The channel has no limit, so that a report is never lost or kept waiting. Senders of the first four kinds
-/// check a [limit](crate::main_loop::shared::QueueLimit) first. The others only come in answer to the loop, or
-/// from the node's owner.
+/// The channel is unbounded, so that reports are never lost or blocked. Senders of the first four variants
+/// check a [limit](crate::main_loop::shared::QueueLimit) first. The other variants are sent only in response
+/// to the loop, or by the node's owner.
 pub(crate) enum Event {
     Request(Request),
     Commands(Arc<OpenProposal>),
@@ -38,20 +38,20 @@ pub(crate) enum Event {
     Applied(Box<ApplyReport>),
     Control(Control),
     Start(Box<RunningNode>),
-    /// Stop at once, because the owner wants it or because a part of the node has failed.
+    /// Stop immediately, at the owner's request or because a component failed.
     Stop(StopReason),
     /// The host was dropped, so no more nodes will start.
     Close,
 }
 
-/// Single commands with an outcome each. Clients add to them until the loop takes them, so that a busy loop
-/// handles one event for many commands.
+/// A batch of independent commands, each with its own outcome. Clients add to it until the loop takes it, so
+/// that a busy loop handles many commands in one event.
 pub(crate) type OpenProposal = Mutex<Option<Proposal>>;
 
-/// The requests of clients: see the methods of [`Handle`](crate::Handle).
+/// A client request. See the methods of [`Handle`](crate::Handle).
 pub(crate) enum Request {
     Propose(Proposal),
-    /// Single commands that share a batch.
+    /// Independent commands that share a batch.
     ProposeEach(Proposal),
     Read(Read),
     ChangeMembership(Box<MembershipChange>),
@@ -60,7 +60,7 @@ pub(crate) enum Request {
     Pause(Duration, Completion<LogIndex>),
 }
 
-/// What a transport has noticed: see [`Inbox`](crate::transport::Inbox). Any of these may be lost.
+/// A report from the transport, which may be dropped. See [`Inbox`](crate::transport::Inbox).
 #[derive(Clone, Copy)]
 pub(crate) enum TransportReport {
     Unreachable(NodeId),
@@ -74,9 +74,9 @@ pub(crate) enum Control {
     Campaign,
     SnapshotMade(Box<SnapshotMade>),
     Fetched(FetchReport),
-    /// The state machine has synced on another thread.
+    /// The state machine's background sync completed.
     Synced,
-    /// The shared log has to keep old files only because of this node.
+    /// Only this node prevents the shared log from deleting old segments.
     CompactionNeeded,
     /// See [`Handle::discard_log`](crate::Handle::discard_log).
     DiscardLog(LogIndex, Completion<LogIndex>),
@@ -91,8 +91,8 @@ impl Event {
         matches!(self, Self::Request(_) | Self::Commands(_))
     }
 
-    /// Returns whether this is an event of the transport whose loss costs much time: the transport has
-    /// acknowledged a whole snapshot, or will not report this again.
+    /// Returns whether this is a transport event that is expensive to lose: a complete snapshot that the
+    /// transport has already acknowledged, or a report that is sent only once.
     pub(super) const fn is_sent_once(&self) -> bool {
         matches!(
             self,
@@ -107,12 +107,12 @@ impl Event {
 }
 
 impl Request {
-    /// Returns for how many calls of clients this stands.
+    /// Returns the number of client calls that this request represents.
     pub(crate) fn calls(&self) -> usize {
         if let Self::ProposeEach(proposal) = self { proposal.commands.len() } else { 1 }
     }
 
-    /// Refuses the request: tells its client that it has had no effect and never will.
+    /// Rejects the request, telling its client that it had no effect and never will.
     pub(crate) fn reject(self, reason: RejectionReason, leader: Option<NodeId>) {
         match self {
             Self::Propose(Proposal { waiter, .. })
@@ -137,7 +137,7 @@ pub(crate) struct LoopSender {
 }
 
 impl LoopSender {
-    /// Sends an event. If the node has stopped, it is dropped, which refuses a request.
+    /// Sends an event. If the node has stopped, the event is dropped, which rejects any request in it.
     pub(crate) fn send(&self, event: Event) {
         let _has_ended = self.events.send((self.node, event));
     }

@@ -1,5 +1,5 @@
-//! The nodes of one main loop: which of them are due, and the requests that wait for them. If one node fails,
-//! the others go on.
+//! Tracks the nodes of one main loop: which are due to run, and their queued requests. One node's failure
+//! does not affect the others.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -21,14 +21,14 @@ use crate::{
 
 pub(super) struct Nodes {
     pub(super) running: BTreeMap<NodeKey, Box<RunningNode>>,
-    /// The requests that were taken from the channel, and wait for their turn. Their number is bounded,
-    /// because senders count them until they are admitted.
+    /// Requests taken from the channel but not yet admitted. Bounded, because they count against the senders'
+    /// queue limit until they are admitted.
     requests: VecDeque<(NodeKey, Request)>,
-    /// When each node needs its next tick or has to send something. A quiesced node is not in here.
+    /// When each node next needs to tick or send a message. Quiesced nodes have no timer.
     timers: BTreeSet<(Duration, NodeKey)>,
-    /// The nodes for which something has happened since their last `Ready`.
+    /// Nodes that received an event since their last `Ready`.
     touched: BTreeSet<NodeKey>,
-    /// The work for the writer and the appliers that this iteration has created.
+    /// Writer and applier work created by the current iteration.
     tasks: Tasks,
     metrics: Arc<NodeMetrics>,
 }
@@ -50,7 +50,7 @@ impl Nodes {
         self.touched.insert(key);
     }
 
-    /// Does `work` with a node, unless it has stopped. An error or a panic stops that node.
+    /// Runs `work` on a node unless it has stopped. An error or panic stops that node.
     pub(super) fn try_update(
         &mut self,
         key: NodeKey,
@@ -81,7 +81,7 @@ impl Nodes {
         }
         let _panic = catch_unwind(AssertUnwindSafe(|| {
             node.close(reason, &mut self.tasks);
-            // Dropping a request refuses it. The node's owner may wait for that, until the node is dropped.
+            // Dropping a request rejects it. Do this first: the owner waits only until the node is dropped.
             self.requests.retain(|(other, _)| *other != key);
             drop(node);
         }));
@@ -91,7 +91,7 @@ impl Nodes {
         self.requests.push_back((key, request));
     }
 
-    /// Passes the oldest requests to their nodes, until these stand for `limit` calls of clients.
+    /// Passes the oldest requests to their nodes until `limit` client calls have been admitted.
     pub(super) fn admit_requests(&mut self, limit: usize, clock: &impl Clock) {
         let mut calls = 0;
         while calls < limit
@@ -102,7 +102,7 @@ impl Nodes {
         }
     }
 
-    /// Returns the nodes for which something has happened, or whose timer is due.
+    /// Returns the nodes that received an event or whose timer is due.
     pub(super) fn due_at(&mut self, now: Duration) -> Vec<NodeKey> {
         for (_, key) in self.timers.iter().take_while(|(due, _)| *due <= now) {
             self.touched.insert(*key);
@@ -110,8 +110,7 @@ impl Nodes {
         self.touched.iter().copied().collect()
     }
 
-    /// Records when the nodes that were `driven` are due again. Returns the tasks of the iteration, which
-    /// `took` this long.
+    /// Reschedules the `driven` nodes, records the iteration's duration `took`, and returns its tasks.
     pub(super) fn end_iteration(&mut self, driven: &[NodeKey], took: Duration) -> Tasks {
         self.touched.clear();
         for key in driven {
@@ -122,7 +121,7 @@ impl Nodes {
             }
         }
         self.metrics.iterations.observe_duration(took);
-        // One warning is enough. Without a leader, nobody waits for heartbeats.
+        // Warn only once, and only for a node that has a leader: otherwise nobody expects heartbeats.
         let mut nodes = driven.iter().filter_map(|key| self.running.get(key));
         if let Some(node) = nodes.find(|node| node.driver.raw.leader().is_some()) {
             node.driver.context.warn_if_slow(took);

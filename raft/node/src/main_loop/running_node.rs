@@ -1,5 +1,4 @@
-//! A node as its main loop holds it: the driver, and its connections to the transport and to the other
-//! threads.
+//! The main loop's view of a node: the driver plus its links to the transport and the worker threads.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -42,26 +41,26 @@ pub(crate) struct RunningNode {
     pub(crate) notices: CommitNotices,
     pub(crate) quiescence: Quiescence,
     pub(crate) ticker: Ticker,
-    /// The time with which the node is in the timers of its loop.
+    /// The deadline under which the node is registered in its loop's timers.
     pub(crate) timer: Option<Duration>,
-    /// Whether the transport has messages that it has not been told to send.
+    /// Whether the transport has unflushed messages.
     pub(crate) is_flush_due: bool,
-    /// This is dropped last, because a caller that waits for it may open the storage again.
+    /// Dropped last, because a caller waiting on this guard may reopen the storage.
     pub(crate) _alive: LatchGuard,
 }
 
-/// The tasks that the loop must schedule, because their queues have got jobs.
+/// Tasks that the loop must schedule because their queues received jobs.
 #[derive(Default)]
 pub(crate) struct Tasks {
     pub(crate) writes: Vec<Arc<WriteTask>>,
     pub(crate) applies: Vec<Arc<ApplyTask>>,
 }
 
-/// Where the writes of a node are executed.
+/// Where a node's writes are executed.
 pub(crate) enum WriteMode {
     Thread(Arc<WriteTask>),
-    /// The storage does [not wait for a device](crate::consensus::StorageWriter::waits_for_device), so waking
-    /// a thread would take longer than the write.
+    /// The storage [does not block on I/O](crate::consensus::StorageWriter::waits_for_device), so waking a
+    /// thread would take longer than the write itself.
     Inline(Box<dyn AnyWriter>),
 }
 
@@ -83,11 +82,11 @@ impl RunningNode {
         }
     }
 
-    /// Admits the request of a client. Commands and queries wait in the driver for the rest of the iteration.
+    /// Admits a client request. Commands and queries are queued in the driver until later in the iteration.
     pub(super) fn on_request(&mut self, request: Request, clock: &impl Clock) {
         self.shared.requests.release(request.calls());
         if !matches!(request, Request::Propose(_) | Request::ProposeEach(_) | Request::Read(_)) {
-            // This request takes effect at once, and must not overtake the commands that came before it.
+            // This request takes effect immediately and must not overtake earlier commands.
             self.driver.advance_log_clock(clock.now());
             self.driver.propose();
         }
@@ -95,13 +94,13 @@ impl RunningNode {
             &mut self.driver;
         let is_command = matches!(request, Request::Propose(_) | Request::ProposeEach(_));
         if is_command && transfers.is_transferring_before_stop() {
-            // This makes the client wait for the successor. After `Stopped`, it would try a follower, which
-            // forwards the command back here, and may learn the outcome only when the successor commits.
+            // Make the client wait for the next leader. On `Stopped` it would retry on a follower, which
+            // would forward the command back here and might not learn the outcome until the next leader
+            // commits.
             return self.shared.reject(request, RejectionReason::TransferringLeadership);
         }
         if transfers.is_stopping() {
-            // The node waits for the requests that it has accepted, and that must end under a steady load
-            // too.
+            // Reject new requests, so that draining the accepted ones finishes even under steady load.
             return self.shared.reject(request, RejectionReason::Stopped);
         }
         self.quiescence.on_request();
@@ -123,7 +122,7 @@ impl RunningNode {
         match control {
             Control::Campaign => {
                 if let Err(error) = driver.raw.campaign() {
-                    debug!(driver.context.logger(), "{error} -> do not stand for election");
+                    debug!(driver.context.logger(), "not starting an election: {error}");
                 }
             }
             Control::SnapshotMade(made) => driver.on_snapshot_made(*made),
@@ -149,14 +148,15 @@ impl RunningNode {
         !self.quiescence.is_quiesced() && self.ticker.take_due(now)
     }
 
-    /// If the program uses leadership guards, has the heartbeats of the next tick confirm this leader.
+    /// If the application uses leadership guards, makes the next tick's heartbeats confirm this node's
+    /// leadership.
     pub(super) fn renew_leadership_guard(&mut self, now: Duration) {
         if self.shared.wants_guard() {
             self.driver.guards.renew(&mut self.driver.raw, self.driver.context.now(), now);
         }
     }
 
-    /// Passes the driver's jobs to the writer, or executes them at once.
+    /// Passes the driver's jobs to the writer thread, or executes them inline.
     pub(super) fn schedule_writes(&mut self, tasks: &mut Tasks) -> Result<(), StopReason> {
         let jobs = &mut self.driver.writes.jobs;
         if jobs.is_empty() {
@@ -181,7 +181,7 @@ impl RunningNode {
         Ok(())
     }
 
-    /// Passes the driver's jobs to the applier. In a tick, also checks whether that still makes progress.
+    /// Passes the driver's jobs to the applier. On a tick, also checks that the applier is making progress.
     pub(super) fn schedule_applies(&mut self, is_tick: bool, tasks: &mut Tasks) {
         if self.applier.queue.push(&mut self.driver.dispatch.jobs) {
             tasks.applies.push(Arc::clone(&self.applier));
@@ -191,7 +191,7 @@ impl RunningNode {
         }
     }
 
-    /// Ends the requests that the applier has, whenever it has made no progress for another request timeout.
+    /// Fails the requests dispatched to the applier each time it stalls for a full request timeout.
     fn expire_stalled_requests(&mut self) {
         let Driver { raw, context, dispatch, proposals, reads, snapshots, .. } = &mut self.driver;
         if dispatch.has_sync_timed_out(raw.role(), context) {
@@ -244,7 +244,7 @@ impl RunningNode {
         if has_toggled {
             self.driver.has_new_status = true;
             self.ticker = Ticker::new(self.driver.context.options.tick, now);
-            // A server may have thousands of quiesced nodes, which should not keep the room of their largest
+            // A server may have thousands of quiesced nodes, so release buffers sized for their largest
             // batch.
             self.driver.shrink_to_fit();
             self.notices.held.shrink_to_fit();
@@ -255,14 +255,14 @@ impl RunningNode {
         }
     }
 
-    /// Has another thread write the next snapshot, if the applier has begun one.
+    /// Writes the next snapshot on a background thread, if the applier has started one.
     pub(super) fn begin_snapshot(&mut self) {
         if let Some(task) = self.driver.snapshots.task.take() {
             self.snapshotter.begin(*task);
         }
     }
 
-    /// Publishes the status in each tick, and when it has news.
+    /// Publishes the status on every tick and after significant changes.
     pub(super) fn publish_status(&mut self, is_tick: bool) {
         if is_tick {
             self.driver.context.check_overload(self.shared.rejected_count());
@@ -304,7 +304,7 @@ impl RunningNode {
             self.driver.writes.sync_commit_index();
             let _queued = self.schedule_writes(tasks);
         } else {
-            error!(logger, "this node cannot continue, and has {reason}");
+            error!(logger, "this node cannot continue and has {reason}");
         }
         self.driver.guards.end();
         self.driver.context.conditions.forget();
@@ -312,8 +312,8 @@ impl RunningNode {
         self.shared.record_stopped(reason);
         self.snapshotter.cancel();
         if has_failed {
-            // Perhaps nobody waits for the end of this node, so nobody would notice if its state machine
-            // hangs.
+            // Fail pending requests now. The owner may never join this node, so a hung state machine would go
+            // unnoticed.
             self.applier.give_up();
         }
         self.shared.activity.is_stopping.store(true, Ordering::Relaxed);
@@ -330,7 +330,7 @@ impl RunningNode {
     }
 }
 
-/// Catches a panic of the transport, so that the reason for stopping names it and not the library.
+/// Catches a transport panic, so that the stop reason names the transport rather than the library.
 fn call_transport(call: impl FnOnce()) -> Result<(), StopReason> {
     catch_unwind(AssertUnwindSafe(call)).map_err(|panic| StopReason::panicked(Component::Transport, &*panic))
 }

@@ -29,38 +29,36 @@ use crate::{
     util::notifier::Notifier,
 };
 
-/// The room in a full queue for events that are [sent only once](Event::is_sent_once).
+/// Extra queue capacity reserved for events that are [sent only once](Event::is_sent_once).
 const RESERVED_EVENTS: usize = 64;
 
 pub(crate) struct Shared {
     pub(crate) id: NodeId,
     pub(crate) to_loop: LoopSender,
     pub(crate) requests: QueueLimit,
-    /// The latest single commands, unless a request has come since then that they must not overtake.
+    /// The batch that new commands may join. Cleared when a request arrives that they must not overtake.
     open: Mutex<Weak<OpenProposal>>,
     max_open_commands: usize,
     pub(crate) messages: QueueLimit,
     pub(crate) check: Check,
-    /// The node's clock.
     pub(crate) clock: SystemClock,
     pub(crate) tick: Duration,
     pub(crate) election_ticks: u64,
-    /// The status that the loop has last published.
+    /// The status last published by the loop.
     status: Mutex<NodeStatus>,
     stopped: OnceLock<StopReason>,
-    /// Wakes the threads that wait for a change of the status, for a leadership guard, or for the end of the
-    /// node.
+    /// Wakes threads waiting for a status change, a leadership guard, or the node to stop.
     pub(crate) notifier: Notifier,
     /// See [`Handle::next_leader`](crate::Handle::next_leader).
     pub(crate) leader_waiters: Mutex<Vec<Completion<()>>>,
     pub(crate) activity: Arc<Activity>,
     wants_guard: AtomicBool,
     pub(crate) metrics: Arc<NodeMetrics>,
-    /// Metrics that other parts of the program have added. Created when the metrics are first asked for.
+    /// Metric sources added by the application. Created on first access to the metrics.
     pub(crate) metric_sources: OnceLock<Arc<AddedSources>>,
 }
 
-/// Limits the number of events of one kind that wait for a node.
+/// Limits how many events of one kind may be queued for a node.
 pub(crate) struct QueueLimit {
     max: usize,
     queued: AtomicUsize,
@@ -72,8 +70,8 @@ impl QueueLimit {
         Self { max, queued: AtomicUsize::new(0), rejected: AtomicU64::new(0) }
     }
 
-    /// Returns whether there is room for another event, with `reserve` more than usual. If so, the loop calls
-    /// [`release`](Self::release) for it.
+    /// Tries to reserve a queue slot, allowing `reserve` slots beyond the limit. On success, the loop later
+    /// calls [`release`](Self::release) for it.
     fn acquire(&self, reserve: usize) -> bool {
         let max = self.max.saturating_add(reserve);
         let add = |queued| if queued < max { Some(queued + 1) } else { None };
@@ -119,7 +117,7 @@ impl Shared {
         }
     }
 
-    /// Takes the room for a request in the queue.
+    /// Reserves a queue slot for a request.
     fn admit(&self) -> Result<(), RejectionReason> {
         if self.stopped.get().is_some() {
             return Err(RejectionReason::Stopped);
@@ -127,7 +125,7 @@ impl Shared {
         if self.requests.acquire(0) { Ok(()) } else { Err(RejectionReason::Busy) }
     }
 
-    /// Sends a request to the loop, or refuses it.
+    /// Sends a request to the loop, or rejects it.
     pub(crate) fn request(&self, request: Request) {
         if let Err(reason) = self.admit() {
             return self.reject(request, reason);
@@ -140,7 +138,8 @@ impl Shared {
         }
     }
 
-    /// Adds a single command to those that the loop has not taken yet, or sends it, or refuses it.
+    /// Adds a command to the open batch if the loop has not taken it yet, or else sends a new batch. Rejects
+    /// the command if it cannot be admitted.
     pub(crate) fn propose<T: Send + 'static>(&self, command: Bytes, completion: Completion<T>) {
         let known = (self.check)(&command).map_err(|_| RejectionReason::UnknownCommand);
         if let Err(reason) = known.and_then(|()| self.admit()) {
@@ -155,13 +154,13 @@ impl Shared {
             return proposal.waiter.push(completion);
         }
         let next = Arc::new(Mutex::new(Some(self.proposal(command, completion))));
-        // No other thread may add to this proposal before it has its place in the channel.
+        // No other thread may add to this proposal until it is enqueued in the channel.
         let mut open = self.open.lock();
         *open = Arc::downgrade(&next);
         self.to_loop.send(Event::Commands(next));
     }
 
-    /// Begins a batch of single commands. In the metrics, the time of each counts from now.
+    /// Starts a batch of independent commands. The latency metric of each is measured from now.
     fn proposal<T: Send + 'static>(&self, command: Bytes, completion: Completion<T>) -> Proposal {
         let metrics = Arc::clone(&self.metrics);
         let begin = Instant::now();
@@ -170,16 +169,15 @@ impl Shared {
         Proposal { commands: vec![command], term: None, waiter: Waiter::separate(completion, record) }
     }
 
-    /// Refuses a request, and names the last published leader.
+    /// Rejects a request, with the last published leader as a hint.
     pub(crate) fn reject(&self, request: Request, reason: RejectionReason) {
         let leader = self.status.lock().core.leader;
-        // A node that has stopped is not the leader any more, even if it was when it last published its
-        // status.
+        // A stopped node is no longer the leader, whatever its last published status says.
         let is_outdated = reason == RejectionReason::Stopped && leader == Some(self.id);
         request.reject(reason, if is_outdated { None } else { leader });
     }
 
-    /// Sends an event of the transport to the loop, or drops it if too many wait.
+    /// Sends a transport event to the loop, or drops it if the queue is full.
     pub(crate) fn deliver(&self, event: Event) {
         let reserve = if event.is_sent_once() { RESERVED_EVENTS } else { 0 };
         if self.stopped.get().is_none() && self.messages.acquire(reserve) {
@@ -192,7 +190,7 @@ impl Shared {
         let must_notify = status.must_notify(&published);
         let has_new_leader = status.core.leader.is_some() && status.core.leader != published.core.leader;
         let before = std::mem::replace(&mut *published, status);
-        // The old status may close the file of a snapshot, which must not hold the lock.
+        // Release the lock first, because dropping the old status may close a snapshot file.
         drop((published, before));
         if must_notify {
             self.notifier.notify();
@@ -205,8 +203,8 @@ impl Shared {
         }
     }
 
-    /// Tells the node to keep a leadership guard while it is the leader. This needs heartbeats in every tick,
-    /// so a node does it only after the first call.
+    /// Tells the node to maintain a leadership guard while it is the leader. This is opt-in because it
+    /// requires heartbeats on every tick.
     pub(crate) fn want_guard(&self) {
         self.wants_guard.store(true, Ordering::Relaxed);
     }
@@ -226,7 +224,7 @@ impl Shared {
         status.is_quiesced && status.failure.is_none() && self.stopped.get().is_none()
     }
 
-    /// Returns the last published status, with the newest values that are known without the loop.
+    /// Returns the last published status, updated with the values that can be read outside the loop.
     pub(crate) fn status(&self) -> NodeStatus {
         let mut status = self.status.lock().clone();
         status.stopped = self.stop_reason();
@@ -249,8 +247,8 @@ impl Shared {
         self.requests.rejected.load(Ordering::Relaxed) + self.messages.rejected.load(Ordering::Relaxed)
     }
 
-    /// Returns the reporter for the applier. If that fails, it tells its clients before the loop has stopped,
-    /// and they may ask for the reason.
+    /// Returns the applier's reporter. It records a failure immediately, because the applier notifies its
+    /// clients before the loop stops the node, and they may ask for the stop reason.
     pub(crate) fn applier_reporter(self: &Arc<Self>) -> Reporter<ApplyReport> {
         let shared = Arc::clone(self);
         Arc::new(move |result| match result {

@@ -1,4 +1,4 @@
-//! Single iterations of the loop, at times that the test sets.
+//! Tests that run individual loop iterations with a manual clock.
 
 use std::cell::Cell;
 
@@ -36,10 +36,10 @@ mod leases;
 mod notices;
 mod shared_batches;
 
-/// A clock that the test moves.
+/// A clock that the test advances.
 pub(crate) struct ManualClock {
     pub(crate) now: Cell<Duration>,
-    /// A pause of the process that begins after the next call of `now`.
+    /// A simulated process pause that starts after the next call to `now`.
     pause: Cell<Duration>,
 }
 
@@ -72,7 +72,7 @@ impl Transport for Sent {
     }
 }
 
-/// A loop with one node, which the test runs. It also runs the applier.
+/// A single-node loop. The test thread runs both the loop and the applier.
 pub(crate) struct Bench {
     main_loop: MainLoop<ManualClock>,
     pub(crate) handle: Handle<Journal>,
@@ -80,7 +80,7 @@ pub(crate) struct Bench {
 }
 
 const KEY: NodeKey = NodeKey(0);
-/// The number of requests in an iteration, and of other events.
+/// Per-iteration limit, applied separately to requests and to other events.
 const LIMIT: usize = 10;
 pub(crate) const TICK: Duration = Duration::from_millis(50);
 
@@ -191,7 +191,7 @@ impl Bench {
         self.handle.fail(StopReason::Requested);
     }
 
-    /// Answers all messages to n2, as a follower with an up-to-date log would.
+    /// Responds to all messages sent to n2, as an up-to-date follower would.
     fn answer(&self) {
         for Envelope { to, term, message, .. } in self.sent.0.lock().drain(..) {
             let answer = if let Message::PreVoteRequest { .. } = message {
@@ -221,7 +221,7 @@ impl Bench {
 /// until the followers elected another leader.
 /// <https://github.com/databendlabs/openraft/commit/1f3bf203>
 #[test]
-fn i7_a_flood_of_clients_keeps_neither_peers_nor_ticks_waiting() {
+fn client_flood_starves_neither_peers_nor_ticks() {
     let mut bench = Bench::new(3);
     bench.propose(1_000);
     for turn in 1..=20_u64 {
@@ -233,14 +233,15 @@ fn i7_a_flood_of_clients_keeps_neither_peers_nor_ticks_waiting() {
     assert_eq!(
         bench.sent.count("heartbeat_response"),
         20,
-        "each heartbeat is answered in the iteration in which it came"
+        "each heartbeat gets a response in the same iteration"
     );
     assert_eq!(bench.handle.status().queued_requests, 1_000 - 20 * 10);
     assert_eq!(bench.status().core.leader, Some(NodeId(2)));
 }
 
+/// Regression test for known bug I7.
 #[test]
-fn i7_a_flood_of_peers_keeps_no_tick_waiting() {
+fn peer_flood_does_not_starve_ticks() {
     let mut bench = Bench::new(3);
     bench.propose(1);
     (0..100).for_each(|_| bench.deliver(Bench::heartbeat()));
@@ -251,7 +252,7 @@ fn i7_a_flood_of_peers_keeps_no_tick_waiting() {
 }
 
 #[test]
-fn queues_are_bounded_and_have_room_again_when_the_loop_has_run() {
+fn queues_are_bounded_and_drained_by_the_loop() {
     let mut options = Options { max_pending_requests: 2, ..Options::default() };
     options.overrides.max_pending_messages = 3;
     let mut bench = Bench::with_options(3, Config::new(NodeId(1), 1), &options);
@@ -269,7 +270,7 @@ fn queues_are_bounded_and_have_room_again_when_the_loop_has_run() {
 }
 
 #[test]
-fn a_full_queue_still_takes_a_snapshot_that_the_transport_has_acknowledged() {
+fn full_queue_accepts_acknowledged_snapshot() {
     let mut options = Options::default();
     options.overrides.max_pending_messages = 3;
     let bench = Bench::with_options(3, Config::new(NodeId(1), 1), &options);
@@ -289,8 +290,7 @@ fn long_pause_does_not_make_a_follower_drop_its_leader() {
     let mut bench = Bench::new(3);
     bench.deliver(Bench::heartbeat());
     bench.iterate();
-    // This is as if the process had been suspended for a minute, which is much longer than an election
-    // timeout.
+    // Simulate a one-minute process suspension, which is much longer than an election timeout.
     bench.pass(Duration::from_secs(60));
     bench.deliver(Bench::heartbeat());
     for _ in 0..3 {
@@ -315,7 +315,7 @@ fn commands_of_one_iteration_go_through_the_log_as_one_batch() {
 }
 
 #[test]
-fn status_shows_a_change_of_membership_before_the_next_tick() {
+fn status_shows_membership_change_before_next_tick() {
     let mut bench = Bench::new(1);
     bench.handle.campaign();
     bench.run();
@@ -325,7 +325,7 @@ fn status_shows_a_change_of_membership_before_the_next_tick() {
 }
 
 #[test]
-fn a_state_machine_that_could_not_be_restored_is_not_called_again() {
+fn state_machine_is_not_called_after_failed_restore() {
     let mut bench = Bench::new(1);
     let restore = ApplyJob::Restore { last: EntryId::new(1, 9), data: vec![0xff].into() };
     bench.node_mut().driver.dispatch.jobs.push(restore);
@@ -339,7 +339,7 @@ fn a_state_machine_that_could_not_be_restored_is_not_called_again() {
 /// <https://github.com/databendlabs/openraft/commit/f41729a1>
 /// <https://github.com/etcd-io/raft/commit/6315e22>
 #[test]
-fn i6_a_stop_overtakes_the_requests_that_wait_and_they_are_rejected() {
+fn stop_preempts_and_rejects_queued_requests() {
     let mut bench = Bench::new(1);
     bench.propose(1_000);
     let mut queued = bench.handle.propose("x");
@@ -356,7 +356,7 @@ fn i6_a_stop_overtakes_the_requests_that_wait_and_they_are_rejected() {
 /// full, the main loop and these threads waited for each other (a deadlock).
 /// <https://github.com/deventlab/d-engine/issues/413>
 #[test]
-fn j27_full_message_queue_does_not_block_internal_reports() {
+fn full_message_queue_does_not_block_internal_reports() {
     let mut bench = Bench::with_options(
         1,
         Config::new(NodeId(1), 1),
@@ -383,7 +383,7 @@ fn j27_full_message_queue_does_not_block_internal_reports() {
 }
 
 #[test]
-fn slow_iteration_is_an_event_if_it_endangers_a_leader() {
+fn slow_iteration_warns_if_it_risks_an_election() {
     let mut bench = Bench::new(3);
     let half_timeout = TICK * Config::new(NodeId(1), 1).election_ticks / 2;
     let mut is_slow_with = |message: Option<Message>, pause| {
@@ -414,7 +414,7 @@ fn transport_panic_is_attributed_to_the_transport() {
 }
 
 #[test]
-fn messages_that_the_transport_leaves_in_the_vector_are_not_sent_again() {
+fn messages_left_by_transport_are_not_resent() {
     struct Copying(Sent);
     impl Transport for Copying {
         fn send(&mut self, messages: &mut Vec<Envelope>) {

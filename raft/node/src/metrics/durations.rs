@@ -1,18 +1,17 @@
-//! The contents of a histogram of durations, as data.
+//! A serializable snapshot of a duration histogram.
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// The number of measured durations by size, as a [`Histogram`](super::Histogram) has counted them up to one
-/// moment.
+/// A point-in-time snapshot of the bucket counts of a duration [`Histogram`](super::Histogram).
 ///
-/// The difference of two of them shows what was measured [between](Self::since) the two moments.
+/// The [difference](Self::since) between two snapshots covers the measurements taken between them.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Durations {
-    /// The number of measurements by size: those of up to 1 µs, those of up to 2 µs, those of up to 4 µs, and
-    /// so on. The last bucket contains all longer ones.
+    /// Measurement counts per bucket: up to 1 µs, up to 2 µs, up to 4 µs, and so on. The last bucket is
+    /// unbounded.
     #[serde(rename = "classes")]
     pub buckets: Vec<u64>,
     /// The sum of all durations, in nanoseconds.
@@ -37,10 +36,10 @@ impl Durations {
     /// Returns a quantile, for example the median for 0.5 or the 99th percentile for 0.99. Returns `None`
     /// without measurements.
     ///
-    /// The result may be wrong by a factor of two, because each bucket covers such a range. Within a bucket,
-    /// the durations are assumed to be distributed evenly.
+    /// The result may be off by up to a factor of two, which is the range of a bucket. Durations are assumed
+    /// to be uniformly distributed within a bucket.
     #[must_use]
-    #[expect(clippy::cast_precision_loss, reason = "buckets are coarser than that")]
+    #[expect(clippy::cast_precision_loss, reason = "buckets are far coarser than f64")]
     pub fn quantile(&self, part: f64) -> Option<Duration> {
         let wanted = part.clamp(0.0, 1.0) * self.count() as f64;
         let mut below = 0.0;
@@ -74,7 +73,7 @@ mod tests {
 
         let between = histogram.durations().since(&before);
         assert_eq!((between.count(), between.sum_ns), (100, 10_090_000_000));
-        // 1 ms is in the bucket from 512 to 1,024 µs, and 1 s in that from 524,288 to 1,048,576 µs.
+        // 1 ms falls in the 512–1,024 µs bucket, and 1 s in the 524,288–1,048,576 µs bucket.
         let quantile = |part| between.quantile(part).unwrap().as_micros();
         assert_eq!((quantile(0.0), quantile(0.9)), (512, 1_024));
         assert!((524_288..=1_048_576).contains(&quantile(0.95)));

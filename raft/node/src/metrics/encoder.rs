@@ -14,10 +14,10 @@ use prometheus_client::{
 use super::Histogram;
 use crate::health::{Conditions, Kind, Severity};
 
-/// A source of metrics. It is called whenever a page is rendered.
+/// A source of metrics, called whenever the metrics page is rendered.
 pub trait MetricSource: Send + Sync + 'static {
-    /// Writes the metrics to `out`. Names begin with `quorate_` or the name of your program, and end with the
-    /// unit, if there is one. Each name may appear only once on a page.
+    /// Writes the metrics to `out`. Names start with `quorate_` or the application's name, and end with the
+    /// unit, if any. Each name may appear only once per page.
     fn collect(&self, out: &mut Encoder<'_>);
 }
 
@@ -27,7 +27,7 @@ impl<S: MetricSource> MetricSource for Arc<S> {
     }
 }
 
-/// Writes metrics to a page. All of them also have the label `node`.
+/// Writes metrics to the metrics page, adding the `node` label to each.
 pub struct Encoder<'a> {
     encoder: DescriptorEncoder<'a>,
     result: fmt::Result,
@@ -93,7 +93,8 @@ impl<'a> Encoder<'a> {
 
     /// Adds the conditions and the events of a server or a node.
     pub(crate) fn conditions(&mut self, conditions: &Conditions) {
-        let help = "What is wrong with this server now, by `condition` and `severity`: the number of groups or peers that have it";
+        let help = "Number of groups or peers currently affected by a problem on this server, by `condition` and \
+             `severity`";
         let labelled = |(kind, severity, count): (Kind, Severity, u64)| {
             (
                 vec![("condition", kind.to_string()), ("severity", format!("{severity:?}").to_lowercase())],
@@ -101,7 +102,7 @@ impl<'a> Encoder<'a> {
             )
         };
         self.labelled_gauges("quorate_conditions", help, conditions.counts().map(labelled));
-        let help = "How often each `event` has happened, also if it was not logged";
+        let help = "Number of occurrences of each `event`, including those that were not logged";
         self.counters("quorate_events", help, "event", conditions.event_counts());
     }
 
@@ -123,7 +124,7 @@ impl<'a> Encoder<'a> {
         self.write(name, help, MetricType::Histogram, |metric| histogram.encode(metric));
     }
 
-    /// Returns the first error of writing, if there was one.
+    /// Returns the first write error, if any.
     pub(super) fn finish(self) -> fmt::Result {
         self.result
     }
@@ -144,7 +145,7 @@ impl<'a> Encoder<'a> {
         });
     }
 
-    /// Writes a metric, unless writing has failed before.
+    /// Writes a metric unless an earlier write failed.
     fn write(
         &mut self,
         name: &str,

@@ -10,16 +10,16 @@ use prometheus_client::encoding::{MetricEncoder, NoLabelSet};
 
 use super::Durations;
 
-/// Counts measurements by size. The upper limits of its buckets are powers of two: 1, 2, 4, …
+/// A lock-free histogram whose bucket upper bounds are powers of two: 1, 2, 4, …
 ///
-/// A measurement costs two atomic additions, and reading does not block it. The histogram of
-/// `prometheus-client`, which renders the page, uses a lock, which would be too slow here. A page that is
-/// rendered during a measurement may not include it.
+/// Recording a measurement costs two atomic additions and is never blocked by readers. The histogram in
+/// `prometheus-client`, which renders the page, takes a lock and would be too slow here. A page rendered
+/// concurrently with a measurement may not include it.
 pub struct Histogram {
     buckets: Box<[AtomicU64]>,
     /// The sum of all measurements. For durations, it is in nanoseconds.
     sum: AtomicU64,
-    /// The units of the buckets and of the sum, as multiples of the unit that pages show.
+    /// Factors that convert the bucket bounds and the sum, respectively, to the exported unit.
     units: (f64, f64),
 }
 
@@ -30,19 +30,19 @@ impl fmt::Debug for Histogram {
 }
 
 impl Histogram {
-    /// The buckets go up to 2^25 µs, which is half a minute. One more bucket is for longer durations.
+    /// Buckets up to 2^25 µs (about half a minute), plus an overflow bucket.
     const DURATION_BUCKETS: usize = 27;
-    /// The buckets go up to 2^16. One more bucket is for larger numbers.
+    /// Buckets up to 2^16, plus an overflow bucket.
     const COUNT_BUCKETS: usize = 18;
 
-    /// Creates a histogram of durations. Its smallest bucket is a microsecond. Pages show the durations in
+    /// Creates a duration histogram whose smallest bucket is one microsecond. Durations are exported in
     /// seconds.
     #[must_use]
     pub fn of_durations() -> Self {
         Self::new((1e-6, 1e-9), Self::DURATION_BUCKETS)
     }
 
-    /// Creates a histogram of numbers.
+    /// Creates a histogram of counts.
     #[must_use]
     pub fn of_counts() -> Self {
         Self::new((1.0, 1.0), Self::COUNT_BUCKETS)
@@ -53,18 +53,18 @@ impl Histogram {
         Self { buckets, sum: AtomicU64::new(0), units }
     }
 
-    /// Adds a duration.
+    /// Records a duration.
     pub fn observe_duration(&self, duration: Duration) {
         self.observe_durations(duration, 1);
     }
 
-    /// Adds the same duration `times` times.
+    /// Records the same duration `times` times.
     pub fn observe_durations(&self, duration: Duration, times: u64) {
         let nanoseconds = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
         self.add(nanoseconds.div_ceil(1_000), nanoseconds, times);
     }
 
-    /// Adds a number.
+    /// Records a count.
     pub fn observe_count(&self, count: u64) {
         self.add(count, count, 1);
     }
@@ -102,7 +102,7 @@ impl Histogram {
             *bound = f64::INFINITY;
         }
         let count = buckets.iter().map(|(_, count)| count).sum();
-        #[expect(clippy::cast_precision_loss, reason = "a sum is for averages")]
+        #[expect(clippy::cast_precision_loss, reason = "the sum is only used for averages")]
         let sum = self.sum.load(Ordering::Relaxed) as f64 * sum_unit;
         encoder.encode_histogram::<NoLabelSet>(sum, count, &buckets, None)
     }
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_duration_is_counted_by_whole_microseconds_and_summed_exactly() {
+    fn duration_is_counted_by_whole_microseconds_and_summed_exactly() {
         let histogram = Histogram::of_durations();
         for nanoseconds in [1, 1_000, 1_001, 40_000_000_000] {
             histogram.observe_duration(Duration::from_nanos(nanoseconds));

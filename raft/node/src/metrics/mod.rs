@@ -1,4 +1,4 @@
-//! The metrics of a node, in the format of Prometheus.
+//! A node's metrics, in Prometheus format.
 //!
 //! [`Handle::metrics`](crate::Handle::metrics) returns the [`Metrics`] of a node, and
 //! [`render`](Metrics::render) creates the page:
@@ -35,9 +35,9 @@
 //! ```
 //!
 //! Serve the page over HTTP with the content type [`CONTENT_TYPE`]. `docs/metrics.md` describes all metrics.
-//! Transports, storages and programs can add their own with [`Metrics::add`].
+//! Transports, storage backends and applications can add their own with [`Metrics::add`].
 //!
-//! Measuring takes no locks and allocates no memory while a command is processed. Values that are part of the
+//! Recording metrics on the command path takes no locks and does not allocate. Values that are part of the
 //! node's status are read when the page is rendered.
 
 mod durations;
@@ -60,7 +60,7 @@ pub use histogram::Histogram;
 
 use crate::{consensus::NodeId, env::sync::Mutex};
 
-/// The content type with which to serve a page.
+/// The HTTP content type of the metrics page.
 pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// The metrics of a node. Clones refer to the same node.
@@ -75,13 +75,13 @@ pub struct Metrics {
 pub(crate) type AddedSources = Mutex<Vec<Arc<dyn MetricSource>>>;
 
 impl Metrics {
-    /// Creates the metrics of `node` from one source. A program that runs a [`Node`](crate::Node) gets them
-    /// from [`Handle::metrics`](crate::Handle::metrics) instead.
+    /// Creates the metrics for `node` from one source. An application that runs a [`Node`](crate::Node) uses
+    /// [`Handle::metrics`](crate::Handle::metrics) instead.
     pub fn new(node: NodeId, source: impl MetricSource) -> Self {
         Self { node, own: Arc::new(source), added: Arc::default() }
     }
 
-    /// Adds a source of metrics. The node's pages show it after those that were added before.
+    /// Adds a metric source. Sources are rendered in the order in which they were added.
     pub fn add(&self, source: impl MetricSource) {
         self.added.lock().push(Arc::new(source));
     }
@@ -103,7 +103,7 @@ impl Collector for Metrics {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let mut out = Encoder::new(encoder);
         self.own.collect(&mut out);
-        // Release the lock before calling the sources, because one of them may take long.
+        // Release the lock before calling the sources, which may be slow.
         let added = self.added.lock().clone();
         for source in &added {
             source.collect(&mut out);

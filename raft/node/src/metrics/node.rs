@@ -1,4 +1,4 @@
-//! The measurements of a running node: durations, sizes, and the outcomes of requests.
+//! Metrics of a running node: latencies, batch sizes and request outcomes.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering},
@@ -12,45 +12,43 @@ use crate::{
     metrics::{Durations, Encoder, Histogram},
 };
 
-/// All measurements of the nodes of a host. Several threads update them at the same time, with atomic
-/// operations only.
+/// Metrics shared by all nodes on a host. Threads update them concurrently, using only atomic operations.
 pub(crate) struct NodeMetrics {
     pub(crate) commands: RequestMetrics,
     pub(crate) queries: RequestMetrics,
-    /// The iterations of the main loops, without the time for which they waited.
+    /// Durations of main loop iterations, excluding idle time.
     pub(crate) iterations: Histogram,
     pub(crate) writes: BatchMetrics,
     pub(crate) applies: BatchMetrics,
-    /// The entries that the nodes of named groups have applied, including nodes that have stopped.
+    /// Number of entries applied by named groups, including nodes that have since stopped.
     pub(crate) group_entries: AtomicU64,
 }
 
-/// The outcomes of commands, or of queries.
+/// Outcome metrics for either commands or queries.
 pub(crate) struct RequestMetrics {
-    /// The durations of requests that were applied or answered.
+    /// Latencies of successful requests.
     applied: Histogram,
     rejected: AtomicU64,
     unknown: AtomicU64,
 }
 
-/// The durations and the sizes of batches of entries.
+/// Durations and sizes of entry batches.
 pub(crate) struct BatchMetrics {
     durations: Histogram,
     entries: Histogram,
 }
 
-/// Totals of a server since it was started, for all its groups together. To get rates, compare the totals of
-/// two moments.
+/// A server's cumulative totals since startup, across all its groups. To compute rates, compare two samples.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct Totals {
-    /// Commands that were applied and answered here. A follower counts the commands of its own clients. So
-    /// the sum over all servers is the total of the cluster.
+    /// Number of commands submitted to this server and applied. Followers count only their own clients'
+    /// commands, so the sum over all servers is the cluster total.
     pub commands: u64,
-    /// Queries that were answered.
+    /// Number of queries answered.
     pub queries: u64,
-    /// The durations of commands, from the proposal on this server to the answer.
+    /// Command latencies, from the proposal on this server to the response.
     pub command_times: Durations,
 }
 
@@ -80,28 +78,29 @@ impl NodeMetrics {
     }
 
     pub(crate) fn collect(&self, out: &mut Encoder<'_>) {
-        let help = "The time from a client's request until it got the response to its command";
+        let help = "Command latency, from the client's request to the response";
         out.histogram("quorate_command_seconds", help, &self.commands.applied);
         let help =
-            "Commands by outcome: refused ones had no effect, unknown ones may have been applied or not";
+            "Commands by outcome: rejected ones had no effect, unknown ones may or may not have been \
+             applied";
         out.counters("quorate_commands", help, "outcome", self.commands.outcomes("applied"));
-        let help = "The time from a client's request until its query was answered";
+        let help = "Query latency, from the client's request to the answer";
         out.histogram("quorate_query_seconds", help, &self.queries.applied);
         let help = "Queries by outcome";
         out.counters("quorate_queries", help, "outcome", self.queries.outcomes("answered"));
-        let help = "Log lines that this process has dropped, because they could not be written";
+        let help = "Log lines that this process dropped because they could not be written";
         out.counter("quorate_log_lines_dropped", help, crate::logging::dropped_lines());
         let help =
-            "The duration of one iteration of the main loop: peers and clients may have to wait this long";
+            "Duration of one main loop iteration, during which peers and clients may have to wait";
         out.histogram("quorate_loop_iteration_seconds", help, &self.iterations);
-        let help = "The duration of a write that makes a batch of log entries durable";
+        let help = "Time to write and fsync a batch of log entries";
         out.histogram("quorate_write_seconds", help, &self.writes.durations);
-        let help = "The number of log entries that were made durable together";
+        let help = "Number of log entries per fsynced batch";
         out.histogram("quorate_write_entries", help, &self.writes.entries);
         let help =
-            "The time that the state machine took to apply a batch, including the callbacks of clients";
+            "Time for the state machine to apply a batch, including client callbacks";
         out.histogram("quorate_apply_seconds", help, &self.applies.durations);
-        let help = "The number of log entries that were applied together";
+        let help = "Number of log entries per applied batch";
         out.histogram("quorate_apply_entries", help, &self.applies.entries);
     }
 }

@@ -47,22 +47,22 @@ use crate::{
     writer::{Writer, thread::WriterThread},
 };
 
-/// Runs many nodes with few threads: some main loops, one writer, and a pool that calls the state machines.
-/// Each node stays on one loop. Clones refer to the same host. Its threads end with the last clone and the
-/// last node.
+/// Runs many nodes on a few threads: some main loops, one writer, and a pool that calls the state machines.
+/// Each node is pinned to one loop. Clones refer to the same host. Its threads exit once the last clone and
+/// the last node are dropped.
 ///
-/// The writer thread works in rounds. It passes all waiting writes to the storages of their nodes, and then
-/// makes them durable. If the storages are parts of one log, one flush of the disk is enough for all nodes.
-/// If each node has its own log, the thread flushes one log after another, so each node waits for the others.
-/// It is better to [start](crate::Node::start) such nodes without a host.
+/// The writer thread works in rounds: it stages all pending writes in each node's storage, then makes them
+/// durable. If the nodes share one log, a single fsync covers them all. If each node has its own log, the
+/// logs are fsynced sequentially and each node waits for the others, so it is better to
+/// [start](crate::Node::start) such nodes without a host.
 ///
-/// All leaders on a host together accept at most 512 MiB of commands that are not committed yet, so that a
-/// server with many groups does not run out of memory when it loses its quorum. Beyond that, they refuse
-/// commands as [`Busy`](crate::RejectionReason::Busy). A leader without uncommitted commands may always accept
-/// one, so that busy groups do not block quiet ones.
+/// The leaders on a host accept at most 512 MiB of uncommitted commands in total, so that a server with many
+/// groups does not run out of memory when it loses its quorum. Beyond that, they reject commands as
+/// [`Busy`](crate::RejectionReason::Busy). A leader with no uncommitted commands may always accept one, so
+/// that busy groups cannot starve quiet ones.
 ///
-/// The metrics of all nodes are combined: [`Handle::metrics`](crate::Handle::metrics) of each node shows the
-/// durations and sizes of all of them.
+/// Metrics are aggregated across the host: each node's [`Handle::metrics`](crate::Handle::metrics) shows the
+/// latencies and batch sizes of all nodes.
 ///
 /// ```
 /// use quorate_node::{Host, Options, consensus::{Config, MemStorage, NodeId}, transport::MemNetwork};
@@ -105,7 +105,7 @@ struct Inner {
     snapshots: Arc<BlockingPool>,
     /// The threads that read stored entries.
     readers: Arc<BlockingPool>,
-    /// The threads on which states on disk sync.
+    /// The threads that sync on-disk state machines.
     syncers: Arc<BlockingPool>,
     /// The number of nodes that were started.
     started: AtomicU64,
@@ -114,14 +114,14 @@ struct Inner {
     budget: MemoryBudget,
 }
 
-/// The limit for the uncommitted commands of all nodes together, in bytes.
+/// Limit on the total size of all nodes' uncommitted commands, in bytes.
 const MAX_UNCOMMITTED_BYTES: usize = 512 << 20;
-/// How many snapshots are made at the same time unless they are slow, and how many reads and syncs.
+/// Concurrency of each of the snapshot, read and sync pools, not counting slow tasks.
 const POOL_THREADS: usize = 4;
 
 impl Host {
-    /// Starts a host with this number of main loops, but at least one. One loop is enough for hundreds of
-    /// thousands of commands each second.
+    /// Starts a host with `loops` main loops (at least one). One loop is enough for hundreds of thousands of
+    /// commands per second.
     ///
     /// # Errors
     /// Returns an error if the operating system cannot start a thread.
@@ -135,12 +135,12 @@ impl Host {
     /// Without a transport (`None::<&TcpTransport>`), this is the only server, and each of its nodes is the
     /// only member of its group.
     ///
-    /// A quiesced group needs no processor time. Instead, this server exchanges one signal with each other
-    /// server in every `heartbeat`, for all groups together. A server is considered dead if nothing has
-    /// arrived from it for an `election_timeout`. Set both to the same times as the nodes':
+    /// A quiesced group uses no CPU time. Instead, this server exchanges one message with each other server
+    /// per `heartbeat` interval, on behalf of all groups. A server is considered dead if nothing arrives from
+    /// it for `election_timeout`. Set both durations to match the nodes'
     /// [`heartbeat_ticks`](crate::consensus::Config::heartbeat_ticks) and
-    /// [`election_ticks`](crate::consensus::Config::election_ticks). All servers must call this. Otherwise
-    /// the groups that they share do not quiesce.
+    /// [`election_ticks`](crate::consensus::Config::election_ticks). All servers must call this method, or
+    /// the groups that they share will not quiesce.
     ///
     /// # Errors
     /// Returns an error if the operating system cannot start a thread.
@@ -155,13 +155,13 @@ impl Host {
         Ok(Self { heartbeat_thread: Some(heartbeat_thread), ..self })
     }
 
-    /// Returns this host for nodes that never quiesce.
+    /// Returns a handle to the same host that starts nodes with quiescence disabled.
     #[must_use]
     pub fn without_quiescence(&self) -> Self {
         Self { inner: Arc::clone(&self.inner), heartbeat_thread: None }
     }
 
-    /// Starts a node with the state that is in `storage`.
+    /// Starts a node from the state in `storage`.
     ///
     /// The transport must pass messages from peers to the node's [`Handle`](crate::Handle). Until it does,
     /// the node receives nothing.
@@ -170,7 +170,7 @@ impl Host {
     /// [`StartError`] if the node cannot be started.
     ///
     /// # Panics
-    /// If the state machine panics while it is restored.
+    /// Panics if the state machine panics during the restore.
     pub fn start<S: StateMachine>(
         &self,
         config: Config,
@@ -188,7 +188,7 @@ impl Host {
         Ok(node)
     }
 
-    /// Chooses the loop of a new node.
+    /// Assigns a new node to a loop, round-robin.
     #[expect(clippy::cast_possible_truncation, reason = "any loop will do")]
     fn next_sender(&self) -> LoopSender {
         let loops = &self.inner.loops;
@@ -199,7 +199,7 @@ impl Host {
     /// Registers a new node with the failure detector, if it may quiesce.
     fn quiescence(&self, group: GroupId, to_loop: &LoopSender) -> Quiescence {
         let Some(detector) = &self.heartbeat_thread else { return Quiescence::default() };
-        // On a server, this group has the metadata, without which no other group can be found.
+        // On a server, the default group holds the metadata needed to locate all other groups.
         if group == GroupId::DEFAULT {
             return Quiescence::default();
         }
@@ -242,13 +242,12 @@ impl fmt::Debug for Host {
     }
 }
 
-/// What only the crate `quorate` needs from its host.
+/// Host operations for internal use by the `quorate` crate.
 pub trait HostExt: Sized {
-    /// Like [`new`](Host::new). The names of the threads begin with `name`.
+    /// Like [`new`](Host::new), but prefixes the thread names with `name`.
     fn named(name: &str, loops: usize, overrides: &Overrides) -> io::Result<Self>;
 
-    /// Like [`start`](Host::start), for any kind of state machine, and a node that shares a registry of
-    /// conditions.
+    /// Like [`start`](Host::start), but for any kind of state machine and with a shared condition registry.
     fn start_machine<S: StateMachine>(
         &self,
         config: Config,
@@ -303,8 +302,8 @@ impl HostExt for Host {
         if transport.has_participated() && storage.reader().initial_state()?.hard_state.term == Term::ZERO {
             return Err(StartError::StorageLost { node: config.id });
         }
-        // The ids of forwarded commands and of reads come from the seed. With that of an earlier run, the
-        // node would take late answers for current ones.
+        // The IDs of forwarded commands and reads derive from the seed. If it reused an earlier run's seed,
+        // the node would mistake stale responses for current ones.
         config.seed = crate::env::random_u64();
         let (mut driver, mut applier) = Driver::open(config, options, state_machine, &storage, conditions)?;
         crate::env::observe(transport.group().0, &mut driver.raw);

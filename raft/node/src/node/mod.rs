@@ -34,33 +34,34 @@ use crate::{
 /// - `quorate-n1-writer`, which writes the log if the storage [waits for a
 ///   device](StorageWriter::waits_for_device);
 /// - `quorate-n1-applier`, which calls the state machine;
-/// - `quorate-n1-snapshot`, which exists only while a snapshot is made;
-/// - `quorate-n1-sync`, which exists only while a state on disk [syncs](StateMachine::begin_sync).
+/// - `quorate-n1-snapshot`, which exists only while a snapshot is being written;
+/// - `quorate-n1-sync`, which exists only while an on-disk state machine [syncs](StateMachine::begin_sync).
 ///
-/// If one of the parts panics, the node stops, and the reason names that part. Other nodes are not affected.
+/// If a component panics, the node stops, and the stop reason names that component. Other nodes are not
+/// affected.
 #[must_use = "dropping a node stops it"]
 pub struct Node<S> {
     handle: Handle<S>,
     /// `None` after the node was told to stop.
     threads: Option<Threads>,
-    /// Whether the end also waits for the log messages. A server does that itself, once for all its nodes.
+    /// Whether stopping also flushes the logger. A server flushes it once for all its nodes instead.
     pub(super) flushes_log: bool,
     /// Keeps the host's threads running for as long as the node needs them.
     _host: Host,
 }
 
-/// Lets the owner of a node wait until no thread works for it any more.
+/// Lets a node's owner wait until all threads have finished working on the node.
 pub(super) struct Threads {
     pub(super) main_loop: Latch,
     pub(super) others: [(Component, Latch); 4],
     pub(super) applier: Arc<ApplyTask>,
-    /// The maximum time for the transfer of leadership, and the one for which a thread may hang.
+    /// The leadership transfer timeout, and the time after which a thread counts as hung.
     pub(super) timeouts: (Duration, Duration),
 }
 
 impl Threads {
-    /// Waits for the end. Returns the first part that hangs, if one does. The clients of the applier are then
-    /// told that the node has stopped.
+    /// Waits for all components to stop, and returns the first hung one, if any. Clients still waiting for
+    /// the applier are then told that the node has stopped.
     fn join(self) -> Option<Component> {
         let (transfer, timeout) = self.timeouts;
         let hung = if self.main_loop.wait(transfer.saturating_add(timeout)) {
@@ -78,7 +79,7 @@ impl Threads {
 }
 
 impl<S: StateMachine> Node<S> {
-    /// Starts a node with the state that is in `storage`.
+    /// Starts a node from the state in `storage`.
     ///
     /// The transport must pass messages from peers to the node's [`Handle`]. Until it does, the node receives
     /// nothing.
@@ -87,7 +88,7 @@ impl<S: StateMachine> Node<S> {
     /// [`StartError`] if the node cannot be started. No thread is left running then.
     ///
     /// # Panics
-    /// If the state machine panics while it is restored.
+    /// Panics if the state machine panics during the restore.
     pub fn start(
         config: Config,
         options: Options,
@@ -113,18 +114,17 @@ impl<S> Node<S> {
         self.handle.clone()
     }
 
-    /// Stops the node and waits until no thread works for it any more. By then, every waiting client has its
-    /// outcome, and the storage and the transport are dropped. A backlog of committed entries stays in the
-    /// log, and is applied after the next start.
+    /// Stops the node and waits until all threads have finished working on it. By then, every pending request
+    /// has an outcome, and the storage and transport have been dropped. Committed but unapplied entries stay
+    /// in the log and are applied after the next start.
     ///
-    /// A leader first transfers its leadership, so that the other nodes do not have to wait for an election
-    /// timeout. The node refuses new requests, and waits for the outcome of those that it has accepted, and
-    /// for the end of a joint configuration. This takes at most [`Options::stop_transfer_ticks`]. A node that
-    /// is dropped stops without doing this.
+    /// A leader first transfers leadership, so that the other nodes need not wait for an election timeout.
+    /// The node rejects new requests, drains the accepted ones, and waits to leave any joint configuration.
+    /// This takes at most [`Options::stop_transfer_ticks`]. Dropping a node skips this graceful shutdown.
     ///
     /// # Errors
-    /// [`StopReason`] if the node had already stopped because of a failure, or if one of its threads [did not
-    /// end](StopReason::Hung) within 10 seconds.
+    /// Returns a [`StopReason`] if the node had already stopped because of a failure, or if one of its
+    /// threads [did not finish](StopReason::Hung) within 10 seconds.
     pub fn stop(mut self) -> Result<(), StopReason> {
         let hung = self.join(Event::Control(Control::TransferAndStop));
         match self.handle.stop_reason() {
@@ -133,10 +133,10 @@ impl<S> Node<S> {
         }
     }
 
-    /// Like [`stop`](Self::stop), but a thread that has not ended yet counts as hung at once.
+    /// Like [`stop`](Self::stop), but any thread that has not finished yet immediately counts as hung.
     ///
     /// # Errors
-    /// The same as [`stop`](Self::stop).
+    /// Returns the same errors as [`stop`](Self::stop).
     pub fn stop_without_waiting(mut self) -> Result<(), StopReason> {
         if let Some(threads) = &mut self.threads {
             threads.timeouts = Default::default();
@@ -144,18 +144,18 @@ impl<S> Node<S> {
         self.stop()
     }
 
-    /// Sends the event that stops the node, and waits for the end. Returns a part that hangs.
+    /// Sends the `stop` event and waits for the node to stop. Returns the hung component, if any.
     fn join(&mut self, stop: Event) -> Option<Component> {
         let threads = self.threads.take()?;
         let shared = &self.handle.shared;
         shared.to_loop.send(stop);
-        // If this is called in a client's callback, the thread would wait for itself.
+        // Waiting inside a client callback would deadlock.
         if self.handle.would_deadlock() {
             return None;
         }
         let hung = threads.join();
         if let Some(part) = hung {
-            // If it is the loop that hangs, it has not recorded a reason, and new clients would wait for it.
+            // A hung loop has not recorded a stop reason, so new requests would wait for it forever.
             shared.record_stopped(StopReason::Hung(part));
         }
         if self.flushes_log {

@@ -1,4 +1,4 @@
-//! Checks that a node's configuration, its options and its transport fit together.
+//! Checks that a node's configuration, options and transport are compatible.
 
 use crate::{
     consensus::{Config, NewError},
@@ -9,17 +9,17 @@ use crate::{
 /// The maximum size of a message without its entries.
 const ENVELOPE_BYTES: usize = 4 << 10;
 
-/// Makes the checks that need no storage. The transport carries messages of up to `max_bytes`.
+/// Runs the checks that need no storage. `max_bytes` is the transport's maximum message size.
 pub fn check_settings(config: &Config, options: &Options, max_bytes: usize) -> Result<(), StartError> {
     options.validate()?;
     config.validate().map_err(NewError::from)?;
-    // A request must be able to outlast an election, which begins after up to two election timeouts.
+    // A request must be able to outlast an election, which can take up to two election timeouts to start.
     let needed = options.tick.saturating_mul(config.election_ticks).saturating_mul(2);
     if let Some(timeout) = options.request_timeout.filter(|timeout| *timeout < needed) {
         return Err(StartError::RequestTimeoutTooShort { timeout, needed });
     }
-    // The transport must be able to carry the largest message that the node may send. If it dropped an entry
-    // that is too large, the leader would send that again for ever, and could commit nothing after it.
+    // The transport must be able to carry the largest message that the node may send. If it dropped an
+    // oversized entry, the leader would retransmit it forever and could commit nothing after it.
     for (name, bytes) in
         [("max_entry_bytes", config.max_entry_bytes), ("max_message_bytes", config.max_message_bytes)]
     {
@@ -54,7 +54,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_that_no_message_can_carry_are_rejected_at_the_start() {
+    fn start_fails_if_entries_exceed_message_limit() {
         let mut config = Config::new(NodeId(1), 1);
         assert!(check_settings(&config, &Options::default(), 16 << 20).is_ok());
         config.max_entry_bytes = 50 << 20;

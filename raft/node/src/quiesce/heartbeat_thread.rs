@@ -1,4 +1,4 @@
-//! Runs the failure detector of a server: sends its server heartbeats, and passes on those that arrive.
+//! Runs a server's failure detector: sends server heartbeats and feeds it the incoming ones.
 
 use std::{
     io,
@@ -19,18 +19,17 @@ use crate::{
     util::latch::LatchGuard,
 };
 
-/// Watches other servers for the nodes of this one. The thread ends when this is dropped.
+/// Monitors other servers on behalf of this server's nodes. The thread exits when this value is dropped.
 pub(crate) struct HeartbeatThread {
     registry: Arc<Registry>,
     clock: SystemClock,
-    /// Dropping this ends the thread.
+    /// Dropping this guard stops the thread.
     _alive: LatchGuard,
 }
 
 impl HeartbeatThread {
-    /// Starts a failure detector. If there is a `transport`, it exchanges server heartbeats with the servers
-    /// that this reaches, one in every `interval`. A server is considered dead after `timeout` without a
-    /// server heartbeat.
+    /// Starts a failure detector. If there is a `transport`, it exchanges one server heartbeat per `interval`
+    /// with each peer server. A server is considered dead after `timeout` without one.
     ///
     /// # Errors
     /// Returns an error if the operating system cannot start a thread.
@@ -53,7 +52,7 @@ impl HeartbeatThread {
             while !end.wait(interval)
                 && let Some(own) = own.upgrade()
             {
-                // Wake the nodes whose time has come, and send the next server heartbeats.
+                // Wake the nodes whose timers have expired, and send the next server heartbeats.
                 let now = clock.now();
                 let heartbeats = own.registry.change(|detector, signals| detector.tick(now, signals));
                 let Some(transport) = &transport else { continue };
@@ -66,7 +65,7 @@ impl HeartbeatThread {
         Ok(heartbeat_thread)
     }
 
-    /// Registers a node of `group`. `on_signal` gets the calls of the failure detector.
+    /// Registers a node of `group`. The failure detector signals it through `on_signal`.
     pub(crate) fn register(
         &self,
         group: GroupId,

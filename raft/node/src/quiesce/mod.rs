@@ -1,61 +1,60 @@
-//! Detects failures of other servers for all groups together, so that idle groups can quiesce.
+//! A failure detector shared by all groups on a server, which allows idle groups to quiesce.
 //!
-//! A server may have thousands of groups, and most of them are idle most of the time. If each of them had its
-//! own ticks and heartbeats, these would keep a processor busy. So an idle group **quiesces**: its nodes get
-//! no ticks, and send nothing.
+//! A server may host thousands of groups, most of them idle most of the time. Per-group ticks and heartbeats
+//! alone would keep a CPU busy, so an idle group **quiesces**: its nodes get no ticks and send nothing.
 //!
-//! Instead of heartbeats for each group, the servers exchange one signal for all groups: every two servers
-//! that share a group send each other a [`ServerHeartbeat`] in every heartbeat interval. The
-//! [`FailureDetector`] of each server creates and processes these. It uses no clock, thread or network.
+//! Heartbeats are coalesced instead: any two servers that share a group send each other one
+//! [`ServerHeartbeat`] per heartbeat interval. Each server's [`FailureDetector`] creates and processes these
+//! messages, without using a clock, thread or network itself.
 //!
 //! # Quiescing
 //!
-//! 1. A leader that has been idle for an election timeout gives up its lease and quiesces. With the next
-//!    server heartbeat, its server tells the followers' servers about that, with a [`QuiesceNotice`].
-//! 2. A follower whose server receives the quiesce notice quiesces too, if it is in the same term and has the
-//!    same log, and all of that is committed. Otherwise it stays awake.
+//! 1. A leader that has been idle for an election timeout gives up its lease and quiesces. Its server sends
+//!    the followers' servers a [`QuiesceNotice`] in the next server heartbeat.
+//! 2. A follower whose server receives the notice quiesces too, provided that it has the same term and the
+//!    same fully committed log. Otherwise it stays awake.
 //!
 //! # Waking up
 //!
-//! A quiesced node wakes up when it receives anything that it cannot handle at once: a command, a read, or a
-//! message from another node. Its server also wakes it when
+//! A quiesced node wakes up when it receives anything that it cannot handle immediately: a command, a read,
+//! or a message from another node. Its server also wakes it when:
 //!
-//! - **the server of a member dies or comes back**, if the node is the leader. For a follower, only the
-//!   leader's server counts. A server is considered dead when no server heartbeat has arrived for an election
-//!   timeout. If its process was restarted, or if a server heartbeat was lost, it is considered dead and back
-//!   again at once, because some news may have been lost;
+//! - **a member's server dies or comes back**, if the node is the leader. For a follower, only the leader's
+//!   server counts. A server is considered dead after an election timeout without a server heartbeat. A
+//!   process restart or a lost server heartbeat counts as dying and immediately coming back, because updates
+//!   may have been lost;
 //! - **the transport reports the leader's server as [down](crate::Handle::report_down)**, if the node is a
 //!   follower;
-//! - **the leader's server reports that the leader has woken up**. It always does that after a quiesce
-//!   notice;
+//! - **the leader's server reports that the leader woke up**, which it always does if it previously sent a
+//!   quiesce notice;
 //! - **a follower's server reports that the follower is awake and receives no heartbeats**. A follower
 //!   reports this after a few ticks without heartbeats, long before it starts an election. The leader then
 //!   wakes up and sends heartbeats;
-//! - **the log needs a timestamp**, if the node is the leader and its state waits for a time.
+//! - **the log needs a timestamp**, if the node is the leader and its state machine has a pending deadline.
 //!
 //! # Why no group stays quiesced when it is needed
 //!
-//! A follower stays quiesced only while its leader's server is alive and the last news from it about the
-//! group is a quiesce notice. If any news is lost, the follower's server notices the missing server
-//! heartbeat, and wakes all nodes that rely on the other server. So if the leader wakes up, stops, or dies,
-//! each follower wakes up too. If it then hears nothing, it starts an election.
+//! A follower stays quiesced only while its leader's server is alive and that server's latest update for the
+//! group is a quiesce notice. If an update is lost, the follower's server detects the missing server
+//! heartbeat and wakes all nodes that rely on the sender. Every follower therefore wakes up when the leader
+//! wakes up, stops or dies, and starts an election if it then hears nothing.
 //!
 //! In all other cases, at least one node of the group is awake, and it wakes the others. A follower that is
 //! awake and hears nothing reports that to the leader's server, or to all servers if it knows no leader. A
 //! candidate asks for votes. A new leader sends heartbeats.
 //!
-//! A new learner may not know any current member. So a leader stays awake while a learner is silent, unless
-//! the learner's server is dead.
+//! A new learner may not know any current member, so a leader stays awake while a learner is unresponsive,
+//! unless the learner's server is dead.
 //!
 //! # Why it is safe
 //!
-//! For a node, quiescence is the same as a pause in which its process is suspended. The guarantees of Raft do
-//! not depend on time, except for lease reads. A leader gives up its lease before it quiesces. After it has
-//! woken up, it answers lease reads only when a quorum has answered a new heartbeat. When the leader has
-//! died, a follower catches up on ticks that it has missed, so that it can vote sooner. It never gets more
-//! ticks than the time that has really passed, so it keeps the promise on which leases rely.
+//! To a node, quiescence is equivalent to having its process suspended, and Raft's guarantees do not depend
+//! on time except for lease reads. A leader gives up its lease before it quiesces. After waking up, it serves
+//! lease reads only once a quorum has responded to a new heartbeat. When the leader dies, a follower replays
+//! missed ticks so that it can vote sooner. It never gets more ticks than have actually elapsed, so it keeps
+//! the promise that leases rely on.
 //!
-//! If a program uses leadership guards, the leader does not quiesce, because guards need heartbeats.
+//! If the application uses leadership guards, the leader does not quiesce, because guards need heartbeats.
 
 pub(crate) mod heartbeat_thread;
 pub(crate) mod node;
@@ -77,11 +76,11 @@ use crate::{
     transport::heartbeat::{QuiesceNotice, ServerHeartbeat},
 };
 
-/// The maximum number of groups whose quiesce notices are remembered. Further groups stay awake. So a faulty
-/// server cannot fill the memory of the others.
+/// Maximum number of groups whose quiesce notices are stored, so that a faulty server cannot exhaust its
+/// peers' memory. Groups beyond the limit stay awake.
 const GROUPS_MAX: usize = 1 << 18;
 
-/// The information of one server about the others, and about its own quiesced nodes.
+/// One server's view of the other servers and of its own quiesced nodes.
 #[derive(Default)]
 pub(crate) struct FailureDetector {
     /// A random number that distinguishes this process from earlier ones on the same server.
@@ -90,7 +89,7 @@ pub(crate) struct FailureDetector {
     timeout: Duration,
     servers: BTreeMap<NodeId, Peer>,
     groups: BTreeMap<GroupId, Group>,
-    /// The quiesced leaders that must wake up at a certain time, the earliest first.
+    /// Wake-up times of quiesced leaders, earliest first.
     timers: BTreeSet<(Duration, GroupId)>,
     /// The time of the last [tick](Self::tick).
     now: Duration,
@@ -99,7 +98,7 @@ pub(crate) struct FailureDetector {
 /// The state of a group whose node on this server is quiesced or may quiesce.
 #[derive(Default)]
 struct Group {
-    /// The quiesce notice, if the latest news from a leader's server is that the leader is quiesced.
+    /// The quiesce notice and its sender, if that is the latest update from the leader's server.
     notice: Option<(NodeId, QuiesceNotice)>,
     quiesced: Option<QuiescedNode>,
 }
@@ -112,7 +111,7 @@ enum QuiescedNode {
     Follower(NodeId),
 }
 
-/// The reason why the failure detector calls a node.
+/// A signal from the failure detector to a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum QuiesceSignal {
     /// The node must wake up.
@@ -121,10 +120,10 @@ pub(crate) enum QuiesceSignal {
     MayQuiesce,
 }
 
-/// The nodes that must be called, by their groups.
+/// Signals to deliver, each with the group of the receiving node.
 pub(crate) type QuiesceSignals = Vec<(GroupId, QuiesceSignal)>;
 
-/// What a follower must do if it hears nothing from its leader.
+/// The action that a follower must take when it hears nothing from its leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum SilenceAction {
     /// Quiesce too, because the leader is quiesced.
@@ -142,8 +141,8 @@ impl FailureDetector {
         Self { boot_id, timeout, now, ..Self::default() }
     }
 
-    /// Must be called in every heartbeat interval. Returns a server heartbeat for each server that shares a
-    /// group with this one. Adds the nodes that must wake up to `signals`.
+    /// Returns a server heartbeat for each server that shares a group with this one, and adds the nodes that
+    /// must wake up to `signals`. Must be called once per heartbeat interval.
     pub(crate) fn tick(
         &mut self,
         now: Duration,
@@ -166,14 +165,14 @@ impl FailureDetector {
         for server in dead {
             self.wake_dependents(server, signals);
         }
-        debug_assert!(self.timers.len() <= self.groups.len(), "a group has at most one timer");
+        debug_assert!(self.timers.len() <= self.groups.len(), "a group must have at most one timer");
         while self.timers.first().is_some_and(|(wake_at, _)| *wake_at <= now) {
             signals.extend(self.timers.pop_first().map(|(_, group)| (group, QuiesceSignal::WakeUp)));
         }
         heartbeats
     }
 
-    /// Processes a server heartbeat from another server. Adds the nodes that it concerns to `signals`.
+    /// Processes an incoming server heartbeat and adds the affected nodes to `signals`.
     pub(crate) fn on_server_heartbeat(
         &mut self,
         from: NodeId,
@@ -196,12 +195,11 @@ impl FailureDetector {
         }
     }
 
-    /// Asks for the idle leader of `notice.group` on this server whether it may quiesce. If it may, its
-    /// followers are told.
+    /// Returns whether the idle local leader of `notice.group` may quiesce, and if so notifies its followers.
     ///
-    /// `members` are the servers of all other members. The flag says whether the leader relies on that
-    /// member. It does not rely on members that do not answer. The leader is woken after about `wake_after`
-    /// at the latest.
+    /// `members` lists the servers of all other members, each with whether the leader relies on that member,
+    /// which it does unless the member is unresponsive. The leader is woken after about `wake_after` at the
+    /// latest.
     pub(crate) fn may_leader_quiesce(
         &mut self,
         notice: QuiesceNotice,
@@ -225,8 +223,8 @@ impl FailureDetector {
         may_quiesce
     }
 
-    /// Asks for an idle follower on this server whether it may quiesce. `leader` is the server of its leader.
-    /// `at` contains the follower's term and the last entry of its log, all of which is committed.
+    /// Returns whether an idle local follower may quiesce. `leader` is its leader's server. `at` holds the
+    /// follower's term and the last index of its fully committed log.
     pub(crate) fn may_follower_quiesce(&mut self, leader: NodeId, at: QuiesceNotice) -> bool {
         let is_alive = self.servers.get(&leader).is_some_and(Peer::is_alive);
         let Some(group) = self.groups.get_mut(&at.group) else { return false };
@@ -237,9 +235,9 @@ impl FailureDetector {
         may_quiesce
     }
 
-    /// Handles that a node on this server is awake and hears nothing from its leader. `leader` is the
-    /// leader's server, if it is known. `at` is the node's term and last index, if it is idle. `members` are
-    /// the servers of all other members.
+    /// Handles a local node that is awake but hears nothing from its leader. `leader` is the leader's server,
+    /// if known. `at` is the node's term and last index, if it is idle. `members` are the servers of all
+    /// other members.
     pub(crate) fn on_silence(
         &mut self,
         group: GroupId,
@@ -263,8 +261,8 @@ impl FailureDetector {
         if server.is_dead() { SilenceAction::LeaderIsDead } else { SilenceAction::Wait }
     }
 
-    /// Records that the node on this server has woken up or stopped. If it is a quiesced leader, its
-    /// followers are told.
+    /// Records that the group's local node woke up or stopped. If it was a quiesced leader, notifies its
+    /// followers.
     pub(crate) fn wake_up(&mut self, group: GroupId) {
         let Some(known) = self.groups.get_mut(&group) else { return };
         let quiesced = known.quiesced.take();
@@ -281,7 +279,7 @@ impl FailureDetector {
         }
     }
 
-    /// Forgets the node on this server, which has stopped. Another one may replace it.
+    /// Unregisters the group's stopped local node. Another node may replace it.
     pub(crate) fn leave(&mut self, group: GroupId) {
         self.wake_up(group);
         self.groups.remove(&group);
@@ -292,7 +290,7 @@ impl FailureDetector {
         self.server(server).is_dead()
     }
 
-    /// Returns the other server. If it is new, the two servers exchange server heartbeats from now on.
+    /// Returns the peer's state. Looking up a new peer starts exchanging server heartbeats with it.
     fn server(&mut self, id: NodeId) -> &mut Peer {
         self.servers.entry(id).or_insert_with(|| Peer::new(self.now))
     }
@@ -319,8 +317,8 @@ impl FailureDetector {
         }
     }
 
-    /// Wakes the nodes that rely on `server`, because it has died, has come back, was restarted, or a server
-    /// heartbeat from it was lost.
+    /// Wakes the nodes that rely on `server` after it died, came back or restarted, or after one of its
+    /// server heartbeats was lost.
     fn wake_dependents(&mut self, server: NodeId, signals: &mut QuiesceSignals) {
         for (id, group) in &mut self.groups {
             group.notice.take_if(|(leader, _)| *leader == server);

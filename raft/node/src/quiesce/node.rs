@@ -15,13 +15,13 @@ use crate::{
     transport::heartbeat::QuiesceNotice,
 };
 
-/// Whether a node is quiesced, and the information with which it decides that.
+/// A node's quiescence state and the inputs that determine it.
 #[derive(Default)]
 pub(crate) struct Quiescence {
     /// The node's registration with the server's failure detector. Without one, it never quiesces. Dropping
     /// it wakes the followers that rely on this node.
     registration: Option<Registration>,
-    /// The term and the last index of the node when it quiesced. `None` while it is awake.
+    /// The node's term and last index when it quiesced. `None` while it is awake.
     quiesced_at: Option<(Term, LogIndex)>,
     /// Whether something has arrived since the last update that must wake the node.
     must_wake: bool,
@@ -29,8 +29,8 @@ pub(crate) struct Quiescence {
     may_quiesce: bool,
     /// The number of ticks since the last message or request.
     quiet_ticks: u64,
-    /// The time when this follower last quiesced, and its count of ticks at that time. Cleared when it hears
-    /// from its leader again.
+    /// The time and tick count at which this follower last quiesced. Cleared when it hears from its leader
+    /// again.
     quiesced_since: Option<(Duration, u64)>,
 }
 
@@ -43,8 +43,7 @@ impl Quiescence {
         self.quiesced_at.is_some()
     }
 
-    /// Records a request from a client. Only when the request has been processed is it known whether the node
-    /// must wake up for it.
+    /// Records a client request. Whether the node must wake up is known only after the request is processed.
     pub(crate) fn on_request(&mut self) {
         self.quiet_ticks = 0;
     }
@@ -63,11 +62,11 @@ impl Quiescence {
     /// Records a message that will be processed next.
     pub(crate) fn on_message(&mut self, envelope: &Envelope, raw: &RawNode) {
         if envelope.message.shows_leader() {
-            // From now on, the leader's lease may rely on this node's answer. So ticks from before must not
-            // count any more.
+            // The leader's lease may now rely on this node's response, so earlier missed ticks must not be
+            // replayed.
             self.quiesced_since = None;
         }
-        // Answers to heartbeats that this leader has sent before it quiesced do not wake it.
+        // Responses to heartbeats that this leader sent before quiescing do not wake it.
         let is_late_answer = matches!(envelope.message, Message::HeartbeatResponse { .. })
             && raw.role() == StateRole::Leader
             && envelope.term == raw.hard_state().term;
@@ -76,8 +75,8 @@ impl Quiescence {
         }
     }
 
-    /// Wakes the node up or lets it quiesce, after its `Ready`. A node that `is_needed` for something that
-    /// its driver does not know of stays awake. Returns whether anything has changed.
+    /// Wakes or quiesces the node after its `Ready`, and returns whether its state changed. `is_needed` keeps
+    /// the node awake for reasons unknown to its driver.
     pub(crate) fn update(
         &mut self,
         driver: &mut Driver,
@@ -103,8 +102,8 @@ impl Quiescence {
             registration.ask(|group, detector| detector.wake_up(group));
         }
         self.quiet_ticks += u64::from(is_tick);
-        // A leader whose state machine hangs in a query needs ticks, to transfer its leadership. And the
-        // commits since the beginning of a sync need another one, which nothing would start.
+        // A leader whose state machine hangs in a query needs ticks to transfer leadership. Commits made
+        // during a sync need another sync, which a quiesced node would never start.
         let is_idle = || is_idle() && driver.reads.len() == 0 && !driver.dispatch.is_syncing;
         let action = if raw.role() == StateRole::Leader {
             let is_due = is_tick && self.quiet_ticks > driver.context.election_ticks && is_idle();
@@ -122,8 +121,7 @@ impl Quiescence {
         } else if is_tick
             && (self.quiesced_since.is_some() || driver.contacts.misses_its_leader(raw, &driver.context))
         {
-            // A node that was just woken must not quiesce again because of an old report that its leader is
-            // quiesced.
+            // A node that was just woken must not quiesce again because of a stale quiesce notice.
             let at = (self.quiesced_since.is_none() && is_idle()).then_some((term, last));
             // The leader may be quiesced or dead, or there may be none. The failure detector knows which.
             Some(registration.ask(|group, detector| {
@@ -144,10 +142,10 @@ impl Quiescence {
 
     fn quiesce(&mut self, driver: &mut Driver, now: Duration) {
         let hard_state = driver.raw.hard_state();
-        debug_assert_eq!(hard_state.commit, driver.raw.status().last_index, "the whole log is committed");
+        debug_assert_eq!(hard_state.commit, driver.raw.status().last_index, "the whole log must be committed");
         self.quiesced_at = Some((hard_state.term, hard_state.commit));
         if driver.raw.role() == StateRole::Leader {
-            // Give up the lease, because a quiesced node does not count the time that is left of it.
+            // Give up the lease, because a quiesced node gets no ticks to count it down.
             driver.raw.expire_lease();
         } else {
             self.quiesced_since = Some((now, driver.context.now()));
@@ -155,16 +153,15 @@ impl Quiescence {
         driver.dispatch.sync();
     }
 
-    /// Catches up on the ticks that the node has missed, because the leader's server has died. It gets no
-    /// more than an election timeout. Otherwise the nodes of many groups would all start elections at the
-    /// same time.
+    /// Replays the ticks that the node missed, after the leader's server has died. The replay is capped at
+    /// one election timeout, so that many groups do not all start elections at the same time.
     fn catch_up(&mut self, driver: &mut Driver, now: Duration) {
         let Some((since, ticks)) = self.quiesced_since.take() else { return };
         let context = &driver.context;
         let passed = now.saturating_sub(since).as_nanos() / context.options.tick.as_nanos().max(1);
         let missed = u64::try_from(passed).unwrap_or(u64::MAX).saturating_sub(context.now() - ticks);
         for _ in 0..missed.min(context.election_ticks) {
-            // When the node starts an election, the others have to receive its messages first.
+            // Stop replaying once the node starts an election, so that its peers have time to respond.
             if driver.raw.role() == StateRole::Follower {
                 driver.raw.tick();
             }
@@ -172,7 +169,7 @@ impl Quiescence {
     }
 }
 
-/// Asks the failure detector whether an idle leader may quiesce. If so, its followers are told.
+/// Asks the failure detector whether an idle leader may quiesce. If so, its followers are notified.
 fn may_leader_quiesce(registration: &Registration, driver: &Driver, term: Term, last: LogIndex) -> bool {
     let raw = &driver.raw;
     let is_silent = |node| driver.contacts.is_silent(node, &driver.context);

@@ -1,4 +1,4 @@
-//! Another server: whether it is alive, and what the next server heartbeat tells it.
+//! Per-peer state: the server's liveness, and the updates queued for the next server heartbeat to it.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -7,29 +7,29 @@ use crate::{
     transport::heartbeat::{QuiesceNotice, ServerHeartbeat},
 };
 
-/// The maximum number of groups in one server heartbeat. The others follow in the next server heartbeats, so
-/// that a server heartbeat never delays the messages behind it for long.
+/// Maximum number of group updates per server heartbeat. The rest go into later heartbeats, so that a
+/// heartbeat never holds up other messages for long.
 const UPDATES_MAX: usize = 4096;
 
-/// Another server with which server heartbeats are exchanged.
+/// A server that this one exchanges server heartbeats with.
 pub(super) struct Peer {
     liveness: Liveness,
-    /// The boot id and the number of the last server heartbeat that arrived from it.
+    /// Boot ID and sequence number of the last server heartbeat received from the peer.
     heard: Option<(u64, u64)>,
-    /// The number of the last server heartbeat that was sent to it.
+    /// Sequence number of the last server heartbeat sent to the peer.
     sent: u64,
-    /// The news for this server: the latest for each group. Without a notice, the group is awake.
+    /// The latest unsent update for each group. `None` means that the group is awake.
     updates: BTreeMap<GroupId, Option<QuiesceNotice>>,
-    /// The group to continue with, if there is too much for one server heartbeat.
+    /// The group to resume from when the updates do not fit into one server heartbeat.
     next_group: GroupId,
 }
 
 /// Whether a server is alive.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Liveness {
-    /// This server has sent server heartbeats to it since this time, and none has arrived from it yet.
+    /// Server heartbeats have been sent to the peer since this time, but none has been received yet.
     Unknown(Duration),
-    /// The last server heartbeat arrived from it at this time.
+    /// The peer's last server heartbeat arrived at this time.
     Alive(Duration),
     Dead,
 }
@@ -53,8 +53,8 @@ impl Peer {
         self.liveness == Liveness::Dead
     }
 
-    /// Returns whether the server has just died. This is the case if no server heartbeat has arrived for too
-    /// long, or if this process was suspended and could not receive any.
+    /// Returns whether the peer is newly considered dead, either because its server heartbeats timed out or
+    /// because this process was suspended and could not receive any.
     pub(super) fn check_timeout(&mut self, now: Duration, timeout: Duration, was_suspended: bool) -> bool {
         let was_alive = self.is_alive();
         let (Liveness::Unknown(since) | Liveness::Alive(since)) = self.liveness else { return false };
@@ -64,7 +64,8 @@ impl Peer {
         was_alive && self.is_dead()
     }
 
-    /// Returns whether a later server heartbeat of the same process has already arrived.
+    /// Returns whether `heartbeat` is a duplicate of, or older than, one already received from the same
+    /// process.
     pub(super) fn is_old(&self, heartbeat: &ServerHeartbeat) -> bool {
         self.heard.is_some_and(|(boot_id, number)| boot_id == heartbeat.boot_id && number >= heartbeat.number)
     }
@@ -102,7 +103,7 @@ impl Peer {
         heartbeat
     }
 
-    /// Takes the news of the next group in turn, so that no group has to wait for ever.
+    /// Takes the next group's update in round-robin order, so that no group starves.
     fn next_update(&mut self) -> Option<(GroupId, Option<QuiesceNotice>)> {
         let group =
             *self.updates.range(self.next_group..).next().or_else(|| self.updates.first_key_value())?.0;

@@ -1,25 +1,25 @@
-//! The nodes that the failure detector of a server can call.
+//! The registry of nodes that a server's failure detector can signal.
 //!
-//! A thread calls nodes only after it has released the failure detector. So a node may get a call late, and
-//! after a newer one. Therefore it asks the failure detector again before it quiesces.
+//! Signals are delivered after the failure detector's lock is released, so they may arrive late or out of
+//! order. A node therefore rechecks with the failure detector before it quiesces.
 //!
-//! `tests/models/threads/` tries every order in which threads can execute this.
+//! The model tests in `tests/models/threads/` explore every thread interleaving of this code.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::{FailureDetector, QuiesceSignal, QuiesceSignals};
 use crate::{env::sync::Mutex, group::GroupId};
 
-/// Passes a call of the failure detector on to the loop of a node.
+/// Forwards a failure detector signal to a node's loop.
 type SignalSink = Arc<dyn Fn(QuiesceSignal) + Send + Sync>;
 
-/// The failure detector of a server, and the registered nodes.
+/// A server's failure detector and its registered nodes.
 pub(crate) struct Registry {
     detector: Mutex<FailureDetector>,
     nodes: Mutex<BTreeMap<GroupId, SignalSink>>,
 }
 
-/// The registration of a node. Dropping it ends the registration.
+/// A node's registration. Dropping it unregisters the node.
 pub(crate) struct Registration {
     group: GroupId,
     registry: Arc<Registry>,
@@ -31,7 +31,7 @@ impl Registry {
         Arc::new(Self { detector: Mutex::new(detector), nodes: Mutex::default() })
     }
 
-    /// Has `change` change the failure detector, and then calls the nodes that it has added to the list.
+    /// Runs `change` on the failure detector, then delivers the signals that it produced.
     pub(crate) fn change<T>(&self, change: impl FnOnce(&mut FailureDetector, &mut QuiesceSignals) -> T) -> T {
         let mut signals = QuiesceSignals::new();
         let result = change(&mut self.detector.lock(), &mut signals);
@@ -56,7 +56,7 @@ impl Registration {
     ) -> Self {
         let node: SignalSink = Arc::new(node);
         let before = registry.nodes.lock().insert(group, Arc::clone(&node));
-        // Drop this after the lock is released, because this may drop the earlier node itself.
+        // Drop the old sink outside the lock, because doing so may drop the earlier node itself.
         drop(before);
         Self { group, registry: Arc::clone(registry), node }
     }
@@ -78,7 +78,7 @@ impl Drop for Registration {
             // one and never wake it.
             self.registry.detector.lock().leave(self.group);
             drop(nodes);
-            // Drop this after the lock is released, because this may drop the node itself.
+            // Drop the sink outside the lock, because doing so may drop the node itself.
             drop(left);
         }
     }

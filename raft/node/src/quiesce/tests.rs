@@ -1,4 +1,4 @@
-//! Watches that exchange server heartbeats, step by step.
+//! Tests with failure detectors that exchange server heartbeats step by step.
 
 use rand::{Rng as _, SeedableRng as _};
 use rand_pcg::Pcg64;
@@ -12,29 +12,29 @@ const NOTICE: QuiesceNotice = QuiesceNotice { group: GROUP, term: Term(3), last:
 
 /// Servers 1 to 3, all of which know each other.
 struct Servers {
-    watches: Vec<FailureDetector>,
+    detectors: Vec<FailureDetector>,
     now: Duration,
-    /// The servers whose nodes were called, and the reasons.
+    /// The signals delivered so far, each with the receiving server.
     signals: Vec<(u64, QuiesceSignal)>,
-    /// Pairs of sender and receiver between which all server heartbeats are lost.
+    /// (Sender, receiver) pairs that lose all server heartbeats.
     cuts: Vec<(u64, u64)>,
 }
 
 impl Servers {
     fn new() -> Self {
-        let watches = (1..=3).map(|boot_id| FailureDetector::new(boot_id, TIMEOUT, Duration::ZERO)).collect();
-        let mut servers = Self { watches, now: Duration::ZERO, signals: Vec::new(), cuts: Vec::new() };
-        assert!((1..=3).all(|server| !servers.leader_quiesces(server)), "nothing is known of the others yet");
+        let detectors = (1..=3).map(|boot_id| FailureDetector::new(boot_id, TIMEOUT, Duration::ZERO)).collect();
+        let mut servers = Self { detectors, now: Duration::ZERO, signals: Vec::new(), cuts: Vec::new() };
+        assert!((1..=3).all(|server| !servers.leader_quiesces(server)), "the peers' liveness is unknown");
         servers.turns(3);
         servers.signals.clear();
         servers
     }
 
     fn detector(&mut self, server: u64) -> &mut FailureDetector {
-        &mut self.watches[usize::try_from(server - 1).unwrap()]
+        &mut self.detectors[usize::try_from(server - 1).unwrap()]
     }
 
-    /// Each server sends its server heartbeats. They arrive, except where the connection is cut.
+    /// Sends each server's heartbeats and delivers them, except over partitioned links.
     fn turn(&mut self) {
         self.now += BEAT;
         for from in 1..=3 {
@@ -75,15 +75,15 @@ impl Servers {
         let mut servers = Self::new();
         assert!(servers.leader_quiesces(1));
         servers.turn();
-        assert_eq!(servers.take_calls(), [(2, QuiesceSignal::MayQuiesce), (3, QuiesceSignal::MayQuiesce)]);
+        assert_eq!(servers.take_signals(), [(2, QuiesceSignal::MayQuiesce), (3, QuiesceSignal::MayQuiesce)]);
         assert!(servers.detector(2).may_follower_quiesce(NodeId(1), NOTICE));
         assert!(servers.detector(3).may_follower_quiesce(NodeId(1), NOTICE));
         servers.turns(100);
-        assert_eq!(servers.take_calls(), [], "nothing happens");
+        assert_eq!(servers.take_signals(), [], "nothing happens");
         servers
     }
 
-    fn take_calls(&mut self) -> Vec<(u64, QuiesceSignal)> {
+    fn take_signals(&mut self) -> Vec<(u64, QuiesceSignal)> {
         let mut signals = std::mem::take(&mut self.signals);
         signals.sort_by_key(|(server, _)| *server);
         signals.dedup();
@@ -92,7 +92,7 @@ impl Servers {
 
     /// Returns the servers whose nodes were woken.
     fn woken(&mut self) -> Vec<u64> {
-        let signals = self.take_calls().into_iter();
+        let signals = self.take_signals().into_iter();
         signals.filter(|(_, call)| *call == QuiesceSignal::WakeUp).map(|(server, _)| server).collect()
     }
 
@@ -125,7 +125,7 @@ fn followers_wake_up_when_their_leader_does_or_stops() {
     servers.detector(1).wake_up(GROUP);
     servers.turn();
     assert_eq!(servers.woken(), [2, 3]);
-    assert!(!servers.detector(2).may_follower_quiesce(NodeId(1), NOTICE), "that quiesce notice is over");
+    assert!(!servers.detector(2).may_follower_quiesce(NodeId(1), NOTICE), "the quiesce notice was revoked");
     let mut servers = Servers::quiesced();
     servers.detector(1).leave(GROUP);
     servers.turn();
@@ -139,7 +139,7 @@ fn server_failure_and_recovery_wake_the_dependent_nodes() {
     servers.turns(9);
     assert_eq!(servers.woken(), [0; 0], "not yet");
     servers.turns(2);
-    assert_eq!(servers.woken(), [2, 3], "server 1 hears them, and its node leads");
+    assert_eq!(servers.woken(), [2, 3], "the leader on server 1 still hears its followers");
     assert_eq!(
         servers.detector(2).on_silence(GROUP, Some(NodeId(1)), None, [].into_iter()),
         SilenceAction::LeaderIsDead
@@ -156,7 +156,7 @@ fn server_failure_and_recovery_wake_the_dependent_nodes() {
     assert!(!servers.detector(1).may_leader_quiesce(NOTICE, &members, None));
     assert!(servers.detector(1).may_leader_quiesce(NOTICE, &[(NodeId(2), true), (NodeId(3), false)], None));
     servers.turns(100);
-    assert_eq!(servers.woken(), [0; 0], "it stays dead");
+    assert_eq!(servers.woken(), [0; 0], "server 3 stays dead");
     servers.cuts.clear();
     servers.turn();
     assert_eq!(servers.woken(), [1]);
@@ -171,7 +171,7 @@ fn quick_restart_of_a_server_is_treated_as_a_failure() {
     let mut servers = Servers::quiesced();
     servers.restart(3);
     servers.turn();
-    assert_eq!(servers.woken(), [1, 2], "the new process has told them that it knows no leader");
+    assert_eq!(servers.woken(), [1, 2], "the new process reported that it knows no leader");
 }
 
 #[test]
@@ -180,14 +180,14 @@ fn missed_server_heartbeat_wakes_the_receivers_nodes() {
     servers.cuts = vec![(1, 2)];
     servers.detector(1).wake_up(GROUP);
     servers.turn();
-    assert_eq!(servers.woken(), [3], "the other has not heard of it");
+    assert_eq!(servers.woken(), [3], "server 2 missed the update");
     servers.cuts.clear();
     servers.turn();
     assert_eq!(servers.woken(), [2]);
 }
 
 #[test]
-fn a_heartbeat_that_comes_late_or_twice_changes_nothing() {
+fn stale_or_duplicate_heartbeat_is_ignored() {
     let mut servers = Servers::new();
     assert!(servers.leader_quiesces(1));
     let now = servers.now + BEAT;
@@ -196,9 +196,9 @@ fn a_heartbeat_that_comes_late_or_twice_changes_nothing() {
     servers.deliver(1, to.0, &notice);
     servers.detector(1).wake_up(GROUP);
     servers.turn();
-    servers.take_calls();
+    servers.take_signals();
     servers.deliver(1, to.0, &notice);
-    assert_eq!(servers.take_calls(), []);
+    assert_eq!(servers.take_signals(), []);
     assert!(!servers.detector(to.0).may_follower_quiesce(NodeId(1), NOTICE));
 }
 
@@ -222,7 +222,7 @@ fn process_pause_wakes_all_its_nodes() {
 }
 
 #[test]
-fn a_follower_that_hears_nothing_wakes_its_leader() {
+fn follower_that_hears_nothing_wakes_its_leader() {
     let mut servers = Servers::quiesced();
     servers.detector(2).wake_up(GROUP);
     let members = || [1, 3].map(NodeId).into_iter();
@@ -238,11 +238,11 @@ fn a_follower_that_hears_nothing_wakes_its_leader() {
 }
 
 #[test]
-fn a_node_that_knows_no_leader_wakes_everybody() {
+fn leaderless_node_wakes_all_members() {
     let mut servers = Servers::quiesced();
     servers.detector(2).leave(GROUP);
     servers.turn();
-    assert_eq!(servers.woken(), [0; 0], "the leader goes on without it");
+    assert_eq!(servers.woken(), [0; 0], "the leader continues without the follower");
     servers.detector(2).on_silence(GROUP, None, None, [1, 3].map(NodeId).into_iter());
     servers.turn();
     assert_eq!(servers.woken(), [1, 3]);
@@ -274,7 +274,7 @@ fn notices_that_exceed_one_heartbeat_are_sent_with_the_next_ones() {
     }
     let mut told = Vec::new();
     for heartbeat in 1..=3 {
-        // The first groups have news again in every server heartbeat.
+        // The first 100 groups have a new update in every server heartbeat.
         (1..=100).for_each(|group| detector.wake_up(GroupId(group)));
         let heartbeats = detector.tick(BEAT * heartbeat, &mut QuiesceSignals::new());
         told.extend(heartbeats[0].1.quiesced.iter().map(|notice| notice.group.0));
@@ -285,7 +285,7 @@ fn notices_that_exceed_one_heartbeat_are_sent_with_the_next_ones() {
     assert!(told.into_iter().eq(groups));
 }
 
-/// Whichever server heartbeats are lost, no follower quiesces for long while its leader is awake.
+/// No matter which server heartbeats are lost, no follower stays quiesced for long while its leader is awake.
 #[test]
 fn followers_of_an_awake_leader_wake_up_despite_lost_heartbeats() {
     for seed in 0..500 {
@@ -307,7 +307,7 @@ fn followers_of_an_awake_leader_wake_up_despite_lost_heartbeats() {
                 }
             }
             servers.turn();
-            for (server, call) in servers.take_calls() {
+            for (server, call) in servers.take_signals() {
                 let own = &mut is_quiesced[usize::try_from(server - 1).unwrap()];
                 if call == QuiesceSignal::WakeUp {
                     servers.detector(server).wake_up(GROUP);

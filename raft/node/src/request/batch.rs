@@ -1,6 +1,6 @@
-//! A batch: the commands that a client has proposed together, or a single query. They share one ticket.
+//! Request batches: commands that a client proposed together and that share one ticket, or a single query.
 //!
-//! Single commands that arrive one after the other form a batch too, but each keeps its own ticket.
+//! Independent commands that arrive back to back are also batched, but each keeps its own ticket.
 
 use std::{any::Any, convert::Infallible, mem, ops::Range, sync::Arc};
 
@@ -10,15 +10,15 @@ use super::{
 };
 use crate::env::sync::Mutex;
 
-/// A client that waits for the outcomes of a batch, or of a part of it.
+/// A client waiting for the outcomes of all or part of a batch.
 ///
-/// The type of the responses is erased, so that one main loop can serve nodes with different state machines.
-/// If a waiter is dropped, its client gets the outcome that the node has stopped.
+/// The response type is erased, so that one main loop can serve nodes with different state machines. Dropping
+/// a waiter tells its client that the node has stopped.
 pub(crate) struct Waiter {
     batch: Arc<dyn AnyBatch>,
-    /// The positions in the batch that this waiter stands for, and that have no outcome yet.
+    /// The batch positions that this waiter covers and that have no outcome yet.
     positions: Range<usize>,
-    /// Whether the commands were proposed, so that they may take effect.
+    /// Whether the commands were proposed and may therefore take effect.
     is_in_doubt: bool,
 }
 
@@ -42,16 +42,16 @@ struct Collector<T> {
 /// The outcomes of the requests in a batch.
 pub struct Outcomes<T> {
     responses: Vec<Option<T>>,
-    /// The first refusal, if any request was refused.
+    /// The first rejection, if any.
     rejection: Option<Rejection>,
-    /// The first reason for an unknown outcome, if there is any.
+    /// The reason for the first unknown outcome, if any.
     unknown: Option<UnknownReason>,
 }
 
 type Finish<T> = Box<dyn FnOnce(Outcomes<T>) -> WakeUp + Send>;
 type Record<T> = Box<dyn Fn(&Outcome<T>, usize) + Send>;
 
-/// A [`Batch`] with responses of any type.
+/// A [`Batch`] with its response type erased.
 trait AnyBatch: Any + Send + Sync {
     fn fail(&self, positions: Range<usize>, outcome: &NoResponse);
 }
@@ -59,7 +59,7 @@ trait AnyBatch: Any + Send + Sync {
 impl dyn AnyBatch {
     fn downcast<T: 'static>(&self) -> Option<&Mutex<Batch<T>>> {
         let batch = (self as &dyn Any).downcast_ref();
-        debug_assert!(batch.is_some(), "the client waits for responses of another type");
+        debug_assert!(batch.is_some(), "the response type does not match the waiter's");
         batch
     }
 }
@@ -98,7 +98,7 @@ impl<T> Outcomes<T> {
 }
 
 impl Waiter {
-    /// Creates the waiter for `count` requests, at least one. `finish` gets their outcomes.
+    /// Creates a waiter for `count` requests (at least one). `finish` receives their outcomes.
     pub(crate) fn new<T: Send + 'static>(
         count: usize,
         finish: impl FnOnce(Outcomes<T>) -> WakeUp + Send + 'static,
@@ -132,7 +132,7 @@ impl Waiter {
         self.positions.len()
     }
 
-    /// Splits off the first `count` requests, or all if there are fewer. `self` then stands for the others.
+    /// Splits off the first `count` requests, or all of them if there are fewer. `self` keeps the rest.
     pub(crate) fn split_front(&mut self, count: usize) -> Self {
         let positions = self.positions.start..self.positions.start + count.min(self.count());
         self.positions.start = positions.end;
@@ -145,7 +145,8 @@ impl Waiter {
         self.is_in_doubt = true;
     }
 
-    /// Takes one of `outcomes` for each request. `T` must be the type with which the waiter was created.
+    /// Completes each request with the next of `outcomes`. `T` must be the type that the waiter was created
+    /// with.
     pub(crate) fn complete<T: Send + 'static>(
         mut self,
         outcomes: impl IntoIterator<Item = Outcome<T>>,
@@ -155,7 +156,7 @@ impl Waiter {
         put(batch, outcomes.zip(&mut self.positions))
     }
 
-    /// Tells the client that none of the requests gets a response, and why.
+    /// Fails all of this waiter's requests with `outcome`.
     #[expect(clippy::needless_pass_by_value, reason = "every caller creates the outcome for this call")]
     pub(crate) fn fail(mut self, outcome: NoResponse) {
         if !self.positions.is_empty() {
@@ -180,7 +181,7 @@ impl<T: Send + 'static> AnyBatch for Mutex<Batch<T>> {
 
 /// Adds outcomes with their positions. Returns the clients to wake.
 ///
-/// The lock is released before a ticket is filled, because that may call a callback of the client.
+/// The lock is released before a ticket is completed, because completing it may run a client callback.
 fn put<T>(batch: &Mutex<Batch<T>>, outcomes: impl Iterator<Item = (Outcome<T>, usize)>) -> Vec<WakeUp> {
     let mut batch = batch.lock();
     match &mut *batch {
@@ -202,7 +203,7 @@ fn put<T>(batch: &Mutex<Batch<T>>, outcomes: impl Iterator<Item = (Outcome<T>, u
 }
 
 impl<T> Collector<T> {
-    /// After the last outcome, returns all of them with the function that takes them.
+    /// Records outcomes. Once all have arrived, returns them together with the `finish` callback.
     fn add(
         &mut self,
         outcomes: impl Iterator<Item = (Outcome<T>, usize)>,

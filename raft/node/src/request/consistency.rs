@@ -1,21 +1,21 @@
-//! The consistency levels of queries.
+//! Consistency levels for queries.
 
 use serde::{Deserialize, Serialize};
 
 use crate::consensus::LogIndex;
 
-/// How current the answer to a query must be. A stronger level costs more.
+/// How fresh a query's answer must be. Stronger levels cost more.
 ///
-/// Every answer reflects a state that the group has had: all commands up to some point, in the order of the
-/// log.
+/// At every level, the answer reflects a state that the group actually had: some prefix of the log, applied
+/// in order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Consistency {
-    /// The answer reflects every command that was answered before the query began, on any node. This does not
-    /// depend on clocks.
+    /// The answer reflects every command that completed, on any node, before the query started. This
+    /// guarantee does not depend on clocks.
     ///
-    /// The leader confirms with a round of heartbeats to a quorum that it still leads. Queries that arrive
-    /// together share one round. A follower asks its leader, which takes one more round trip. Without a
+    /// The leader confirms its leadership with a round of heartbeats to a quorum. Queries that arrive
+    /// together share one round. A follower asks its leader, which takes one more round trip. If there is no
     /// leader, the query waits.
     #[default]
     Linearizable,
@@ -23,32 +23,32 @@ pub enum Consistency {
     /// quorum. This is safe only if clocks run at almost the same rate, as
     /// [`Config::lease_reads`](crate::consensus::Config::lease_reads) explains.
     ///
-    /// A leader with a lease needs no messages for this. On a follower, on a leader without a lease, and if
-    /// `lease_reads` is off, the query is handled as [`Linearizable`](Self::Linearizable).
+    /// A leader with a lease answers without sending any messages. On a follower, on a leader without a
+    /// lease, or if `lease_reads` is disabled, the query falls back to [`Linearizable`](Self::Linearizable).
     Lease,
-    /// A handle reads its own writes, and never sees an older state after a newer one (thesis §6.4). The
-    /// answer reflects every command whose reply the handle has returned, and everything that it has read
-    /// before on any server. It may lack recent commands of others.
+    /// Read-your-writes and monotonic reads for each handle (thesis §6.4). The answer reflects every command
+    /// whose reply the handle has returned, and everything that the handle has read on any server. It may
+    /// miss other clients' recent commands.
     ///
-    /// A single replica answers, without asking the others. If it has not applied everything that the handle
-    /// has seen, it waits until it has. For a `Group`, the first read after a command is as expensive as a
-    /// linearizable one, because the handle does not know the position of that command in the log. Its clones
-    /// share what they have seen.
+    /// A single replica answers without contacting the others, after waiting until it has applied everything
+    /// that the handle has seen. For a `Group`, the first read after a command is as expensive as a
+    /// linearizable one, because the handle does not know that command's log index. Clones of a handle share
+    /// what they have seen.
     ///
-    /// The [`Handle`](crate::Handle) of a node always reads from that node, so for it this is the same as
+    /// A node's [`Handle`](crate::Handle) always reads from that node, so there this level is equivalent to
     /// `Local`.
     Sequential,
-    /// The answer reflects what this node has applied so far. It may be out of date, and very much so if the
-    /// node is cut off from the others. A later answer from another node may be older.
+    /// The answer reflects what this node has applied so far. It may be stale, arbitrarily so if the node is
+    /// partitioned from the others. A later answer from another node may be older.
     ///
-    /// This needs no messages, and never waits for a leader.
+    /// A local read sends no messages and never waits for a leader.
     Local,
-    /// The answer reflects every command up to this index of the log, and perhaps later ones. A client that
-    /// remembers the index of its last command reads its own writes on any node.
+    /// The answer reflects every command up to this log index, and possibly later ones. A client that
+    /// remembers the index of its last command can read its own writes on any node.
     ///
     /// [`StateMachine::apply`](crate::StateMachine::apply) receives the index of each command. The state
     /// machine can return it in its response, so that clients know it.
     ///
-    /// This needs no messages. The query waits until this node has applied the entry at the index.
+    /// The query sends no messages. It waits until this node has applied the given index.
     AtLeast(LogIndex),
 }

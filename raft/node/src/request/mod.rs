@@ -1,4 +1,4 @@
-//! What clients use: a handle to the node, and a ticket for each request.
+//! Client-facing request types: tickets, outcomes and consistency levels.
 
 pub(crate) mod batch;
 pub(crate) mod consistency;

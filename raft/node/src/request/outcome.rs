@@ -9,22 +9,22 @@ use crate::consensus::{
 
 /// The outcome of a command or a query. Each request gets exactly one, even if the node fails.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[must_use = "a command may have been refused"]
+#[must_use = "the command may have been rejected"]
 pub enum Outcome<T> {
     /// The command was applied on this node, and this is the state machine's response. For a query, this is
     /// the answer.
     Applied(T),
-    /// The request has not taken effect and never will. It is safe to try again.
+    /// The request did not take effect and never will. It is safe to retry.
     Rejected(Rejection),
-    /// The command may have taken effect, may still take effect, or may never do so. If the client tries
-    /// again, the command may be applied twice, unless it is made so that this does no harm.
+    /// The command may have taken effect, may still take effect, or may never do so. A retry may apply it
+    /// twice, so retry only idempotent commands.
     Unknown(UnknownReason),
 }
 
 /// An [`Outcome`] without a response.
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {
-    /// See [`Outcome::Rejected`]. It is safe to try again.
+    /// See [`Outcome::Rejected`]. It is safe to retry.
     #[error(transparent)]
     Rejected(Rejection),
     /// See [`Outcome::Unknown`]. The command may have taken effect.
@@ -32,10 +32,10 @@ pub enum RequestError {
     Unknown(UnknownReason),
 }
 
-/// Why a request was refused, and which node to ask instead.
+/// Why a request was rejected, and which node to try instead.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Rejection {
-    /// The reason.
+    /// Why the request was rejected.
     pub reason: RejectionReason,
     /// The leader, as far as this node knows.
     pub leader: Option<NodeId>,
@@ -49,143 +49,143 @@ quorate_consensus::debug_with_message! {
     ConfChange, Membership, Transfer, NotTransferred, SnapshotFailed
 }
 
-/// The reason why a request was refused.
-// Servers send the position of a variant, so the order must stay.
+/// The reason why a request was rejected.
+// Variants are serialized by position, so their order must not change.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum RejectionReason {
-    /// No leader is known. Try again after an election timeout.
-    #[error("no leader is known: try again after an election timeout")]
+    /// No leader is known. Retry after an election timeout.
+    #[error("no leader is known; retry after an election timeout")]
     NoLeader,
-    /// Another node is the leader, and this one does not forward commands to it
-    /// ([`Config::forward_proposals`](crate::consensus::Config::forward_proposals)). Changes of the
-    /// membership and transfers of leadership are never forwarded.
-    #[error("another node is the leader: ask there")]
+    /// Another node is the leader, and this node does not forward commands to it
+    /// ([`Config::forward_proposals`](crate::consensus::Config::forward_proposals)). Membership changes and
+    /// leadership transfers are never forwarded.
+    #[error("another node is the leader; retry there")]
     NotLeader,
     /// The command is larger than [`Config::max_entry_bytes`](crate::consensus::Config::max_entry_bytes). On
     /// a follower, commands that are proposed together count as one.
-    #[error("the command has {size} bytes, more than the {max} that max_entry_bytes allows")]
+    #[error("the command is {size} bytes, but max_entry_bytes is {max}")]
     TooLarge {
-        /// Its size as a log entry, in bytes.
+        /// The command's size as a log entry, in bytes.
         size: usize,
         /// The maximum size.
         max: usize,
     },
-    /// This version of the state machine does not know the command
-    /// ([`StateMachine::check`](crate::StateMachine::check)). A `Client` returns this only after its
-    /// timeout, because the servers may be updated meanwhile.
-    #[error("the server does not know this command or query; upgrade all servers to the client's version")]
+    /// This version of the state machine does not recognize the command
+    /// ([`StateMachine::check`](crate::StateMachine::check)). A `Client` returns this only after its timeout,
+    /// because the servers may be upgraded in the meantime.
+    #[error("the server does not recognize this command or query; upgrade all servers to the client's version")]
     UnknownCommand,
-    /// Too many requests are waiting already. Send fewer.
-    #[error("too many requests are waiting already: send fewer")]
+    /// Too many requests are pending. Reduce the request rate.
+    #[error("too many pending requests; reduce the request rate")]
     Busy,
-    /// The leader's disk is full, or its process has no file descriptors left. Until that changes, every
-    /// command is refused. Queries are still answered.
-    #[error("the leader's disk is full, or its process has no free file descriptor: its log says which")]
+    /// The leader's disk is full, or its process is out of file descriptors. All commands are rejected until
+    /// this is resolved. Queries are still answered.
+    #[error("the leader's disk is full, or it is out of file descriptors; check the leader's logs")]
     StorageFull,
-    /// The leader is transferring its leadership. Try again in a moment.
-    #[error("leadership is being transferred: try again in a moment")]
+    /// A leadership transfer is in progress. Retry shortly.
+    #[error("leadership transfer in progress; retry shortly")]
     TransferringLeadership,
-    /// The entry of another leader was committed at the command's index in the log.
-    #[error("another leader's entry has replaced it in the log: try again")]
+    /// Another leader's entry was committed at the command's log index.
+    #[error("the command was overwritten by another leader's log entry; it is safe to retry")]
     Overwritten,
-    /// This node forwarded the command, and the leader refused it or was replaced. The leader may be busy, or
-    /// run a version that does not know a command of the batch.
+    /// This node forwarded the command, but the leader rejected it or was replaced. The leader may be
+    /// overloaded, or may run a version that does not recognize a command in the batch.
     #[error(
-        "the leader refused it, or was replaced: try again; if that fails too, send fewer commands, or \
-         update the leader if it runs an older version"
+        "the leader did not accept the forwarded command (it may be overloaded, deposed or running an \
+         older version); retry with backoff"
     )]
     RejectedByLeader,
-    /// No leader has confirmed in time that the answer is current
-    /// ([`Options::request_timeout`](crate::Options::request_timeout)). Only queries are refused with
-    /// this reason.
+    /// No leader confirmed the read in time ([`Options::request_timeout`](crate::Options::request_timeout)).
+    /// Only queries are rejected for this reason.
     #[error(
-        "no leader confirmed the read in time: check that a majority of the voters is running, and that no \
-         state machine is stuck"
+        "no leader confirmed the read in time; check for a lost majority or a stuck state machine"
     )]
     ReadTimeout,
     /// The node has stopped. [`Handle::stop_reason`](crate::Handle::stop_reason) returns the reason.
-    #[error("this node has stopped: ask another")]
+    #[error("this node has stopped; retry on another node")]
     Stopped,
-    /// The command belongs to a newer version of the state, which the cluster does not use yet
+    /// The command requires a newer state machine version that the cluster has not switched to yet
     /// ([`Replicated::introduced_in`](crate::Replicated::introduced_in)).
     #[error(
-        "not all servers support the command yet: update the program on all of them (see `quorate status`, \
-         and the warnings of the leader)"
+        "not all servers support the command yet; upgrade the application on all servers (see `quorate \
+         status` and the leader's warnings)"
     )]
     VersionPending,
-    /// The replica no longer applies commands, because its state has failed.
-    #[error("the state machine has failed at index {index} of the log: see `quorate status`")]
+    /// The replica no longer applies commands because its state machine failed.
+    #[error("the state machine failed at log index {index}; see `quorate status`")]
     StateMachineFailed {
-        /// The index of the log entry at which it has failed.
+        /// The log index at which the state machine failed.
         index: LogIndex,
     },
-    // The others do not occur between servers and their clients.
-    /// This node is not the leader of the term that was given with the command
-    /// ([`Handle::propose_in_term`](crate::Handle::propose_in_term)).
-    #[error("this node does not lead term {term}: read the state again, and propose a new command")]
+    // The remaining variants are never sent from servers to clients.
+    /// This node is not the leader in the term passed to
+    /// [`Handle::propose_in_term`](crate::Handle::propose_in_term).
+    #[error("this node is not the leader in term {term}; read the state again before proposing a new command")]
     #[serde(skip)]
     NotLeaderInTerm {
-        /// The term that was given.
+        /// The requested term.
         term: Term,
     },
-    /// This change of membership is not possible, or not possible at the moment.
+    /// The membership change is invalid or not currently possible.
     #[error("{0}")]
     #[serde(skip)]
     ConfChange(ConfChangeError),
-    /// The operation on the membership ended without reaching its goal.
+    /// The membership operation did not reach its target membership.
     #[error("{0}")]
     #[serde(skip)]
     Membership(MembershipError),
-    /// This transfer of leadership is not possible.
+    /// The leadership transfer is not possible.
     #[error("{0}")]
     #[serde(skip)]
     Transfer(TransferError),
-    /// The transfer of leadership has failed. The target may still win an election later.
-    #[error("leadership was not transferred: {0}")]
+    /// The leadership transfer failed. The target may still win an election later.
+    #[error("leadership transfer failed: {0}")]
     #[serde(skip)]
     NotTransferred(TransferOutcome),
-    /// The [snapshot](crate::Handle::snapshot) was not made.
-    #[error("no snapshot was made: unless the node has just joined, its status and its log say why")]
+    /// The requested [snapshot](crate::Handle::snapshot) could not be created.
+    #[error("cannot create a snapshot; unless the node has only just joined, check its status and logs for the \
+         cause")]
     #[serde(skip)]
     SnapshotFailed,
 }
 
-/// The reason why it is not known whether a command took effect.
+/// The reason why a command's outcome is unknown.
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum UnknownReason {
     /// The command was in the log when its leader stepped down or stopped making progress, and its outcome
     /// was not decided in time ([`Options::request_timeout`](crate::Options::request_timeout)).
-    #[error("the outcome was not decided in time: the command may be applied or not")]
+    #[error("timed out waiting for the outcome; the command may or may not take effect")]
     Undecided,
-    /// This node has received a snapshot from the leader instead of the entry at the command's index. So it
-    /// does not know which entry was committed there.
-    #[error("a snapshot has replaced its part of the log: the command was applied or not")]
+    /// This node received a snapshot from the leader that covers the command's index, so it does not know
+    /// which entry was committed there.
+    #[error("a snapshot replaced the command's log entry; the command may or may not have been applied")]
     CoveredBySnapshot,
-    /// This node lost its leadership before the operation on the membership had finished. The new leader does
-    /// not continue the operation, but a change that is already in the log may still be committed. Look at
-    /// the membership, and ask again if necessary.
-    #[error("this node lost its leadership meanwhile: check the membership, and ask the new leader")]
+    /// This node lost leadership before the membership operation completed. The new leader does not resume
+    /// the operation, but a change that is already in the log may still be committed. Check the membership
+    /// and retry if necessary.
+    #[error("this node lost leadership during the membership change; retry on the new leader if the change did \
+         not take effect")]
     LeadershipLost,
-    /// Only the first of the commands that were [proposed together](crate::Handle::propose_all) were applied.
-    /// The others never will be.
+    /// Only a prefix of the commands that were [proposed together](crate::Handle::propose_all) was applied.
+    /// The rest never will be.
     #[error("only {applied} of the commands were applied, and the others never will be")]
     PartlyApplied {
         /// The number of commands that were applied.
         applied: usize,
     },
-    /// This node forwarded the command to the leader, and got no answer.
-    #[error("the leader did not answer in time: the command may be applied or not")]
+    /// This node forwarded the command to the leader but got no response.
+    #[error("the leader did not respond in time; the command may or may not take effect")]
     ForwardUnanswered,
     /// The node stopped while the command was in its log.
-    #[error("the node stopped while the command was in its log: it may be applied or not")]
+    #[error("the node stopped while the command was in its log; the command may or may not take effect")]
     Stopped,
-    /// The command is committed, but the state has failed at this command or at an earlier one. The
-    /// command takes effect when the group continues, unless it is skipped.
+    /// The command is committed, but the state machine failed at this command or an earlier one. The command
+    /// takes effect when the group resumes, unless it is skipped.
     #[error("{}", RejectionReason::StateMachineFailed { index: *index })]
     StateMachineFailed {
-        /// The index of the log entry at which the state has failed.
+        /// The log index at which the state machine failed.
         index: LogIndex,
     },
 }
@@ -201,7 +201,7 @@ impl<T> Outcome<T> {
         self.into_result().ok()
     }
 
-    /// Returns the response or the answer, for the operator `?`: `ticket.wait(timeout)?.into_result()?`.
+    /// Converts the outcome into a `Result`, for use with `?`: `ticket.wait(timeout)?.into_result()?`.
     ///
     /// # Errors
     /// [`RequestError`] says whether the request may have taken effect.
@@ -222,15 +222,15 @@ impl<T> Outcome<T> {
         }
     }
 
-    /// Returns the outcome of a request that was refused.
+    /// Creates the outcome of a rejected request.
     pub const fn rejected(reason: RejectionReason, leader: Option<NodeId>) -> Self {
         Self::Rejected(Rejection { reason, leader })
     }
 }
 
-#[expect(clippy::wildcard_enum_match_arm, reason = "the errors of the core are not exhaustive")]
+#[expect(clippy::wildcard_enum_match_arm, reason = "the core's errors are non-exhaustive")]
 impl Rejection {
-    /// Converts the error of a proposal. `leader` is the leader that the node knows.
+    /// Converts a proposal error. `leader` is the current leader, if known.
     pub(crate) const fn of_proposal(error: ProposeError, leader: Option<NodeId>) -> Self {
         let reason = match error {
             ProposeError::NoLeader => RejectionReason::NoLeader,
@@ -246,7 +246,7 @@ impl Rejection {
         Self { reason, leader }
     }
 
-    /// Converts the error of a change of membership. `leader` is the leader that the node knows.
+    /// Converts a membership change error. `leader` is the current leader, if known.
     pub(crate) const fn of_conf_change(error: ConfChangeError, leader: Option<NodeId>) -> Self {
         let reason = match error {
             ConfChangeError::NotLeader { leader: None } => RejectionReason::NoLeader,
@@ -257,7 +257,7 @@ impl Rejection {
         Self { reason, leader }
     }
 
-    /// Converts the error of a transfer of leadership. `leader` is the leader that the node knows.
+    /// Converts a leadership transfer error. `leader` is the current leader, if known.
     pub(crate) const fn of_transfer(error: TransferError, leader: Option<NodeId>) -> Self {
         let reason = match error {
             TransferError::NotLeader { leader: None } => RejectionReason::NoLeader,
@@ -269,7 +269,7 @@ impl Rejection {
 }
 
 impl RejectionReason {
-    /// Returns whether the same node may accept the same command or query a little later.
+    /// Returns whether retrying the same command or query on the same node may succeed shortly.
     pub fn is_retryable(self) -> bool {
         match self {
             Self::NoLeader
@@ -279,8 +279,7 @@ impl RejectionReason {
             | Self::RejectedByLeader
             | Self::VersionPending
             | Self::ReadTimeout => true,
-            // For these, the user has to do something first: ask another node, make room on a disk, or change
-            // the command.
+            // These reasons need action first: try another node, free disk space, or change the command.
             Self::NotLeader
             | Self::NotLeaderInTerm { .. }
             | Self::StorageFull
@@ -290,7 +289,7 @@ impl RejectionReason {
 
             | Self::StateMachineFailed { .. }
 
-            // Neither commands nor queries are refused with these reasons.
+            // Commands and queries are never rejected for these reasons.
             | Self::ConfChange(_)
             | Self::Membership(_)
             | Self::Transfer(_)
@@ -304,26 +303,26 @@ impl std::error::Error for Rejection {}
 
 impl fmt::Display for Rejection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "refused: {}", self.reason)?;
+        write!(f, "{}", self.reason)?;
         match self.leader {
-            Some(leader) => write!(f, " ({leader} leads)"),
+            Some(leader) => write!(f, " (leader: {leader})"),
             None => Ok(()),
         }
     }
 }
 
-/// Why an operation on the membership has failed.
+/// Why a membership operation failed.
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum MembershipError {
-    /// Another change came between the planning of this one and its proposal.
-    #[error("the membership has changed meanwhile: look at it, and try again")]
+    /// The membership changed after this change was planned but before it was proposed.
+    #[error("the membership changed concurrently; retry with the current membership")]
     Outdated,
-    /// A new voter was added as a learner, and did not catch up in time. It stays a learner. The same
-    /// operation can be started again, and then continues from there.
-    #[error("{node} did not catch up in time: check that it is running, then try again")]
+    /// A new voter was added as a learner but did not catch up in time, so it remains a learner. Retrying the
+    /// operation resumes from there.
+    #[error("{node} did not catch up in time; check that it is running before retrying")]
     NotCaughtUp {
-        /// The node in question.
+        /// The node that did not catch up.
         node: NodeId,
     },
 }

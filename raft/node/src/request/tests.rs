@@ -1,4 +1,4 @@
-//! Tests of requests that were made together and share one ticket.
+//! Tests for batched requests that share one ticket.
 
 use super::batch::Waiter;
 use crate::{Outcome, RejectionReason, UnknownReason, tests::many};
@@ -7,16 +7,16 @@ fn rejected() -> Outcome<u64> {
     Outcome::rejected(RejectionReason::Overwritten, None)
 }
 
-/// Returns the common outcome of several requests. Their single outcomes arrive in reverse order.
+/// Returns the combined outcome of several requests whose individual outcomes arrive in reverse order.
 fn told(outcomes: Vec<Outcome<u64>>) -> Outcome<Vec<u64>> {
     let (mut rest, mut ticket) = many(outcomes.len());
     let clients: Vec<_> = outcomes.iter().map(|_| rest.split_front(1)).collect();
     assert_eq!(rest.count(), 0);
     for (client, outcome) in clients.into_iter().zip(outcomes).rev() {
-        assert!(ticket.try_take().is_none(), "one has not ended yet");
+        assert!(ticket.try_take().is_none(), "a request is still pending");
         drop(client.complete([outcome]));
     }
-    ticket.try_take().expect("all have ended")
+    ticket.try_take().expect("all requests have completed")
 }
 
 #[test]
@@ -43,7 +43,7 @@ fn dropped_batch_is_rejected_as_stopped() {
 }
 
 #[test]
-fn each_part_takes_as_many_responses_as_it_has_requests() {
+fn split_waiter_takes_one_response_per_request() {
     let (mut rest, mut ticket) = many::<i32>(5);
     let mut responses = 1..;
     let mut respond = |part: Waiter| drop(part.complete(responses.by_ref().map(Outcome::Applied)));

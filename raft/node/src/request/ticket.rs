@@ -1,4 +1,5 @@
-//! The two ends of a request: the client's [`Ticket`], and the [`Completion`] with which the node fills it.
+//! The two ends of a request: the client's [`Ticket`], and the [`Completion`] through which the node resolves
+//! it.
 
 use std::{
     fmt,
@@ -25,21 +26,22 @@ use crate::{
 /// The client can wait for it, poll it, await it as a future, or set a callback. Dropping the ticket does not
 /// cancel the command.
 ///
-/// After a batch of commands was applied, all their tickets are filled before any thread is woken. So a
-/// thread with many open commands should wait for the oldest one, and then [take](Self::try_take) all
+/// When a batch of commands is applied, all its tickets are completed before any thread is woken. A thread
+/// with many commands in flight should therefore wait for the oldest one, then [take](Self::try_take) all
 /// outcomes that have arrived.
-#[must_use = "a command may be refused, and only the ticket tells"]
+#[must_use = "the command may be rejected, which only the ticket reports"]
 pub struct Ticket<T> {
     slot: Arc<Slot<T>>,
-    /// The applier of the node that answers, if that is known.
+    /// The applier of the node that handles the request, if known.
     applier: ThreadRole,
 }
 
-/// There is no outcome yet. Contains the ticket, so that the caller can wait for it again.
+/// The error returned when a request has no outcome yet. Contains the ticket, so that the caller can wait
+/// again.
 #[derive(thiserror::Error)]
-#[error("there is no outcome yet: wait again, or treat it as unknown")]
+#[error("the request is still pending, so its outcome is unknown; wait on the ticket again")]
 pub struct StillPending<T> {
-    /// The ticket without an outcome.
+    /// The pending ticket.
     pub ticket: Ticket<T>,
 }
 
@@ -47,10 +49,10 @@ quorate_consensus::debug_with_message!(StillPending<T>);
 
 /// Tells a client the outcome of its request.
 ///
-/// Every client gets an answer. If a completion is dropped, for example because a thread has panicked, its
+/// Every client gets an outcome. If a completion is dropped, for example because a thread panicked, its
 /// client is told that the node has stopped.
 pub struct Completion<T> {
-    /// `None` after the client was told.
+    /// `None` once the outcome is delivered.
     slot: Option<Arc<Slot<T>>>,
     /// Whether the request may take effect.
     is_in_doubt: bool,
@@ -59,7 +61,7 @@ pub struct Completion<T> {
 /// Holds the outcome until the client takes it.
 type Slot<T> = Mutex<State<T>>;
 
-/// Dropping this wakes the client that waits for an outcome.
+/// A guard that wakes the waiting client when dropped.
 pub struct WakeUp(Option<Sleeper>);
 
 enum Sleeper {
@@ -70,7 +72,7 @@ enum Sleeper {
 type Callback<T> = Box<dyn FnOnce(Outcome<T>) + Send>;
 
 enum State<T> {
-    /// With the thread or the task to wake, if one waits.
+    /// No outcome yet. Holds the thread or task to wake, if any.
     Waiting(Option<Sleeper>),
     Called(Callback<T>),
     Done(Outcome<T>),
@@ -78,19 +80,19 @@ enum State<T> {
 }
 
 impl<T> Ticket<T> {
-    /// Returns the ticket of a request that was refused before it reached a node.
+    /// Returns a ticket for a request that was rejected before it reached a node.
     pub fn rejected(reason: RejectionReason) -> Self {
         let (completion, ticket) = Completion::ticket();
         completion.complete(Outcome::rejected(reason, None));
         ticket
     }
 
-    /// Waits for the outcome, at most for `timeout`.
+    /// Waits up to `timeout` for the outcome.
     ///
     /// # Errors
-    /// [`StillPending`] after the timeout. The command may still be applied later. Also returned, without
-    /// waiting, if the outcome was [taken](Self::try_take) before, or if the node needs this thread to
-    /// answer: in a method of its state machine, or in a [callback](Self::on_done).
+    /// Returns [`StillPending`] on timeout. The command may still be applied later. The error is returned
+    /// immediately if the outcome was already [taken](Self::try_take), or if waiting would deadlock: inside
+    /// one of the node's state machine methods or inside a [callback](Self::on_done).
     pub fn wait(self, timeout: Duration) -> Result<Outcome<T>, StillPending<T>> {
         let begin = Instant::now();
         let timeout = if self.applier.needs_this_thread() { Duration::ZERO } else { timeout };
@@ -110,9 +112,9 @@ impl<T> Ticket<T> {
         self.slot.lock().take()
     }
 
-    /// Calls `callback` with the outcome. If that has arrived already, this thread calls it now. Otherwise a
-    /// thread of the node calls it later, so it must be short and must not block. It is not called if the
-    /// outcome was [taken](Self::try_take) before.
+    /// Calls `callback` with the outcome. If the outcome has already arrived, the callback runs immediately
+    /// on this thread. Otherwise it runs later on one of the node's threads, so it must be short and must not
+    /// block. It is never called if the outcome was already [taken](Self::try_take).
     pub fn on_done(self, callback: impl FnOnce(Outcome<T>) + Send + 'static) {
         let mut state = self.slot.lock();
         match state.take() {
@@ -129,7 +131,7 @@ impl<T> Ticket<T> {
 impl<T> Future for Ticket<T> {
     type Output = Outcome<T>;
 
-    /// After the outcome was taken, the future stays pending for ever.
+    /// Once the outcome has been taken, the future stays pending forever.
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Outcome<T>> {
         match poll(&self.slot, || Sleeper::Task(context.waker().clone())) {
             Poll::Ready(Some(outcome)) => Poll::Ready(outcome),
@@ -139,7 +141,7 @@ impl<T> Future for Ticket<T> {
 }
 
 impl<T> Completion<T> {
-    /// Returns a completion, and the ticket that it fills.
+    /// Creates a completion and its ticket.
     pub fn ticket() -> (Self, Ticket<T>) {
         Self::ticket_of(ThreadRole::None)
     }
@@ -150,7 +152,7 @@ impl<T> Completion<T> {
         (Self { slot: Some(Arc::clone(&slot)), is_in_doubt: false }, Ticket { slot, applier })
     }
 
-    /// Returns whether nobody has the ticket any more.
+    /// Returns whether the ticket has been dropped.
     pub fn is_abandoned(&self) -> bool {
         self.slot.as_ref().is_none_or(|slot| Arc::strong_count(slot) == 1)
     }
@@ -218,7 +220,7 @@ fn fill<T>(slot: &Slot<T>, outcome: Outcome<T>) -> WakeUp {
         *state = State::Done(outcome);
         return wake_up;
     }
-    // A slot is filled only once, so it has a callback.
+    // A slot is filled only once, so the only remaining case is a callback.
     if let State::Called(callback) = std::mem::replace(&mut *state, State::Taken) {
         drop(state);
         call(callback, outcome);

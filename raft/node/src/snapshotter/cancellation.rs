@@ -1,4 +1,4 @@
-//! Cancels the writing of a snapshot on another thread.
+//! Cancels a snapshot that is being written on another thread.
 
 use std::{
     io::{self, Write},
@@ -25,7 +25,7 @@ pub(super) fn cancellable(
     })
 }
 
-/// Writes to `output` until it is cancelled.
+/// Writes to `output` until it is canceled.
 struct Cancellable<'a> {
     output: &'a mut dyn Write,
     is_cancelled: &'a AtomicBool,
@@ -34,7 +34,7 @@ struct Cancellable<'a> {
 impl Write for Cancellable<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.is_cancelled.load(Ordering::Relaxed) {
-            return Err(io::Error::other("cancelled, because the node is stopping"));
+            return Err(io::Error::other("canceled because the node is stopping"));
         }
         self.output.write(bytes)
     }

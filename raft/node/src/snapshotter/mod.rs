@@ -1,4 +1,4 @@
-//! Writes snapshots on other threads, while the state machine goes on applying commands.
+//! Writes snapshots on background threads while the state machine keeps applying commands.
 
 mod cancellation;
 mod streamed;
@@ -23,7 +23,7 @@ use crate::{
 /// Saves snapshots. Only one task uses it at a time.
 pub(crate) type SharedSaver = Arc<Mutex<Box<dyn SnapshotSaver>>>;
 
-/// The contents of a planned snapshot, and its purpose.
+/// The metadata and destination of a planned snapshot.
 pub(crate) struct SnapshotPlan {
     pub(crate) last: EntryId,
     pub(crate) membership: Membership,
@@ -31,7 +31,7 @@ pub(crate) struct SnapshotPlan {
     pub(crate) saver: Option<SharedSaver>,
 }
 
-/// A task that makes a snapshot and saves it. [Run](Self::run) it outside the loop, because it may take long.
+/// A task that creates and saves a snapshot. May be slow, so [run](Self::run) it outside the main loop.
 pub(crate) struct SnapshotTask {
     pub(crate) plan: SnapshotPlan,
     pub(crate) write: WriteSnapshotFn,
@@ -40,17 +40,17 @@ pub(crate) struct SnapshotTask {
 /// The result of a [`SnapshotTask`].
 pub(crate) struct SnapshotMade {
     pub(crate) result: Result<Snapshot, String>,
-    /// Whether the snapshot was not saved, but is to be sent to a follower.
+    /// Whether the snapshot is an unsaved copy to send to a follower.
     pub(crate) is_copy: bool,
 }
 
-/// Runs the snapshot tasks of one node on the threads of a pool.
+/// Runs one node's snapshot tasks on a thread pool.
 pub(crate) struct Snapshotter {
     pub(crate) pool: Arc<BlockingPool>,
     report: Reporter<SnapshotMade>,
-    /// The number of the latest task in the pool, and the flag that cancels it after it has begun.
+    /// The latest task's number in the pool, and the flag that cancels it once it is running.
     pub(crate) latest: Option<(u64, Arc<AtomicBool>)>,
-    /// Each task holds a reference, so that the owner of the node can wait for it.
+    /// Each task holds a reference, so that the node's owner can wait for the task to finish.
     alive: Arc<LatchGuard>,
 }
 
@@ -59,7 +59,7 @@ impl Snapshotter {
         Self { pool, report, latest: None, alive: Arc::new(alive) }
     }
 
-    /// Begins a task. The previous one has ended.
+    /// Starts a task. The previous task must have finished.
     pub(crate) fn begin(&mut self, task: SnapshotTask) {
         let report = Arc::clone(&self.report);
         let alive = Arc::clone(&self.alive);
@@ -75,7 +75,7 @@ impl Snapshotter {
         }
     }
 
-    /// Cancels the latest task, unless it has ended.
+    /// Cancels the latest task unless it has finished.
     pub(crate) fn cancel(&self) {
         if let Some((number, is_cancelled)) = &self.latest {
             is_cancelled.store(true, Ordering::Relaxed);
@@ -85,12 +85,12 @@ impl Snapshotter {
 }
 
 impl SnapshotTask {
-    /// Makes the snapshot and saves it. This takes as long as the state machine and the disk need. Setting
-    /// `is_cancelled` makes it fail soon.
+    /// Creates and saves the snapshot, blocking on the state machine and the disk. Setting `is_cancelled`
+    /// makes it fail promptly.
     ///
     /// # Errors
-    /// [`StopReason`] if the storage has failed. An error or a panic while the state is written leaves only
-    /// an incomplete snapshot, so that is reported in the result.
+    /// Returns a [`StopReason`] if the storage fails. An error or panic while the state is being written only
+    /// leaves an incomplete snapshot, so it is reported in [`SnapshotMade`] instead.
     pub(crate) fn run(self, is_cancelled: Arc<AtomicBool>) -> Result<SnapshotMade, StopReason> {
         let SnapshotPlan { last, membership, saver } = self.plan;
         let is_copy = saver.is_none();
@@ -104,12 +104,12 @@ impl SnapshotTask {
         let result = match made {
             Ok(Err(error)) if is_of_storage && error.is_fatal() => return Err(error.into()),
             Err(panic) if is_of_storage => return Err(StopReason::panicked(Component::Storage, &*panic)),
-            // The text of `Io` would advise to stop the node.
+            // Report only the cause, because the `Io` message would blame the log.
             Ok(Err(StorageError::Io(cause) | StorageError::SnapshotNotSaved(cause))) => {
                 Err(cause.to_string())
             }
             Ok(saved) => saved.map_err(|error| error.to_string()),
-            Err(panic) => Err(format!("it panicked: {}", panic_message(&*panic))),
+            Err(panic) => Err(format!("the state machine panicked: {}", panic_message(&*panic))),
         };
         Ok(SnapshotMade { result, is_copy })
     }

@@ -13,11 +13,11 @@ use crate::{
 
 /// The maximum size of a copy that is kept in memory.
 const IN_MEMORY_MAX: usize = 1 << 20;
-/// The size of the pieces that are passed to the thread that sends the copy.
+/// Size of the chunks passed to the thread that sends the copy.
 const PIECE_BYTES: usize = 256 << 10;
 
 /// Returns the output of `write` as snapshot data, without storing it. `write` is called again each time the
-/// data are read.
+/// data is read.
 pub(crate) fn streamed(write: WriteSnapshotFn) -> io::Result<SnapshotData> {
     let mut measured = Measured { bytes: 0, kept: Some(Vec::new()) };
     write(&mut measured)?;
@@ -52,10 +52,10 @@ impl Write for Measured {
     }
 }
 
-/// Snapshot data that are produced while they are read.
+/// Snapshot data that is generated as it is read.
 struct Streamed {
     size: u64,
-    /// Only one reader can use this at a time.
+    /// Only one reader at a time can run the write function.
     write: Arc<Mutex<WriteSnapshotFn>>,
 }
 
@@ -75,7 +75,7 @@ impl SnapshotSource for Streamed {
                 pipe.fail(error);
             }
         };
-        // The thread ends when everything is written, or when the reader is dropped.
+        // The thread exits when everything is written or the reader is dropped.
         thread::spawn("quorate-copy", run)?;
         Ok(Box::new(reader))
     }

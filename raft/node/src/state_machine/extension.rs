@@ -1,8 +1,8 @@
-//! What a `Server` and [`Typed`](crate::typed::Typed) need beyond a [`StateMachine`](super::StateMachine):
-//! they measure the log's time, and a server's replica may **halt**. Other programs do not need this module.
+//! Hooks beyond [`StateMachine`](super::StateMachine) for `Server` and [`Typed`](crate::typed::Typed): both
+//! measure log time, and a server's replica may **halt**. Applications do not need this module.
 //!
-//! A node whose state machine is halted passes over the committed entries, and counts them as applied. So it
-//! goes on replicating, voting and changing its membership. It makes no snapshots, so the log keeps the
+//! A node with a halted state machine skips committed entries but counts them as applied, so it keeps
+//! replicating, voting and processing membership changes. It takes no snapshots, so the log retains the
 //! entries for the next start.
 
 use std::{sync::Arc, time::Duration};
@@ -15,7 +15,8 @@ use crate::{
     consensus::{Entry, WriteSnapshotFn},
 };
 
-/// Returns whether a state machine knows a command: see [`StateMachine::check`](super::StateMachine::check).
+/// Checks whether a state machine recognizes a command. See
+/// [`StateMachine::check`](super::StateMachine::check).
 pub type Check = fn(&Bytes) -> Result<(), UnknownCommand>;
 
 /// The [extension](super::StateMachine::extension) of a state machine.
@@ -23,26 +24,27 @@ pub trait Extension {
     /// Called once, when the node starts.
     ///
     /// # Errors
-    /// With an error, the node does not start.
+    /// An error prevents the node from starting.
     fn setup(&self, options: &Options) -> Result<Setup, StartError>;
 
-    /// Gets each entry first, of whatever kind. Returns whether it has applied the entry, without a response.
-    /// If so, a state on disk stores its id like that of a command.
+    /// Called with every entry, of any kind, before the state machine sees it. Returns `true` if the
+    /// extension applied the entry itself, without a response. An on-disk state machine then stores the
+    /// entry's ID as it would a command's.
     ///
     /// # Errors
-    /// As for [`StateMachine::apply`](super::StateMachine::apply).
+    /// Errors are handled as for [`StateMachine::apply`](super::StateMachine::apply).
     fn intercept(&mut self, entry: &Entry) -> Result<bool, BoxError>;
 
-    /// Called at the start, and after each batch.
+    /// Called at startup and after each batch.
     fn report(&self) -> Report;
 
-    /// Returns why the state machine is halted, if it is. The error with which it halts does not stop the
-    /// node. A restore ends the halt.
+    /// Returns the failure that halted the state machine, if any. Halting does not stop the node, and
+    /// restoring a snapshot clears it.
     fn failure(&self) -> Option<&Arc<Failure>> {
         None
     }
 
-    /// Begins an export, if that is verified more thoroughly than a snapshot.
+    /// Starts an export, for state machines that verify exports more thoroughly than snapshots.
     fn export(&self) -> Option<WriteSnapshotFn> {
         None
     }
@@ -51,13 +53,14 @@ pub trait Extension {
 /// How the node treats commands before they are in the log.
 #[derive(Default)]
 pub struct Setup {
-    /// Replaces [`StateMachine::check`](super::StateMachine::check), if the type does not determine that.
+    /// Overrides [`StateMachine::check`](super::StateMachine::check), for checks that the type alone does not
+    /// determine.
     pub check: Option<Check>,
-    /// The clock with which a leader stamps commands, if the state machine measures time.
+    /// The clock that a leader uses to timestamp commands, if the state machine measures time.
     pub clock: Option<LogClock>,
 }
 
-/// What the node learns about the state after each batch.
+/// State machine information that the node reads after each batch.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Report {
     /// The [epoch](crate::leadership::FencingToken::epoch) of fencing tokens.

@@ -1,4 +1,4 @@
-//! The state machine, which the cluster replicates. The user of the library writes it.
+//! The replicated state machine, which the application implements.
 
 pub mod extension;
 
@@ -17,33 +17,34 @@ pub type SyncFn = Box<dyn FnOnce() -> Result<(), BoxError> + Send>;
 
 /// A replicated state machine. Every node applies the same commands in the same order to its own copy.
 ///
-/// It must be **deterministic**: the same commands in the same order must lead to the same state and the same
-/// responses, on every node, and also when a node applies them again after a restart. So do not read clocks
-/// or files, draw random numbers, or depend on the order in which a hash map iterates. If a command needs the
-/// time, its proposer puts the time into the command.
+/// A state machine must be **deterministic**: the same commands in the same order must produce the same state
+/// and responses on every node, including when they are replayed after a restart. Do not read clocks or
+/// files, generate random numbers, or depend on hash map iteration order. If a command needs the time, its
+/// proposer should include it in the command.
 ///
-/// The node calls one method at a time. That is never on the thread of the main loop, so a slow call delays
-/// no heartbeat. If a method panics, this node stops, and other nodes in the process continue. If
-/// [`apply`](Self::apply) panics, [`StopReason::CommandPanicked`](crate::StopReason::CommandPanicked) tells
-/// the index of the command. The node would stop at the same command after every restart. To continue, start
-/// a new version of the state machine on all nodes that applies this command without a panic, or ignores the
-/// command at that index.
+/// The node calls one method at a time, and never on the main loop's thread, so a slow call does not delay
+/// heartbeats. If a method panics, this node stops while other nodes in the process continue. If
+/// [`apply`](Self::apply) panics, [`StopReason::CommandPanicked`](crate::StopReason::CommandPanicked) reports
+/// the command's index, and the node will stop at the same command after every restart. To recover, deploy a
+/// new state machine version on all nodes that either applies the command without panicking or ignores that
+/// index.
 ///
 /// To replicate your own type without encoding anything yourself, implement [`Replicated`](crate::Replicated)
 /// instead.
 ///
-/// # A state on disk
-/// A state in memory needs only the four required methods. A state in a database has three more:
+/// # On-disk state machines
+/// An in-memory state machine needs only the four required methods. One backed by a database implements three
+/// more:
 ///
-/// - [`end_batch`](Self::end_batch) commits the changes, **in one transaction with the id** that `apply` or
-///   `restore` has got last. A crash may undo this commit.
-/// - [`sync`](Self::sync) makes the commits durable. With [`begin_sync`](Self::begin_sync) too, commands
-///   need not wait for that.
-/// - [`recover`](Self::recover) returns the stored id at the start. The node applies only later commands.
+/// - [`end_batch`](Self::end_batch) commits the changes **in the same transaction as the entry ID** last
+///   passed to `apply` or `restore`. A crash may roll back this commit.
+/// - [`sync`](Self::sync) makes the commits durable. Also implement [`begin_sync`](Self::begin_sync) to keep
+///   syncs from blocking commands.
+/// - [`recover`](Self::recover) returns the stored ID at startup. The node applies only later commands.
 ///
 /// The node then compacts its log after a `sync`, and asks for a snapshot only for a follower or an export.
 ///
-/// # A register
+/// # Example: a register
 /// ```
 /// use std::io::Read;
 ///
@@ -54,7 +55,7 @@ pub type SyncFn = Box<dyn FnOnce() -> Result<(), BoxError> + Send>;
 /// struct Register(Bytes);
 ///
 /// impl StateMachine for Register {
-///     type Response = Bytes; // what stood there before
+///     type Response = Bytes; // the previous value
 ///     type Query = ();
 ///     type Answer = Bytes;
 ///
@@ -84,54 +85,55 @@ pub trait StateMachine: Send + 'static {
     /// The answer to a query.
     type Answer: Send + 'static;
 
-    /// Applies one command. Indexes come in ascending order, and each at most once. Some are missing, because
-    /// Raft uses a few entries itself.
+    /// Applies one command. Indexes are strictly increasing but may have gaps, because Raft uses some entries
+    /// internally.
     ///
     /// An invalid command is committed like any other. Report the error in the response, and make sure that
     /// it is the same on every node.
     ///
     /// # Errors
-    /// An error **stops this node**, which applies the command again after its next start. Return one only if
-    /// other nodes may succeed: if the disk has failed, or [`UnknownCommand`] for a newer program's command.
+    /// An error **stops this node**, which retries the command after a restart. Return one only if other
+    /// nodes might succeed: after a disk failure, or [`UnknownCommand`] for a command from a newer
+    /// application version.
     fn apply(&mut self, id: EntryId, command: &Bytes) -> Result<Self::Response, BoxError>;
 
-    /// Answers a query from the current state. Before the node calls this, it makes sure that the state is as
-    /// current as the client demands ([`Consistency`](crate::Consistency)).
+    /// Answers a query from the current state. The node first ensures that the state is fresh enough for the
+    /// requested [`Consistency`](crate::Consistency).
     fn query(&self, query: Self::Query) -> Self::Answer;
 
-    /// Begins a snapshot of the current state.
+    /// Starts a snapshot of the current state.
     ///
     /// This call must be fast, because no commands are applied while it runs. The returned
     /// closure writes the snapshot on another thread, while the state machine continues to apply commands.
     ///
-    /// So keep a large state in a persistent map (crates `rpds`, `imbl`). A clone of such a map shares its
-    /// memory with the original, and takes no time. An `Arc` around a map of the standard library does not
-    /// help: the next [`apply`](Self::apply) would have to copy the whole map in `Arc::make_mut`.
+    /// Keep large state in a persistent map (see the `rpds` and `imbl` crates), whose clones share memory
+    /// with the original and are nearly free. Wrapping a standard library map in an `Arc` does not help: the
+    /// next [`apply`](Self::apply) would have to copy the whole map in `Arc::make_mut`.
     ///
-    /// The node removes the log behind a snapshot if the closure succeeds. So it should fail if
-    /// [`restore`](Self::restore) could not read its output.
+    /// If the closure succeeds, the node deletes the log entries that the snapshot covers. The closure should
+    /// therefore fail rather than write output that [`restore`](Self::restore) cannot read.
     fn snapshot(&self) -> WriteSnapshotFn;
 
-    /// Replaces the whole state with the one in the snapshot, which contains the log up to `last`. It need
-    /// not read the snapshot to its end.
+    /// Replaces the whole state with the snapshot, which covers the log up to `last`. The implementation need
+    /// not read the snapshot to the end.
     ///
     /// # Errors
     /// An error stops the node, because its state may be incomplete.
     fn restore(&mut self, last: EntryId, snapshot: &mut dyn Read) -> Result<(), BoxError>;
 
-    /// Checks whether this version of the state machine knows `command`. The node calls this before it adds a
-    /// command to the log, and refuses unknown commands
-    /// ([`RejectionReason::UnknownCommand`](crate::RejectionReason::UnknownCommand)).
+    /// Checks whether this version of the state machine recognizes `command`. The node calls this before
+    /// appending a command to the log, and rejects unknown commands with
+    /// [`RejectionReason::UnknownCommand`](crate::RejectionReason::UnknownCommand).
     ///
     /// By default, every command is accepted, and [`apply`](Self::apply) reports invalid ones in its
-    /// response. A state machine that decodes its commands should refuse those that it cannot decode here.
-    /// Then a client that is newer than the servers gets an error. Otherwise the command would be committed,
-    /// and would stop the servers.
+    /// response. A state machine that decodes its commands should reject undecodable ones here, so that a
+    /// client that is newer than the servers gets an error. Otherwise the command would be committed and
+    /// would stop the servers.
     ///
     /// Commands from clients in the node's own process are checked on the client's thread.
     ///
     /// # Errors
-    /// Returns [`UnknownCommand`] if the state machine does not know the command.
+    /// Returns [`UnknownCommand`] if the state machine does not recognize the command.
     fn check(_command: &Bytes) -> Result<(), UnknownCommand>
     where
         Self: Sized,
@@ -139,8 +141,8 @@ pub trait StateMachine: Send + 'static {
         Ok(())
     }
 
-    /// Ends a batch of commands, which may be empty, or a restore. The node calls this before it sends any
-    /// response of the batch, and before the next query, snapshot or sync. It does nothing by default.
+    /// Finishes a restore or a (possibly empty) batch of commands. The node calls this before it sends any of
+    /// the batch's responses, and before the next query, snapshot or sync. Does nothing by default.
     ///
     /// # Errors
     /// An error stops the node.
@@ -148,40 +150,42 @@ pub trait StateMachine: Send + 'static {
         Ok(())
     }
 
-    /// Returns the id that a [state on disk](#a-state-on-disk) has stored, or [`EntryId::ZERO`] if it is new.
-    /// The node calls this once, before it applies anything. The default is `None`: the state is in memory.
+    /// Returns the entry ID stored by an [on-disk state machine](#on-disk-state-machines), or
+    /// [`EntryId::ZERO`] if it is new. The node calls this once, before applying anything. The default
+    /// returns `None`, which indicates an in-memory state machine.
     ///
     /// # Errors
-    /// With an error, the node does not start.
+    /// An error prevents the node from starting.
     fn recover(&mut self) -> Result<Option<EntryId>, BoxError> {
         Ok(None)
     }
 
-    /// Makes all batches durable, also those of an earlier process. The node calls this only for a state on
-    /// disk: from time to time, and always before it removes commands from its log.
+    /// Makes all batches durable, including those committed by an earlier process. Called only for on-disk
+    /// state machines: periodically, and always before the node compacts its log.
     ///
     /// # Errors
-    /// An error stops the node. That is the default, because a missing sync could lose commands.
+    /// An error stops the node. The default implementation returns one, because a missing sync could lose
+    /// commands.
     fn sync(&mut self) -> Result<(), BoxError> {
-        Err("it implements `recover`, so it must implement `sync` too".into())
+        Err("a state machine that implements `recover` must implement `sync` too".into())
     }
 
-    /// Returns a function that makes all batches so far durable. The node calls it on another thread, and goes
-    /// on applying commands. It removes commands from its log only when that function has succeeded.
+    /// Returns a function that makes all batches so far durable. The node runs it on another thread while it
+    /// keeps applying commands, and compacts its log only after the function succeeds.
     ///
-    /// Until it has returned, the node does not call `begin_sync`, `sync`, `snapshot` or `restore`, and does
-    /// not drop the state machine. It still calls [`sync`](Self::sync) before a snapshot and when it stops,
-    /// and whenever this method returns `None`, which is the default.
+    /// While the function runs, the node does not call `begin_sync`, `sync`, `snapshot` or `restore`, and
+    /// does not drop the state machine. The node still calls [`sync`](Self::sync) before a snapshot, on
+    /// shutdown, and whenever this method returns `None` (the default).
     ///
     /// # Errors
-    /// An error stops the node, and so does an error of the function.
+    /// An error from this method or from the returned function stops the node.
     fn begin_sync(&mut self) -> Result<Option<SyncFn>, BoxError> {
         Ok(None)
     }
 
-    /// Returns what a `Server` and [`Typed`](crate::typed::Typed) need in addition. Implement this only to
-    /// pass it on, if your state machine wraps another one. Then `apply` gets commands with a header, which
-    /// it must pass on too.
+    /// Returns the extra hooks used by `Server` and [`Typed`](crate::typed::Typed). Implement this only to
+    /// delegate to a wrapped state machine. `apply` then receives commands with a header, which it must also
+    /// pass through.
     fn extension(&mut self) -> Option<&mut dyn Extension> {
         None
     }

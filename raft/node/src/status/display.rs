@@ -1,5 +1,4 @@
-//! Prints a node's status as text: a line for the node, a line for each member, and a line for each
-//! condition.
+//! Formats a node's status, with one line for the node, one per member and one per condition.
 
 use serde::Serialize as _;
 use std::fmt;
@@ -85,8 +84,8 @@ impl NodeStatus {
         }
     }
 
-    /// Returns what is wrong with the node, the most severe first. On a `Server`, this includes what is wrong
-    /// with its disk and its connections. Unlike the fields, the list is that of the time of this call.
+    /// Returns the node's active conditions, most severe first. On a `Server`, these include disk and
+    /// connection problems. Unlike the status fields, the list is current as of this call.
     #[must_use]
     pub fn conditions(&self) -> Vec<Condition> {
         self.conditions.list()
@@ -94,7 +93,7 @@ impl NodeStatus {
 }
 
 impl MemberStatus {
-    /// Says in words what the leader does for this member, if this is the view of the leader.
+    /// Describes the member's replication state. Returns `None` unless this status comes from the leader.
     #[must_use]
     pub fn state(&self) -> Option<&'static str> {
         Some(match self.progress? {

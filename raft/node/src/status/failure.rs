@@ -1,4 +1,4 @@
-//! The description of a state machine that has failed.
+//! Describes a state machine failure.
 
 use std::fmt;
 
@@ -9,27 +9,27 @@ use crate::{
     group::{MAIN_NAME, describe_group},
 };
 
-/// Why a replica on a `Server` no longer applies commands: its state has panicked or returned an error. The
-/// replica still stores the log and votes. The guide (`docs/guide/recovery.md`) says how to continue, and so
-/// does the text that this type prints.
+/// Why a replica on a `Server` no longer applies commands: its state machine panicked or returned an error.
+/// The replica still stores the log and votes. Both `docs/guide/recovery.md` and this type's `Display` output
+/// explain how to recover.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Failure {
     /// The name of the group.
     pub group: String,
-    /// The index of the log entry at which the state has failed.
+    /// The log index at which the state machine failed.
     pub index: LogIndex,
-    /// The method that has failed.
+    /// The method that failed.
     pub method: Method,
-    /// What has happened.
+    /// The kind of failure.
     pub cause: FailureCause,
-    /// The message of the panic or the error.
+    /// The panic or error message.
     pub message: String,
-    /// The command as JSON, or in hexadecimal if it cannot be decoded. A long one is cut off after 1,000
-    /// bytes. `None` unless the method is `apply`.
+    /// The command as JSON, or in hexadecimal if it cannot be decoded, truncated to 1,000 bytes. `None`
+    /// unless the method is `apply`.
     pub command: Option<String>,
 }
 
-/// A method of [`Replicated`](crate::Replicated) that changes the state. It prints as its name.
+/// A [`Replicated`](crate::Replicated) method that changes the state. Displays as the method name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
@@ -49,18 +49,18 @@ pub enum Method {
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum FailureCause {
-    /// The method has panicked.
+    /// The method panicked.
     Panic,
-    /// The method, or the commit after it, has returned an error.
+    /// The method, or the commit that followed it, returned an error.
     Error,
-    /// This program cannot decode the command.
+    /// This version of the application cannot decode the command.
     UnknownCommand,
-    /// The process has ended during this call several times.
+    /// The process died repeatedly during this call.
     Abort,
-    /// The replica has promised to await the outcome of a skip.
+    /// The replica promised to wait for the outcome of a request to skip the command.
     Promise,
-    /// The commit of a transaction with several entries has failed, and the index is the first of them. The
-    /// replica restarts by itself, and commits these entries one at a time to find the cause.
+    /// A transaction with several entries failed to commit, and the index refers to its first entry. The
+    /// replica restarts automatically and commits these entries one at a time to find the cause.
     BatchCommit,
 }
 
@@ -76,24 +76,25 @@ impl fmt::Display for Failure {
         let Self { group, index, method, cause, message, .. } = self;
         let name = describe_group(group);
         let option = if group == MAIN_NAME { String::new() } else { format!(" --group {group}") };
-        write!(f, "this replica of {name} has stopped applying at index {index} of the log: ")?;
-        let skip = format!("run `quorate skip {index}{option}` if all replicas have failed there");
+        write!(f, "this replica of {name} has stopped applying commands at index {index}: ")?;
+        let skip = format!("last resort if all replicas failed there: `quorate skip {index}{option}`");
         match cause {
             FailureCause::UnknownCommand => write!(
                 f,
-                "it cannot decode the command ({message}). Update this server to a program that knows the command, or {skip}"
+                "cannot decode the command ({message}); upgrade this server to a version that recognizes \
+                 it ({skip})"
             ),
             FailureCause::Promise => {
-                write!(f, "{message}. It continues by itself when a majority of the servers is running")
+                write!(f, "{message}; it resumes automatically once a majority of the servers is running")
             }
             FailureCause::BatchCommit => {
                 write!(f, "a batch commit failed ({message}); retrying its commands one at a time")
             }
             FailureCause::Panic | FailureCause::Error | FailureCause::Abort => {
-                write!(f, "`{method}` has failed (")?;
+                write!(f, "`{method}` failed (")?;
                 cause.serialize(&mut *f)?;
-                write!(f, ": {message}). Correct the cause and restart this server")?;
-                if *method == Method::Apply { write!(f, ", or {skip}") } else { Ok(()) }
+                write!(f, ": {message}); fix the cause and restart this server")?;
+                if *method == Method::Apply { write!(f, " ({skip})") } else { Ok(()) }
             }
         }
     }

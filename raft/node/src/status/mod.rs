@@ -16,7 +16,7 @@ use crate::{
     leadership::guard::SharedGuard,
 };
 
-/// The status of a node at one moment. It prints with a line for each member of the cluster, followed by its
+/// A point-in-time view of a node's status. Displays as one line per cluster member, followed by the node's
 /// [conditions](Self::conditions):
 ///
 /// ```text
@@ -24,11 +24,11 @@ use crate::{
 ///   n1: leader, 0 behind
 ///   n2: follower, 6 behind, heard 0 ms ago, replicating
 ///   n3: follower, 900 behind, heard 12500 ms ago, silent
-///   ! n3 does not answer: check that it is running, and that it and this node can reach each other
+///   ! n3 is not responding; check that it is running and that the network works in both directions
 /// ```
 ///
-/// Only a leader knows the progress of the other members. A follower only hears from its leader. So ask the
-/// leader for the status of the cluster.
+/// Only the leader knows the other members' progress, because a follower hears only from its leader. Ask the
+/// leader for the status of the whole cluster.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct NodeStatus {
@@ -40,34 +40,34 @@ pub struct NodeStatus {
     pub queued_requests: usize,
     /// The number of messages from peers in the node's queue.
     pub queued_messages: usize,
-    /// The number of commands that wait for their outcome; at most a tick old.
+    /// The number of commands awaiting an outcome; at most a tick old.
     pub waiting_proposals: usize,
-    /// The number of queries that wait for their answer; at most a tick old.
+    /// The number of queries awaiting an answer; at most a tick old.
     pub waiting_queries: usize,
     /// The number of [`Ready`](crate::consensus::Ready)s that storage is writing; at most a tick old.
     pub readys_being_written: usize,
-    /// The number of committed entries that the state machine was given and has not applied yet; at most a
-    /// tick old.
+    /// The number of committed entries dispatched to the state machine but not yet applied; at most a tick
+    /// old.
     pub entries_being_applied: u64,
-    /// Whether the storage is full. A leader then refuses commands. At most a tick old.
+    /// Whether the storage is full, in which case a leader rejects commands; at most a tick old.
     pub is_storage_full: bool,
     /// Counts of events since the node was started; at most a tick old.
     pub counters: Counters,
     /// Whether the node is quiesced because its group is idle. The rest of the status is then from the time
     /// when it quiesced.
     pub is_quiesced: bool,
-    /// The time since the node last received a message from each other member, in whole ticks. A member from
-    /// which it has never received one is missing.
+    /// The time since the node last received a message from each other member, in whole ticks. Members that
+    /// it has never heard from are omitted.
     pub last_heard: Vec<(NodeId, Duration)>,
     /// The members from which this leader has received nothing for two election timeouts. Empty if the node
     /// is not the leader.
     pub silent_members: Vec<NodeId>,
     /// The latest leadership guard of this node. It may have expired.
     pub(crate) guard: Option<Arc<SharedGuard>>,
-    /// Why this replica of a `Server` no longer applies commands. `core.applied` then also counts the entries
-    /// that it has passed over. At most a tick old.
+    /// Why this replica of a `Server` no longer applies commands. If set, `core.applied` also counts skipped
+    /// entries. At most a tick old.
     pub failure: Option<Arc<Failure>>,
-    /// The reason why the node has stopped, or `None` while it is running. A node that has stopped is a
+    /// The reason why the node stopped, or `None` while it is running. A stopped node is reported as a
     /// follower without a leader.
     pub stopped: Option<StopReason>,
     pub(crate) conditions: Conditions,
@@ -77,33 +77,34 @@ pub struct NodeStatus {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct Counters {
-    /// The ticks of the node's clock.
+    /// Logical clock ticks processed.
     pub ticks: u64,
-    /// The `Ready`s that the consensus algorithm has produced.
+    /// `Ready`s produced by the consensus core.
     pub readys: u64,
-    /// The `Ready`s that had something to write, and were written.
+    /// `Ready`s written to storage, excluding those with nothing to write.
     pub readys_written: u64,
     /// Log entries written.
     pub entries_written: u64,
-    /// The number of syncs of the storage.
+    /// Storage fsyncs.
     pub syncs: u64,
-    /// How often this node has learned of a leader: a new one, or the same one after a time without a leader.
+    /// The number of times this node learned of a leader: either a new one, or the same one after a
+    /// leaderless period.
     pub leader_changes: u64,
     /// Messages from peers that were processed.
     pub messages: u64,
-    /// Messages that were rejected because no correct peer sends them. Usually two nodes have the same id, or
-    /// an address is wrong.
+    /// Messages rejected because no correct peer would send them. The usual cause is a duplicate node ID or a
+    /// wrong address.
     pub messages_rejected: u64,
     /// Messages from peers that were dropped because the queue was full.
     pub messages_dropped: u64,
-    /// Commands and queries that were refused because the queue was full
+    /// Commands and queries rejected because the queue was full
     /// ([`Options::max_pending_requests`](crate::Options::max_pending_requests)).
     pub requests_rejected: u64,
     /// Log entries applied.
     pub entries_applied: u64,
-    /// Snapshots of the state machine that were made and saved.
+    /// State machine snapshots created and saved.
     pub snapshots_created: u64,
-    /// Snapshots that could not be made or saved. The log then goes on growing.
+    /// Snapshots that could not be created or saved. The log keeps growing while snapshots fail.
     pub snapshots_failed: u64,
     /// Snapshots from a leader that were restored into the state machine.
     pub snapshots_restored: u64,
@@ -128,48 +129,48 @@ impl Counters {
     }
 }
 
-/// A member of a group, as one of its nodes sees it. [`NodeStatus::members`] returns these.
+/// A group member as seen by one of the group's nodes. Returned by [`NodeStatus::members`].
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct MemberStatus {
-    /// The id of the member. In a `ReplicaStatus`, it is that of its server.
+    /// The member's ID. In a `ReplicaStatus`, this is the ID of the member's server.
     pub id: NodeId,
-    /// Its role.
+    /// The member's role.
     pub role: ReplicaRole,
-    /// The index up to which the member's log is known to be equal to the leader's. Only a leader knows it.
+    /// The index up to which the member's log is known to match the leader's. Available only on the leader.
     pub matched: Option<u64>,
-    /// How the leader sends entries to the member. Only a leader knows it, and only of the others.
+    /// The member's replication state. Available only on the leader, and only for other members.
     pub progress: Option<ProgressState>,
-    /// The time since the node last received a message from this member, in milliseconds. `None` for the node
-    /// itself, and if there never was a message.
+    /// Milliseconds since the node last received a message from this member. `None` for the node itself, or
+    /// if no message was ever received.
     pub last_heard_ms: Option<u64>,
-    /// Whether the member is one of the [silent ones](NodeStatus::silent_members).
+    /// Whether the member is [unresponsive](NodeStatus::silent_members).
     pub is_silent: bool,
 }
 
-/// What a replica does in its group. It prints in lower case.
+/// A replica's role in its group. Displays in lowercase.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum ReplicaRole {
-    /// It leads.
+    /// The group's leader.
     Leader,
-    /// It votes.
+    /// A voter that is neither leading nor campaigning.
     #[default]
     Follower,
-    /// It asks for votes or pre-votes.
+    /// A voter that is requesting votes or pre-votes.
     Candidate,
-    /// It votes, but is being removed or demoted.
+    /// A voter that is being removed or demoted.
     Leaving,
-    /// It has no vote.
+    /// A non-voting member.
     Learner,
-    /// It has stopped, or is being restarted.
+    /// A replica that has stopped or is being restarted.
     Stopped,
 }
 
 impl NodeStatus {
-    /// Returns whether anything has changed since `before` that
+    /// Returns whether the status differs from `before` in a way that
     /// [`Handle::status_changes`](crate::Handle::status_changes) reports.
     pub(super) fn differs_from(&self, before: &Self) -> bool {
         let watched = |it: &Self| (it.core.leader, it.core.role, it.is_storage_full, it.stopped.is_some());
@@ -184,7 +185,7 @@ impl NodeStatus {
         self.failure.as_ref().map_or(self.core.applied.0, |failure| failure.index.0.saturating_sub(1))
     }
 
-    /// Returns whether to wake the threads that wait for changes of the status, or for a leadership guard.
+    /// Returns whether to wake the threads waiting for a status change or a leadership guard.
     pub(super) fn must_notify(&self, before: &Self) -> bool {
         let guard = |status: &Self| status.guard.as_ref().map(Arc::as_ptr);
         self.differs_from(before) || guard(self) != guard(before)

@@ -11,18 +11,18 @@ use crate::{
 
 /// A heartbeat from one server to another, with the changes since the last one.
 ///
-/// The documentation of the module `quiesce` explains what the receiver does with it.
+/// The `quiesce` module's documentation explains how the receiver handles a server heartbeat.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ServerHeartbeat {
-    /// A random number that the sender chose when it was started.
+    /// A random number that the sender chose at startup.
     pub boot_id: u64,
-    /// The number of the server heartbeat for this receiver. It grows by one each time, so that the receiver
-    /// notices missing server heartbeats.
+    /// A per-receiver sequence number, incremented by one for each heartbeat so that the receiver can detect
+    /// gaps.
     pub number: u64,
     /// The groups whose leader is on the sender and has quiesced.
     pub quiesced: Vec<QuiesceNotice>,
-    /// The groups whose replica on the receiver must not quiesce. The sender's replica was their quiesced
-    /// leader and has woken up, or it has lost contact to its leader.
+    /// The groups whose replica on the receiver must not quiesce, because the sender's replica is either a
+    /// leader that woke up or has lost contact with its leader.
     pub awake: Vec<GroupId>,
 }
 
@@ -30,7 +30,7 @@ pub struct ServerHeartbeat {
 /// committed all entries up to `last`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct QuiesceNotice {
-    /// The group.
+    /// The group whose leader quiesced.
     pub group: GroupId,
     /// The leader's term.
     pub term: Term,
@@ -63,7 +63,7 @@ mod tests {
     use crate::util::codec;
 
     #[test]
-    fn the_bytes_are_those_of_the_specification() {
+    fn server_heartbeat_encoding_matches_specification() {
         let quiesced = vec![QuiesceNotice { group: GroupId(2), term: Term(3), last: LogIndex(300) }];
         let heartbeat =
             ServerHeartbeat { boot_id: 9, number: 5, quiesced, awake: [6, 7].map(GroupId).to_vec() };

@@ -1,4 +1,4 @@
-//! A network within one process, for tests, examples and benchmarks.
+//! An in-process network for tests, examples and benchmarks.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,14 +15,14 @@ use crate::{
     env::sync::RwLock,
 };
 
-/// A network of nodes in one process, whose links can be cut and healed. Clones refer to the same network.
+/// An in-process network whose links can be cut and healed. Clones refer to the same network.
 ///
 /// The sender's thread delivers a message directly to the receiver's inbox. As on a real network, a message
 /// is lost without an error if the receiver does not exist or the link is cut. For snapshots, the network
 /// reports to the sender whether they have arrived.
 ///
-/// A node that has voted or replicated entries on this network must keep its storage. It does not start again
-/// with empty storage, unless you call [`forget`](Self::forget).
+/// A node that has voted or replicated entries on this network must keep its storage. It cannot restart with
+/// empty storage unless you call [`forget`](Self::forget).
 ///
 /// # Two nodes, one link
 /// ```
@@ -43,14 +43,14 @@ pub struct MemNetwork {
 #[derive(Default)]
 struct Hub {
     nodes: BTreeMap<NodeId, Arc<dyn Inbox>>,
-    /// The cut links, as sender and receiver. Messages over them are lost.
+    /// Links that drop all messages, as (sender, receiver) pairs.
     cuts: BTreeSet<(NodeId, NodeId)>,
-    /// For each id, [`Transport::has_participated`].
+    /// The [`Transport::has_participated`] flag of each node ID.
     participants: BTreeMap<NodeId, Arc<AtomicBool>>,
 }
 
 impl MemNetwork {
-    /// Creates a network without nodes.
+    /// Creates an empty network.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -63,7 +63,8 @@ impl MemNetwork {
         MemTransport { node, hub: Arc::clone(&self.hub), has_participated }
     }
 
-    /// Allows `node` to start with empty storage, with the next [`transport`](Self::transport).
+    /// Allows `node` to start with empty storage, using a [`transport`](Self::transport) created after this
+    /// call.
     ///
     /// This is safe if the node was removed from its cluster. **Otherwise acknowledged commands can be
     /// lost**, because the node may help to elect a leader that does not have them.
@@ -199,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sender_is_told_whether_its_snapshot_has_arrived() {
+    fn snapshot_delivery_is_reported_to_sender() {
         let (network, reports) = (MemNetwork::new(), Reports::default());
         network.attach(NodeId(1), reports.clone());
         network.attach(NodeId(2), Reports::default());

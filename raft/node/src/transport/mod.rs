@@ -1,7 +1,8 @@
 //! Sends messages between nodes.
 //!
-//! Raft requires little of a transport. Messages may be lost, duplicated, delayed or reordered, but not
-//! changed. This module has one for tests, and the crate `quorate-tcp` has one for real networks.
+//! Raft requires little of a transport: messages may be lost, duplicated, delayed or reordered, but not
+//! modified. This module provides a transport for tests, and the `quorate-tcp` crate provides one for real
+//! networks.
 
 pub mod heartbeat;
 mod memory;
@@ -13,18 +14,18 @@ use crate::{
     group::GroupId,
 };
 
-/// Sends the messages of a node.
+/// Sends a node's messages.
 pub trait Transport: Send {
     /// Sends all `messages` to their receivers. The node drops those that are left in the vector.
     ///
-    /// This must not block. Messages that can neither be sent nor queued are dropped, and Raft sends them
-    /// again if necessary. Messages to the same node should arrive in the order in which they were given, but
-    /// Raft is correct even if they do not.
+    /// This method must not block. Drop messages that can be neither sent nor queued: Raft retransmits them
+    /// if necessary. Messages to the same node should arrive in order, but Raft remains correct even if they
+    /// do not.
     fn send(&mut self, messages: &mut Vec<Envelope>);
 
-    /// Like [`send`](Self::send), but the messages may wait until [`flush`](Self::flush) is called. A main
-    /// loop calls this for all its nodes, and then `flush`. So nodes that share a connection can share one
-    /// write. By default, this sends at once.
+    /// Like [`send`](Self::send), but may buffer the messages until [`flush`](Self::flush) is called. A main
+    /// loop enqueues for all its nodes before flushing, so nodes that share a connection can share one write.
+    /// The default implementation sends immediately.
     fn enqueue(&mut self, messages: &mut Vec<Envelope>) {
         self.send(messages);
     }
@@ -33,9 +34,9 @@ pub trait Transport: Send {
     /// nothing.
     fn flush(&mut self) {}
 
-    /// Returns the maximum size of a message, in bytes of the [wire format](crate::consensus::wire). A node
-    /// does not start if its entries could be larger. By default, there is no limit. It does not apply to
-    /// snapshots, whose data should be read and sent in pieces on another thread.
+    /// Returns the maximum message size in bytes, measured in the [wire format](crate::consensus::wire). A
+    /// node does not start if its entries could exceed it. Unlimited by default. The limit does not apply to
+    /// snapshots, whose data should be read and sent in chunks on another thread.
     fn max_message_bytes(&self) -> usize {
         usize::MAX
     }
@@ -47,19 +48,18 @@ pub trait Transport: Send {
         GroupId::DEFAULT
     }
 
-    /// Returns whether the transport knows that a node with this id has voted or replicated entries before.
-    /// Such a node does not start with empty storage, because it would break its promises. The default is
-    /// false.
+    /// Returns whether the transport knows that a node with this ID has voted or replicated entries before.
+    /// Such a node cannot start with empty storage, because it would forget its votes and acknowledgments.
+    /// Defaults to `false`.
     ///
-    /// A transport between processes cannot know this. It should make the peers refuse a node that has lost
-    /// its storage, as `TcpTransport` does.
+    /// A transport between processes cannot know a node's history. It should instead make peers reject a node
+    /// that has lost its storage, as `TcpTransport` does.
     fn has_participated(&self) -> bool {
         false
     }
 }
 
-/// Receives the messages that a transport has received from the network. A [`Handle`](crate::Handle) is an
-/// inbox.
+/// The destination for a transport's incoming messages. Implemented by [`Handle`](crate::Handle).
 pub trait Inbox: Send + Sync + 'static {
     /// Delivers a message to the node. Does not block. If the node cannot keep up, the message is dropped.
     fn deliver(&self, envelope: Envelope);
@@ -68,17 +68,18 @@ pub trait Inbox: Send + Sync + 'static {
     /// messages.
     fn report_unreachable(&self, node: NodeId);
 
-    /// Reports that the process of `server` seems to have ended, because its connection was closed and a new
-    /// one is refused. Call this after its last message was delivered. In group 0, a server has the id of its
-    /// node.
+    /// Reports that the process of `server` appears to have exited, because its connection was closed and a
+    /// new one was refused. Call this after delivering its last message. In group 0, server IDs and node IDs
+    /// are the same.
     ///
-    /// If it was the leader, the others elect a new one at once. This is a hint, and a false one is safe: see
-    /// [`RawNode::report_down`](crate::consensus::RawNode::report_down). Does nothing by default.
+    /// If the server was the leader, the others elect a new one immediately. The report is only a hint, and a
+    /// false one is safe: see [`RawNode::report_down`](crate::consensus::RawNode::report_down). Does nothing
+    /// by default.
     fn report_down(&self, _server: NodeId) {}
 
     /// Reports the state of the snapshot that is being sent to `node`.
     ///
-    /// The leader waits as long as the snapshot is reported to be [arriving](SnapshotStatus::InProgress).
+    /// The leader keeps waiting while the transfer is reported as [in progress](SnapshotStatus::InProgress).
     /// After ten election timeouts without a report, it considers the snapshot lost. A few reports within
     /// that time are enough.
     fn report_snapshot(&self, node: NodeId, status: SnapshotStatus);

@@ -1,13 +1,13 @@
 //! The encoding of commands, replies and states: the byte `0x02`, and then the value in CBOR (RFC 8949).
 //! `docs/wire-format.md` specifies how serde's types are written.
 //!
-//! The crate `cbor4ii` reads and writes the items of CBOR. Its own mapping to serde is not used, because like
-//! all others it turns `Some(None)` into `None`, has no limit of depth for encoding, and does not report
-//! ignored fields.
+//! The `cbor4ii` crate reads and writes the CBOR items. Its serde mapping is not used because, like all
+//! others, it turns `Some(None)` into `None`, has no depth limit when encoding, and does not report ignored
+//! fields.
 //!
-//! No mapping can preserve every value, because serde's attributes can make `Serialize` and `Deserialize`
-//! disagree. So each value is decoded again when it is encoded, and compared with the original by its
-//! [`fingerprint`].
+//! No mapping can preserve every value, because serde attributes can make `Serialize` and `Deserialize`
+//! disagree. Each value is therefore decoded right after it is encoded, and its [`fingerprint`] is compared
+//! with the original's.
 
 mod depth;
 mod deserializer;
@@ -44,7 +44,7 @@ const FORMAT: u8 = 0x02;
 /// "Some".
 const SOME_TAG: u64 = 0x536f_6d65;
 
-/// The tag for a byte string that stands for an array of `u8` (RFC 8746).
+/// The tag for a byte string that represents a `u8` array (RFC 8746).
 const BYTE_LIST_TAG: u64 = 64;
 
 /// The size of the buffers for reading and writing snapshots.
@@ -53,14 +53,15 @@ const BUFFER_BYTES: usize = 64 * 1024;
 /// The number of bytes that may be decoded to find the [unknown fields](unknown_fields) of a new command.
 const PROBED_BYTES_MAX: usize = 64 << 20;
 
-/// A larger state is not probed for [unknown fields](unknown_fields), which takes many times its size.
+/// States larger than this are not probed for [unknown fields](unknown_fields), because probing costs many
+/// times the state's size.
 const PROBED_STATE_BYTES_MAX: u64 = 4 << 20;
 
 /// The reason for [`EncodingError::NotPreserved`] if decoding succeeds.
 const OTHER_VALUE: &str = "it is decoded as another value";
 
-/// Encodes a value, and verifies that decoding returns the same one. Programs need this only if they propose
-/// commands as bytes, for example through a [`Handle`](crate::Handle), or store values in a database.
+/// Encodes a value and verifies that it round-trips. Applications need this only to propose commands as
+/// bytes, for example through a [`Handle`](crate::Handle), or to store values in a database.
 ///
 /// # Errors
 /// [`EncodingError`] if the value [would not be preserved](super#which-types).
@@ -68,13 +69,13 @@ pub fn encode<T: Serialize + DeserializeOwned>(value: &T) -> Result<Bytes, Encod
     encode_within::<T>(value, usize::MAX)
 }
 
-/// Like [`encode`], but gives up before the bytes are twice as many as `max_bytes`. A state may be so large
-/// that encoding all of it would stall its replica.
+/// Like [`encode`], but fails before the output reaches twice `max_bytes`. A state may be so large that
+/// encoding all of it would stall its replica.
 pub fn encode_within<T: Serialize + DeserializeOwned>(
     value: impl Borrow<T>,
     max_bytes: usize,
 ) -> Result<Bytes, EncodingError> {
-    // Commands and replies stay in memory for a while, so give the spare capacity back.
+    // Commands and replies stay in memory for a while, so release the spare capacity.
     Ok(encode_to_vec::<T>(value, max_bytes)?.into_boxed_slice().into())
 }
 
@@ -86,8 +87,7 @@ pub fn encode_to_vec<T: Serialize + DeserializeOwned>(
     let mut bytes = Vec::with_capacity(128);
     serialize::<T>(value.borrow(), &mut bytes, Overflow::Grow { max_bytes })?;
     let original = fingerprint::<T>(value.borrow())?;
-    // If the value is owned, its decoded copy can take its memory. A large reply then exists twice, and not
-    // three times.
+    // Drop an owned value before decoding, so that a large reply is in memory twice rather than three times.
     drop(value);
     let decoded = decode::<T>(&bytes).map_err(not_preserved)?;
     if fingerprint(&decoded)? != original {
@@ -99,23 +99,24 @@ pub fn encode_to_vec<T: Serialize + DeserializeOwned>(
 /// Decodes a reply or a state. Fields that the type does not have are ignored, as serde does by default.
 ///
 /// # Errors
-/// [`EncodingError`] if the bytes are not a value of this type, or if there are more bytes after it.
+/// Returns an [`EncodingError`] if the bytes do not encode a value of this type, or if there are trailing
+/// bytes.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodingError> {
     Ok(Deserializer::new(Input::Slice(bytes))?.read_all()?)
 }
 
-/// Decodes a command. Unlike [`decode`], this refuses fields that the type does not have: a server that
-/// applied the command without them would do something else than its sender and the other servers expect.
+/// Decodes a command. Unlike [`decode`], this rejects unknown fields: a server that ignored them would apply
+/// the command differently from what its sender and the other servers expect.
 ///
 /// # Errors
-/// The same as [`decode`], and [`EncodingError::UnknownField`].
+/// Returns the same errors as [`decode`], plus [`EncodingError::UnknownField`].
 pub fn decode_command<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodingError> {
     decode_known(bytes, usize::MAX)
 }
 
-/// Like [`decode_command`], for a command that is not in the log yet. This limits the work that its sender
-/// can cause. A command in the log must never meet such a limit, because a server that cannot decode it has
-/// to stop.
+/// Like [`decode_command`], but for a command that is not in the log yet, and with a limit on the work that
+/// its sender can cause. Commands in the log must never be subject to such a limit, because a server that
+/// cannot decode one has to stop.
 pub fn decode_new_command<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, EncodingError> {
     decode_known(bytes, PROBED_BYTES_MAX)
 }
@@ -129,7 +130,7 @@ fn decode_known<T: Serialize + DeserializeOwned>(bytes: &[u8], budget: usize) ->
     Ok(command)
 }
 
-/// Writes the encoded `value` piece by piece, so that the bytes are never all in memory.
+/// Streams the encoded `value` to `output`, without holding all the bytes in memory.
 pub(super) fn write<T: Serialize>(value: &T, output: &mut dyn Write) -> io::Result<()> {
     let mut rest = Vec::new();
     serialize(value, &mut rest, Overflow::Stream(output))?;
@@ -151,14 +152,14 @@ pub(super) fn write_verified<T: Serialize + DeserializeOwned + 'static>(
     Ok(())
 }
 
-/// Reads and decodes a value piece by piece, so that the bytes are never all in memory.
+/// Decodes a value from a stream, without holding all the bytes in memory.
 pub(super) fn read<T: DeserializeOwned>(source: &mut dyn Read) -> Result<T, Error> {
     let lent = Lent::default();
     let stream = BufReader::with_capacity(BUFFER_BYTES, source as _);
     Deserializer::new(Input::Stream { stream, last_lent: &lent })?.read_all()
 }
 
-/// Decodes a snapshot piece by piece. Also returns the names of the fields whose data the type has dropped.
+/// Decodes a snapshot from a stream. Also returns the names of the fields whose data the type dropped.
 pub fn read_state<T: Serialize + DeserializeOwned>(
     source: &mut dyn Read,
 ) -> io::Result<(T, BTreeSet<String>)> {
@@ -177,7 +178,8 @@ pub fn read_state<T: Serialize + DeserializeOwned>(
         match unknown_fields::require_known(&beginning, &state, PROBED_BYTES_MAX, EMPTY_VALUES)
             .map_err(Into::into)
         {
-            // The type writes the skipped fields again, as a struct does with its `tag`.
+            // The type serializes the skipped fields itself, as a struct does with its `tag`, so nothing is
+            // lost.
             Ok(()) => dropped.clear(),
             Err(EncodingError::UnknownField(name)) => {
                 dropped.insert(name.to_string());
@@ -188,8 +190,8 @@ pub fn read_state<T: Serialize + DeserializeOwned>(
     Ok((state, dropped))
 }
 
-/// Returns the error for a value whose own bytes could not be decoded.
-#[expect(clippy::wildcard_enum_match_arm, reason = "the texts of the other errors fit as they are")]
+/// Returns the error for a value whose own encoding could not be decoded.
+#[expect(clippy::wildcard_enum_match_arm, reason = "the other error messages apply unchanged")]
 fn not_preserved(error: EncodingError) -> EncodingError {
     match error {
         EncodingError::OtherType(reason) => EncodingError::NotPreserved(reason),

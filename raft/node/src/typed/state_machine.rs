@@ -1,4 +1,4 @@
-//! The state machine that contains a replicated type.
+//! Adapts a `Replicated` type to the `StateMachine` trait.
 
 use std::{
     any::type_name,
@@ -19,11 +19,11 @@ use crate::{
     util::panics::call,
 };
 
-/// The [`StateMachine`] of a [`Replicated`] type: see [the module](super).
+/// A [`StateMachine`] that wraps a [`Replicated`] type. See the [module documentation](super).
 ///
-/// A query is a closure that reads the state on the state machine's thread, and passes on its result itself.
-/// If it panics, the state machine continues.
-/// [`Handle::query_typed`](crate::Handle::query_typed) asks [`Replicated::query`] instead.
+/// A query is a closure that reads the state on the state machine's thread and delivers its own result. If it
+/// panics, the state machine keeps running. Use [`Handle::query_typed`](crate::Handle::query_typed) to call
+/// [`Replicated::query`] instead.
 ///
 /// ```
 /// # use quorate_node::{Handle, Replicated, typed::Typed};
@@ -34,18 +34,18 @@ use crate::{
 /// # }
 /// ```
 ///
-/// The leader adds its time and its [epoch](Options::epoch) to each command, for
-/// [`advance_time`](Replicated::advance_time) and [`begin_epoch`](Replicated::begin_epoch). Snapshots have
-/// them too, so read an export with [`restore`](StateMachine::restore). A node refuses to start with another
-/// [`VERSION`](Replicated::VERSION) than 1. To compare nodes, call [`digest`](Replicated::digest) in a query.
+/// The leader adds its time and [epoch](Options::epoch) to each command, for
+/// [`advance_time`](Replicated::advance_time) and [`begin_epoch`](Replicated::begin_epoch). Snapshots include
+/// them too, so read an export with [`restore`](StateMachine::restore). A node does not start unless
+/// [`VERSION`](Replicated::VERSION) is 1. To compare nodes, call [`digest`](Replicated::digest) in a query.
 #[derive(Clone, Default, Debug)]
 pub struct Typed<R> {
     state: R,
-    /// That of the last command, with the greatest epoch so far.
+    /// Header of the last applied command. Its epoch never decreases.
     header: Option<Header>,
 }
 
-/// What stands before an encoded command or state.
+/// The prefix of an encoded command or state.
 #[derive(Clone, Copy, Default, Debug)]
 struct Header {
     time: Timestamp,
@@ -53,7 +53,7 @@ struct Header {
 }
 
 impl Header {
-    /// No encoded value begins with this byte.
+    /// No encoded value starts with this byte.
     const TAG: u8 = b'T';
     const BYTES: usize = 25;
 
@@ -67,7 +67,7 @@ impl Header {
         bytes.into()
     }
 
-    /// Removes the header from the beginning of `bytes`, if there is one.
+    /// Strips the header from the start of `bytes`, if present.
     fn take(bytes: &mut &[u8]) -> Option<Self> {
         if bytes.len() < Self::BYTES {
             return None;
@@ -79,19 +79,19 @@ impl Header {
 }
 
 impl<R: Replicated> Typed<R> {
-    /// Creates a state machine that begins with `state`, which must be the same on all nodes.
+    /// Creates a state machine with the initial `state`, which must be the same on all nodes.
     #[must_use]
     pub fn new(state: R) -> Self {
         Self { state, header: None }
     }
 
-    /// Returns the state, as far as this node has applied the log.
+    /// Returns the state as of this node's last applied entry.
     #[must_use]
     pub fn state(&self) -> &R {
         &self.state
     }
 
-    /// Tells the state the epoch and the time of a command. Returns the rest of that command.
+    /// Passes a command's epoch and time to the state machine. Returns the command without its header.
     fn advance<'a>(&mut self, mut command: &'a [u8]) -> &'a [u8] {
         let Some(Header { time, epoch }) = Header::take(&mut command) else { return command };
         if self.header.is_none_or(|last| epoch > last.epoch) {
@@ -144,7 +144,7 @@ impl<R: Replicated> StateMachine for Typed<R> {
     fn check(command: &Bytes) -> Result<(), UnknownCommand> {
         let command = decode_new_command(command).map_err(UnknownCommand::new)?;
         if R::introduced_in(&command) > 1 {
-            Err(UnknownCommand::new("it is of a later version"))
+            Err(UnknownCommand::new("it requires a later version"))
         } else {
             Ok(())
         }
@@ -178,14 +178,14 @@ impl<R: Replicated> Extension for Typed<R> {
     }
 }
 
-/// Returns the function that encodes `state`, and verifies that if its type asks for it.
+/// Returns a function that encodes `state`, verifying the output if `R::VERIFY_SNAPSHOTS` is set.
 pub fn write_state<R: Replicated>(state: R) -> WriteSnapshotFn {
     Box::new(move |output| {
         let written =
             if R::VERIFY_SNAPSHOTS { write_verified(&state, output) } else { write(&state, output) };
         written.map_err(|error| match error.downcast::<EncodingError>() {
             Ok(error) => {
-                io::Error::other(format!("the state, a {}, cannot be encoded: {error}", type_name::<R>()))
+                io::Error::other(format!("the state of type {} cannot be encoded: {error}", type_name::<R>()))
             }
             Err(error) => error,
         })

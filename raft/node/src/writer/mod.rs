@@ -1,9 +1,9 @@
-//! Executes jobs with the storage: writes several `Ready`s with one sync (group commit).
+//! Runs jobs on the storage, persisting several `Ready`s with one fsync (group commit).
 //!
-//! A full storage is not an error. Writes then wait here, in their order, until there is room. They are not
-//! reported as durable, so no entry is acknowledged too early. Installing a snapshot does not have to wait:
-//! it contains only data that are durable already, and it allows the storage to delete old entries and so
-//! make room.
+//! Running out of space is not an error. Writes are then queued here, in order, until space is available.
+//! They are not reported as durable, so no entry is acknowledged prematurely. Snapshot installation bypasses
+//! the queue: it involves only data that is already durable, and it lets the storage free space by deleting
+//! old entries.
 
 pub(crate) mod thread;
 
@@ -27,14 +27,14 @@ pub(crate) enum WriteJob {
     /// Install a snapshot that was saved before, and compact the log: see
     /// [`StorageWriter::compact`](crate::consensus::StorageWriter::compact).
     Compact {
-        /// The snapshot. Boxed, so that queues of the usual writes take little memory.
+        /// Boxed to keep queues of ordinary write jobs small.
         snapshot: Box<Snapshot>,
-        /// The number of entries that stay in the log although the snapshot contains them.
+        /// The number of entries to retain in the log even though the snapshot covers them.
         keep: u64,
         /// See [`StorageWriter::retain_kept_entries`](crate::consensus::StorageWriter::retain_kept_entries).
         retention_bytes: u64,
     },
-    /// Storage was [full](StorageError::Full). Try the waiting writes again.
+    /// The storage was [full](StorageError::Full). Retry the queued writes.
     ReclaimSpace,
 }
 
@@ -48,28 +48,28 @@ impl WriteJob {
     }
 }
 
-/// What the writer has done since its last report.
+/// The work that the writer completed since its last report.
 #[derive(Debug, Default)]
 pub(crate) struct WriteReport {
-    /// The number of the last `Ready` that was written. This one and all before it are durable.
+    /// The number of the last `Ready` written. It and all earlier ones are durable.
     pub(crate) number: u64,
     pub(crate) readys: u64,
     pub(crate) entries: u64,
     pub(crate) syncs: u64,
-    /// The result of installing a snapshot, if there was one: the last index that it contains.
+    /// The result of a snapshot installation, if any. On success, holds the snapshot's last index.
     pub(crate) compacted: Option<Result<LogIndex, StorageError>>,
-    /// If the storage is full, the reason.
+    /// The underlying error, if the storage is full.
     pub(crate) out_of_space: Option<Arc<io::Error>>,
 }
 
-/// A [`Writer`] with a storage of any type.
+/// A [`Writer`] with its storage type erased.
 pub(crate) trait AnyWriter: Send {
-    /// Passes `jobs` to the storage, in their order. A thread that writes for several nodes does this for all
-    /// of them before the first [`sync`](Self::sync), because their storages may share one log. If the
-    /// storage fails, `sync` returns the error.
+    /// Passes `jobs` to the storage in order. A thread that writes for several nodes stages all their jobs
+    /// before the first [`sync`](Self::sync), because they may share one log. If the storage fails, `sync`
+    /// returns the error.
     fn stage(&mut self, jobs: Vec<WriteJob>);
 
-    /// Makes the staged writes durable, with one sync for all (group commit), and reports all work since the
+    /// Makes all staged writes durable with a single fsync (group commit), and reports all work since the
     /// last call.
     ///
     /// If the storage is full, the report says so, and covers only what was written. The other jobs are kept
@@ -81,10 +81,10 @@ pub(crate) trait AnyWriter: Send {
     fn sync(&mut self) -> Result<WriteReport, StopReason>;
 }
 
-/// Owns the storage, and executes the jobs of its node for it. It may be called on any thread.
+/// Owns a node's storage and executes its write jobs. May be called on any thread.
 pub(crate) struct Writer<W: StorageWriter> {
     storage: W,
-    /// Jobs that wait for room, oldest first.
+    /// Jobs waiting for free space, oldest first.
     waiting: Vec<WriteJob>,
     /// Writes that were staged and are not durable yet.
     staged: Staged,
@@ -92,8 +92,8 @@ pub(crate) struct Writer<W: StorageWriter> {
     wants_sync: bool,
     /// The work since the last report.
     report: WriteReport,
-    /// If the storage is full, the reason. Then only [`WriteJob::ReclaimSpace`] tries again, because an
-    /// attempt may be expensive.
+    /// The underlying error, if the storage is full. Attempts may be expensive, so writes are then retried
+    /// only on [`WriteJob::ReclaimSpace`] or after a compaction.
     out_of_space: Option<Arc<io::Error>>,
     failure: Option<StopReason>,
 }
@@ -140,7 +140,7 @@ impl<W: StorageWriter> Writer<W> {
         }
     }
 
-    /// Catches panics of the storage, and remembers that it has failed.
+    /// Runs `work`, catching storage panics. After a failure, all later calls return the same error.
     fn guard<T>(&mut self, work: impl FnOnce(&mut Self) -> Result<T, StopReason>) -> Result<T, StopReason> {
         if let Some(reason) = &self.failure {
             return Err(reason.clone());
@@ -166,7 +166,7 @@ impl<W: StorageWriter> Writer<W> {
 
     /// Stages jobs until the storage is full, and keeps the rest for later.
     fn write_all(&mut self, mut jobs: impl Iterator<Item = WriteJob>) -> Result<(), StopReason> {
-        debug_assert!(self.waiting.is_empty(), "no write overtakes one that waits for disk space");
+        debug_assert!(self.waiting.is_empty(), "a write must not overtake one that is waiting for space");
         self.out_of_space = None;
         self.wants_sync = true;
         while let Some(job) = jobs.next() {
@@ -180,7 +180,7 @@ impl<W: StorageWriter> Writer<W> {
     }
 
     fn write(&mut self, job: WriteJob) -> Result<(), StopReason> {
-        debug_assert!(self.out_of_space.is_none(), "nothing is staged after a write that found no space");
+        debug_assert!(self.out_of_space.is_none(), "nothing may be staged while the storage is full");
         match job {
             WriteJob::Write(ready) => {
                 self.out_of_space = full_reason(self.storage.stage(&ready))?;
@@ -200,7 +200,7 @@ impl<W: StorageWriter> Writer<W> {
         Ok(())
     }
 
-    /// Keeps writes until there is room. Returns whether the storage should look for room now.
+    /// Queues writes until space is available. Returns whether the storage should try to reclaim space now.
     fn defer_jobs(&mut self, jobs: impl Iterator<Item = WriteJob>) -> Result<bool, StopReason> {
         let mut should_retry = false;
         for job in jobs {
@@ -216,7 +216,7 @@ impl<W: StorageWriter> Writer<W> {
         Ok(should_retry)
     }
 
-    /// Installs a snapshot. Returns whether this has succeeded.
+    /// Installs a snapshot and returns whether it succeeded.
     fn compact(&mut self, snapshot: Snapshot, keep: u64, retention_bytes: u64) -> Result<bool, StopReason> {
         let last = snapshot.last.index;
         self.storage.retain_kept_entries(retention_bytes);
@@ -247,7 +247,7 @@ impl<W: StorageWriter> Writer<W> {
     }
 }
 
-/// If the storage is full, returns the reason and what to do about it. All other errors stop the node.
+/// Returns the underlying error if the storage is full. All other errors stop the node.
 fn full_reason(result: Result<(), StorageError>) -> Result<Option<Arc<io::Error>>, StopReason> {
     match result {
         Ok(()) => Ok(None),
@@ -258,7 +258,7 @@ fn full_reason(result: Result<(), StorageError>) -> Result<Option<Arc<io::Error>
 
 impl Staged {
     fn add(&mut self, ready: &Ready) {
-        debug_assert!(ready.number == 0 || ready.number > self.number, "Readys are staged in order");
+        debug_assert!(ready.number == 0 || ready.number > self.number, "Readys must be staged in order");
         self.number = self.number.max(ready.number);
         self.readys += 1;
         self.entries += ready.entries.iter().map(|run| run.len() as u64).sum::<u64>();

@@ -1,4 +1,4 @@
-//! Group commit, and storages that fail.
+//! Tests for group commit and storage failures.
 
 use std::{io, sync::Arc};
 
@@ -9,22 +9,22 @@ use crate::consensus::{
     EntryId, HardState, MemStorage, Membership, NodeId, Snapshot, SnapshotSaver, StorageError, Term,
 };
 
-/// Records its calls. Its sync may fail.
+/// A mock storage that records its calls and whose sync can fail.
 #[derive(Clone)]
 struct Disk {
     calls: Arc<Mutex<Vec<&'static str>>>,
-    how_it_ends: fn() -> Result<(), StorageError>,
-    /// The number of `Ready`s for which there is room.
-    disk_full: Arc<Mutex<usize>>,
+    sync_result: fn() -> Result<(), StorageError>,
+    /// The number of `Ready`s that still fit on the disk.
+    free_slots: Arc<Mutex<usize>>,
 }
 
 impl Disk {
-    fn new(how_it_ends: fn() -> Result<(), StorageError>) -> Self {
-        Self { calls: Arc::default(), how_it_ends, disk_full: Arc::new(Mutex::new(usize::MAX)) }
+    fn new(sync_result: fn() -> Result<(), StorageError>) -> Self {
+        Self { calls: Arc::default(), sync_result, free_slots: Arc::new(Mutex::new(usize::MAX)) }
     }
 
     fn with_room_for(readys: usize) -> Self {
-        Self { disk_full: Arc::new(Mutex::new(readys)), ..Self::new(|| Ok(())) }
+        Self { free_slots: Arc::new(Mutex::new(readys)), ..Self::new(|| Ok(())) }
     }
 
     fn calls(&self) -> Vec<&'static str> {
@@ -40,19 +40,19 @@ impl StorageWriter for Disk {
     }
 
     fn stage(&mut self, _ready: &Ready) -> Result<(), StorageError> {
-        let mut disk_full = self.disk_full.lock();
-        if *disk_full == 0 {
-            self.calls.lock().push("refuse");
+        let mut free_slots = self.free_slots.lock();
+        if *free_slots == 0 {
+            self.calls.lock().push("reject");
             return Err(StorageError::Full(io::ErrorKind::StorageFull.into()));
         }
-        *disk_full -= 1;
+        *free_slots -= 1;
         self.calls.lock().push("stage");
         Ok(())
     }
 
     fn sync(&mut self) -> Result<(), StorageError> {
         self.calls.lock().push("sync");
-        (self.how_it_ends)()
+        (self.sync_result)()
     }
 
     fn snapshot_saver(&self) -> Box<dyn SnapshotSaver> {
@@ -107,15 +107,15 @@ fn compaction_runs_after_earlier_writes_are_synced() {
     assert!(matches!(report.compacted, Some(Err(_))), "a failed compaction does not stop the writer");
 }
 
-/// In another program, a failed sync was tried again and succeeded, although the kernel had already dropped
-/// the data.
+/// In another system, a failed fsync was retried and succeeded, although the kernel had already dropped the
+/// data.
 #[test]
-fn a_storage_that_has_failed_is_never_touched_again() {
+fn failed_storage_is_never_used_again() {
     let full = || Err(StorageError::Io(io::Error::other("no space left")));
-    for (how_it_ends, part) in
+    for (sync_result, part) in
         [(full as fn() -> _, "storage failed"), (|| panic!("on fire"), "storage panicked")]
     {
-        let disk = Disk::new(how_it_ends);
+        let disk = Disk::new(sync_result);
         let mut writer = Writer::new(disk.clone());
         for _ in 0..3 {
             let reason = writer.run([write(1, true), write(2, true)]).unwrap_err();
@@ -131,28 +131,28 @@ fn writes_to_a_full_disk_are_queued_in_order_and_not_acknowledged() {
     let mut writer = Writer::new(disk.clone());
     let report = writer.run([write(1, true), write(2, true), write(3, true)]).unwrap();
     assert_eq!((report.number, report.readys, report.out_of_space.is_some()), (1, 1, true));
-    assert_eq!(disk.calls(), ["stage", "refuse", "sync"]);
+    assert_eq!(disk.calls(), ["stage", "reject", "sync"]);
 
     let report = writer.run([write(4, true)]).unwrap();
     assert_eq!((report.readys, report.out_of_space.is_some()), (0, true));
-    assert_eq!(disk.calls(), [""; 0], "it is tried only when somebody asks");
+    assert_eq!(disk.calls(), [""; 0], "writes are retried only on request");
 
-    *disk.disk_full.lock() = 2;
+    *disk.free_slots.lock() = 2;
     let report = writer.run([WriteJob::ReclaimSpace, write(5, true)]).unwrap();
     assert_eq!((report.number, report.readys, report.out_of_space.is_some()), (3, 2, true));
-    *disk.disk_full.lock() = usize::MAX;
+    *disk.free_slots.lock() = usize::MAX;
     let report = writer.run([WriteJob::ReclaimSpace]).unwrap();
     assert_eq!((report.number, report.readys, report.out_of_space.is_some()), (5, 2, false));
 }
 
-/// If installing a snapshot had to wait for room, it would wait for ever, because only the snapshot can make
-/// room.
+/// If snapshot installation had to wait for free space, it would wait forever, because only the snapshot can
+/// free any.
 #[test]
 fn compaction_does_not_wait_for_writes_blocked_by_a_full_disk() {
     let disk = Disk::with_room_for(0);
     let mut writer = Writer::new(disk.clone());
     let report = writer.run([write(1, true), compact()]).unwrap();
-    assert_eq!(disk.calls(), ["refuse", "compact"]);
+    assert_eq!(disk.calls(), ["reject", "compact"]);
     assert!(report.compacted.is_some() && report.readys == 0);
     writer.run([compact()]).unwrap();
     assert_eq!(disk.calls(), ["compact"]);

@@ -1,13 +1,12 @@
 //! The thread that writes for all nodes of a host.
 //!
-//! It works in rounds. It takes all nodes that have jobs, and has each storage
-//! [stage](crate::consensus::StorageWriter::stage) them. Then it has each storage
-//! [sync](crate::consensus::StorageWriter::sync), and reports the result. If the storages
-//! are parts of one log, the first sync makes the writes of all of them durable, and the others have nothing
-//! left to do.
+//! The thread works in rounds. It first has the storage of every node with pending jobs
+//! [stage](crate::consensus::StorageWriter::stage) them, then has each storage
+//! [sync](crate::consensus::StorageWriter::sync), and reports the results. If the nodes share one log, the
+//! first fsync makes all their writes durable, and the remaining syncs are no-ops.
 //!
-//! A snapshot from a leader may be large, and must be copied first. Another thread does that, so that only
-//! this node has to wait for it.
+//! A snapshot from a leader may be large and must be copied first. The copy runs on another thread, so that
+//! only the receiving node has to wait for it.
 
 use std::{io, sync::Arc};
 
@@ -25,26 +24,26 @@ use crate::{
     writer::{AnyWriter, WriteJob, WriteReport},
 };
 
-/// The maximum size of the entries, in bytes, that one node may write in a round, so that the other nodes do
-/// not have to wait too long. A single larger job is allowed.
+/// Maximum bytes of entries that one node may write per round, so that it cannot hold up the others for long.
+/// A single larger job is allowed.
 const ROUND_BYTES: usize = 1 << 20;
 
-/// Schedules tasks on the writer thread. The thread ends with the last clone and the last task.
+/// Schedules tasks on the writer thread, which exits once the last clone and the last task are dropped.
 #[derive(Clone)]
 pub(crate) struct WriterThread(Sender<Vec<Arc<WriteTask>>>);
 
-/// The storage of one node, and its jobs.
+/// One node's storage and job queue.
 pub(crate) struct WriteTask {
     pub(crate) queue: JobQueue<WriteJob>,
-    /// `None` after the end. The guard is dropped last, because a caller that waits for it may open the
-    /// storage again.
+    /// `None` once the task has stopped. The guard is dropped last, because a caller waiting on it may reopen
+    /// the storage.
     writer: Mutex<Option<(Box<dyn AnyWriter>, LatchGuard)>>,
     report: Reporter<WriteReport>,
     thread: WriterThread,
 }
 
 impl WriterThread {
-    /// Starts the thread. `pool` are the threads for jobs that take long.
+    /// Starts the writer thread. Slow jobs are offloaded to `pool`.
     pub(crate) fn start(
         name: String,
         pool: Arc<BlockingPool>,
@@ -55,7 +54,7 @@ impl WriterThread {
         Ok(Self(sender))
     }
 
-    /// Creates the task of a node.
+    /// Creates a node's write task.
     pub(crate) fn task(
         &self,
         writer: Box<dyn AnyWriter>,
@@ -77,7 +76,8 @@ impl WriterThread {
 
 fn run(tasks: &Receiver<Vec<Arc<WriteTask>>>, pool: &Arc<BlockingPool>, metrics: &NodeMetrics) {
     while let Ok(mut waiting) = tasks.recv() {
-        // Tasks that come from now on wait for the next round. Otherwise the first node might wait for ever.
+        // Tasks that arrive from now on wait for the next round, so that they cannot delay the first node
+        // indefinitely.
         waiting.extend(tasks.try_iter().take(tasks.len()).flatten());
         let begin = Instant::now();
         let mut round = Vec::with_capacity(waiting.len());
@@ -101,7 +101,7 @@ fn is_snapshot(job: &WriteJob) -> bool {
 }
 
 impl WriteTask {
-    /// Has another thread stage the jobs, and then schedule the task again.
+    /// Stages the jobs on a pool thread, which then reschedules the task.
     fn stage_on(self: &Arc<Self>, pool: &Arc<BlockingPool>) -> io::Result<()> {
         let task = Arc::clone(self);
         let stage = move || {
@@ -111,7 +111,7 @@ impl WriteTask {
         pool.run(Box::new(stage)).map(drop)
     }
 
-    /// Has the storage stage the jobs that one node may write in a round.
+    /// Stages as many jobs as one node may write in a round.
     fn stage(&self, may_take_long: bool) {
         let jobs = self.queue.with_jobs(|waiting| {
             let mut jobs = Vec::new();
@@ -131,7 +131,7 @@ impl WriteTask {
         }
     }
 
-    /// Makes the staged jobs durable, and reports that. `begin` is the beginning of the round.
+    /// Makes the staged jobs durable and reports the result. `begin` is the round's start time.
     fn sync(self: Arc<Self>, begin: Instant, metrics: &NodeMetrics) {
         let synced = self.writer.lock().as_mut().map(|(writer, _)| writer.sync());
         if let Some(result) = synced {
@@ -145,7 +145,7 @@ impl WriteTask {
         match self.queue.end_run(false) {
             Next::Again => self.thread.schedule(vec![Arc::clone(&self)]),
             Next::Idle => {}
-            // If the storage panics now, this thread must survive, because it writes for other nodes too.
+            // This thread also writes for other nodes, so it must survive a storage that panics on drop.
             Next::End => call(drop, self.writer.lock().take()),
         }
     }

@@ -1,7 +1,8 @@
-//! Compares the states of a group's replicas. An [`Admin`] does this on demand, and each server regularly.
+//! Compares the states of a group's replicas. An [`Admin`] does this on demand, and each server does it
+//! periodically.
 //!
-//! A replica that applies a `Digest` entry of the log hashes its state, and keeps its last few digests in its
-//! status. So comparing them is a pure function of the statuses.
+//! When a replica applies a `Digest` log entry, it hashes its state. Its status includes the last few
+//! digests, so the comparison is a pure function of the statuses.
 
 use std::{cmp::Reverse, collections::BTreeMap, fmt, time::Duration};
 
@@ -22,39 +23,40 @@ use crate::{
     util::backoff::BackoffRange,
 };
 
-/// A replica is left out if it has not begun its digest after this time.
+/// A replica is skipped if it has not started computing its digest within this time.
 const BEGIN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A replica is left out if it has not finished its digest after this time.
+/// A replica is skipped if it has not finished computing its digest within this time.
 const COMPUTE_TIMEOUT: Duration = Duration::from_secs(3600);
 
-const OTHER_PROGRAM: &str = "it runs another program, which may show the same state in another way";
+const OTHER_PROGRAM: &str = "it runs a different binary, which may represent the same state differently";
 const ALONE: &str = "there is no other replica to compare it with";
 
-/// The result of comparing the states of a group's replicas at one index of its log.
-/// [`GroupAdmin::verify`](super::GroupAdmin::verify) returns it.
+/// The result of comparing the states of a group's replicas at one log index. Returned by
+/// [`GroupAdmin::verify`](super::GroupAdmin::verify).
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct Comparison {
     /// The name of the group.
     pub group: String,
-    /// The last entry that the compared states contained, or 0 if none were compared.
+    /// The log index at which the states were compared, or 0 if none were compared.
     pub index: LogIndex,
-    /// The last index before this comparison at which the states are known to have been equal, or 0. If they
-    /// differ, the cause is an entry after this one, up to [`index`](Self::index).
+    /// The last earlier index at which the states are known to have been equal, or 0. If they have diverged,
+    /// the cause is an entry after this index, up to and including [`index`](Self::index).
     pub equal_at: LogIndex,
-    /// The servers that were compared, with one list for each different state. The longest list comes first.
+    /// The compared servers, grouped by identical state, largest group first.
     pub states: Vec<Vec<NodeId>>,
     /// The servers whose replicas were not compared, each with the reason.
     pub unchecked: BTreeMap<NodeId, String>,
 }
 
-/// The status of each replica, or why there is none.
+/// Each replica's status, or the error from requesting it.
 type Replicas = BTreeMap<NodeId, Result<ReplicaStatus, RpcError>>;
 
 impl StateHash {
-    /// Returns whether the states differ. Another program may show the same state in another way.
+    /// Returns whether the hashes prove that the states differ. Unequal values are not enough, because a
+    /// different binary may represent the same state differently.
     const fn contradicts(&self, other: &Self) -> bool {
         self.value != other.value
             && self.version == other.version
@@ -63,30 +65,30 @@ impl StateHash {
 }
 
 impl ReplicaStatus {
-    /// Returns the hash at `index`. Otherwise returns why there is none, and for how long one may still come.
+    /// Returns the hash at `index`, or else the reason it is missing and how long to wait for it.
     fn hash_at(&self, index: u64) -> Result<StateHash, (&str, Duration)> {
         match self.digests.iter().find(|digest| digest.index == index).map(|digest| &digest.result) {
             Some(Some(Ok(hash))) => Ok(*hash),
             Some(Some(Err(reason))) => Err((reason, Duration::ZERO)),
-            Some(None) => Err(("its digest takes too long", COMPUTE_TIMEOUT)),
+            Some(None) => Err(("computing its digest timed out", COMPUTE_TIMEOUT)),
             None if self.failure.is_some() => Err(("its state machine has failed", Duration::ZERO)),
-            None if self.applied.0 < index => Err(("it has not applied the log in time", BEGIN_TIMEOUT)),
+            None if self.applied.0 < index => Err(("it did not apply the log in time", BEGIN_TIMEOUT)),
             None => {
-                Err(("it has passed the entry without a digest, or has made too many since", Duration::ZERO))
+                Err(("it computed no digest at that index, or newer digests have replaced it", Duration::ZERO))
             }
         }
     }
 }
 
 impl Admin {
-    /// Asks these servers for the statuses of their replicas of a group.
+    /// Requests the status of the group's replica from each of `servers`.
     pub(crate) async fn replicas(
         &self,
         servers: BTreeMap<NodeId, Option<String>>,
         group: GroupId,
     ) -> Replicas {
         let mut replicas: Replicas = self.ask_all(servers, rpc::GetReplicaStatus(group)).await;
-        // Another server may have got the address meanwhile.
+        // The address may have been reassigned to another server.
         for (server, answer) in &mut replicas {
             if answer.as_ref().is_ok_and(|replica| replica.server != *server) {
                 *answer = Err(RpcError::NoResponse);
@@ -95,7 +97,7 @@ impl Admin {
         replicas
     }
 
-    /// Has a replica add a `Digest` entry to the log, and compares the replicas there.
+    /// Asks a replica to append a `Digest` entry, and compares the replicas at that index.
     pub(super) async fn verify_group(
         &self,
         group: GroupId,
@@ -104,12 +106,12 @@ impl Admin {
     ) -> Comparison {
         let begin = Instant::now();
         let mut backoff = BackoffRange::OPERATION.start();
-        // The end of the log before the first request, and after the latest one that has failed.
+        // The last log index before the first request, and after the most recent failed request.
         let mut before = None;
         let mut after = Some(LogIndex::ZERO);
         loop {
             let mut answers = self.replicas(status.answering(), group).await;
-            // A replica that has failed could not tell the index of the entry.
+            // Avoid a failed replica, which could not report the entry's index.
             let best = answers.values().flatten().max_by_key(|it| (it.failure.is_none(), it.rank())).cloned();
             let Some(best) = best else {
                 answers.extend(status.unreachable.keys().map(|server| (*server, Err(RpcError::NoResponse))));
@@ -117,7 +119,7 @@ impl Admin {
             };
             let answer = |server| (server, answers.remove(&server).unwrap_or(Err(RpcError::NoResponse)));
             let replicas: Replicas = best.members.iter().map(|member| member.id).map(answer).collect();
-            // A request times out if the state is slow, but its entry takes effect.
+            // If the state machine is slow, the request times out but its entry is still applied.
             let before = *before.get_or_insert(best.last);
             let begun = replicas.values().flatten().flat_map(|it| &it.digests).map(|it| it.index).max();
             if let Some(index) = begun.filter(|index| *index > before.0) {
@@ -128,8 +130,7 @@ impl Admin {
             {
                 return Comparison::of(name, u64::MAX, &replicas);
             }
-            // Each entry costs every replica a copy of its state, so add another one only if the last was
-            // lost.
+            // Each entry makes every replica copy its state, so append another only if the last one was lost.
             if best.applied >= best.last.min(*after.get_or_insert(best.last)) {
                 let request = rpc::AddDigest(group).into();
                 let response =
@@ -143,8 +144,8 @@ impl Admin {
         }
     }
 
-    /// Waits for the digests of the `replicas` at `index`, and compares them. A server that has not answered
-    /// is not asked again.
+    /// Waits for the digests of `replicas` at `index` and compares them. Unresponsive servers are not
+    /// retried.
     pub(crate) async fn compare(
         &self,
         group: GroupId,
@@ -171,7 +172,7 @@ impl Admin {
 }
 
 impl Comparison {
-    /// Decides which replicas are equal at `index`, which differ, and about which nothing is known.
+    /// Classifies the replicas as equal, diverged or unchecked at `index`.
     fn of(group: &str, index: u64, replicas: &Replicas) -> Self {
         let mut hashes = Vec::new();
         let mut unchecked = BTreeMap::new();
@@ -195,7 +196,7 @@ impl Comparison {
         }
         let mut states = Vec::from_iter(by_value.into_values());
         states.sort_by_key(|servers| (Reverse(servers.len()), servers[0]));
-        // Without a contradiction, all values but the most common one are those of other programs.
+        // If no hashes contradict each other, all but the most common value come from different binaries.
         let contradicts = |(server, hash): &(NodeId, StateHash)| {
             hashes.iter().any(|it| it.1.contradicts(hash)).then_some(*server)
         };
@@ -231,18 +232,18 @@ impl Comparison {
         self.states.len() > 1
     }
 
-    /// Returns whether the group has only one replica, which works, and has nothing to differ from.
+    /// Returns whether the group has a single, working replica, so that there is nothing to compare.
     #[must_use]
     pub fn is_alone(&self) -> bool {
         self.states.is_empty() && self.unchecked.values().eq([ALONE])
     }
 
-    /// Returns the entries that may have caused a difference, such as `3 to 9`.
+    /// Returns the range of entries that may have caused the divergence, such as `3 to 9`.
     pub(crate) fn suspects(&self) -> String {
         format!("{} to {}", self.equal_at.0.saturating_add(1).min(self.index.0), self.index)
     }
 
-    /// Returns the servers by their states, such as `n1 n2 | n3`.
+    /// Returns the servers grouped by state, such as `n1 n2 | n3`.
     pub(crate) fn servers(&self) -> String {
         let names =
             |servers: &Vec<NodeId>| servers.iter().map(NodeId::to_string).collect::<Vec<_>>().join(" ");
@@ -256,7 +257,7 @@ impl fmt::Display for Comparison {
         match self.states.len() {
             0 => write!(f, "are unchecked")?,
             1 => write!(f, "are equal at entry {} ({})", self.index, self.servers())?,
-            _ => write!(f, "differ ({}) since an entry from {}", self.servers(), self.suspects())?,
+            _ => write!(f, "differ ({}), starting in entries {}", self.servers(), self.suspects())?,
         }
         self.unchecked
             .iter()
@@ -291,8 +292,8 @@ mod tests {
     }
 
     #[test]
-    fn a_difference_names_the_servers_and_the_entries() {
-        let text = "the replicas of the group a differ (n2 n3 | n1) since an entry from 3 to 9";
+    fn divergence_message_names_servers_and_entries() {
+        let text = "the replicas of the group a differ (n2 n3 | n1), starting in entries 3 to 9";
         assert_eq!(compared([WRONG, HASH, HASH]).to_string(), text);
     }
 

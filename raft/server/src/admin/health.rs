@@ -1,8 +1,8 @@
-//! Judges a cluster by the statuses of its servers. This is a pure function.
+//! Computes cluster health as a pure function of the server statuses.
 //!
-//! [`VoterHealth`] is the only definition of a healthy voter. [`Health`] counts by it, and the operations
-//! that give or take a vote or the leadership are refused by it. So an operation never relies on a server
-//! that the status calls broken.
+//! [`VoterHealth`] is the single definition of a healthy voter. Both [`Health`] and the safety checks for
+//! membership changes and leadership transfers use it, so an operation never relies on a server that the
+//! status reports as unhealthy.
 
 #[cfg(test)]
 mod tests;
@@ -20,26 +20,26 @@ use crate::{
     group::{METADATA_NAME, describe_group},
 };
 
-/// The health of a cluster at one moment. It prints as one sentence. The guide (`docs/guide/operations.md`)
-/// explains how it is computed.
+/// The health of a cluster at a point in time. Displays as one sentence. The guide
+/// (`docs/guide/operations.md`) explains how it is computed.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
 #[non_exhaustive]
 pub struct Health {
-    /// How many more servers may fail, whichever they are, so that every group still makes progress. `None`
-    /// if a group has no majority of healthy voters now. In doubt, the number is too low.
+    /// The number of additional servers that can fail, in the worst case, without any group losing its
+    /// quorum. `None` if a group already lacks a majority of healthy voters. The estimate is conservative.
     pub fault_tolerance: Option<usize>,
     /// The name of a group with the lowest fault tolerance.
     pub weakest_group: String,
-    /// What an operator must look into, the most severe first. The cluster is healthy if this is empty.
+    /// Problems that need an operator's attention, most severe first. Empty if the cluster is healthy.
     pub problems: Vec<String>,
-    /// For each server, how many committed entries of the main group it has not applied. For a server that
-    /// does not answer, this is the number of committed entries that it lacks. It is missing if the leader
-    /// does not know that.
+    /// Each server's lag in the main group: the number of committed entries that it has not applied. For an
+    /// unresponsive server, this is the number of committed entries missing from its log, and is omitted if
+    /// the leader does not know it.
     pub behind: BTreeMap<NodeId, u64>,
 }
 
 impl Health {
-    /// Judges a cluster by its status, and ignores the [health](ClusterStatus::health) in that.
+    /// Computes the health from `status`, ignoring its [`health`](ClusterStatus::health) field.
     #[must_use]
     pub fn of(status: &ClusterStatus) -> Self {
         let voters = VoterHealth::new(&status.servers);
@@ -49,8 +49,8 @@ impl Health {
         let (fault_tolerance, _, weakest_group) =
             voters.quorums().map(tolerance).min().unwrap_or((None, false, MAIN_GROUP.to_owned()));
         let no_answer = |(server, error)| match &status.addresses[server] {
-            Some(address) => format!("no answer from {server} at {address}: {error}"),
-            None => format!("no answer from {server}: {error}"),
+            Some(address) => format!("no response from {server} at {address}: {error}"),
+            None => format!("no response from {server}: {error}"),
         };
         let mut problems: Vec<_> = status.unreachable.iter().map(no_answer).collect();
         problems.extend(
@@ -60,7 +60,7 @@ impl Health {
         );
         problems.extend(voters.missing_links());
         if problems.is_empty() {
-            // A server may know of a voter that was not asked, or that has not noticed its own trouble yet.
+            // A server may report a voter that was not queried, or that has not yet detected its own problem.
             problems.extend(voters.quorums().find_map(
                 |Quorum { group, voters: incoming, outgoing, .. }| {
                     let (voter, problem) = incoming
@@ -77,8 +77,8 @@ impl Health {
         Self { fault_tolerance, weakest_group, problems, behind: behind(status) }
     }
 
-    /// Returns the health that the cluster will have when `server` has lost its votes, if nothing else
-    /// changes. Each of its named groups is assumed to move to another voter if there is one.
+    /// Predicts the cluster's health once `server` is no longer a voter, all else being equal. Assumes that
+    /// each of its named-group replicas moves to another voter, if one is available.
     #[must_use]
     pub fn without(status: &ClusterStatus, server: NodeId) -> Self {
         let mut after = status.clone();
@@ -101,19 +101,19 @@ impl fmt::Display for Health {
             if self.weakest_group == MAIN_GROUP { String::new() } else { format!(", because of {group}") };
         match self.fault_tolerance {
             None => write!(f, "There is no majority of healthy servers in {group}"),
-            Some(0) => write!(f, "The cluster can take no more failures{limit}"),
-            Some(1) => write!(f, "The cluster can take 1 more failure{limit}"),
-            Some(failures) => write!(f, "The cluster can take {failures} more failures{limit}"),
+            Some(0) => write!(f, "The cluster can tolerate no more failures{limit}"),
+            Some(1) => write!(f, "The cluster can tolerate 1 more failure{limit}"),
+            Some(failures) => write!(f, "The cluster can tolerate {failures} more failures{limit}"),
         }
     }
 }
 
-/// Describes the conditions of one severity, each with the servers that have it.
+/// Describes the conditions of the given severity, each with the servers that report it.
 fn describe_conditions(status: &ClusterStatus, severity: Severity) -> Vec<String> {
     let mut messages: Vec<(String, Vec<String>)> = Vec::new();
     for ServerStatus { id, conditions, .. } in status.servers.values() {
-        // About a server that does not answer, it is enough to know that the leader misses it too. And advice
-        // about its disk would mislead if it refuses the log of the leader.
+        // Omit secondary symptoms. For an unresponsive server, it is enough to report that the leader cannot
+        // reach it either. For a follower whose log has diverged, advice about its disk would be misleading.
         let is_consequence = |it: &Condition| match it.server.map(|other| status.servers.get(&other)) {
             Some(None) => it.kind != Kind::MemberSilent,
             Some(Some(other)) => {
@@ -122,7 +122,8 @@ fn describe_conditions(status: &ClusterStatus, severity: Severity) -> Vec<String
             }
             None => false,
         };
-        // The metadata and the main group have the same servers, so they often have the same problem.
+        // The metadata group and the main group run on the same servers, so they often report the same
+        // problem.
         let is_repeated = |it: &Condition| {
             let is_same =
                 |main: &Condition| main.group.as_deref() == Some(MAIN_GROUP) && main.message == it.message;
@@ -148,44 +149,43 @@ fn behind(ClusterStatus { leader, servers, .. }: &ClusterStatus) -> BTreeMap<Nod
     let committed = servers.values().map(|server| server.main.committed.0).max().unwrap_or_default();
     let members =
         leader.and_then(|leader| servers.get(&leader)).into_iter().flat_map(|leader| &leader.main.members);
-    // A new leader starts with 0 for every member, and learns nothing about one that does not answer.
+    // A new leader initializes every match index to 0, where it stays for an unresponsive member.
     let matched = members.filter_map(|member| Some((member.id, member.matched.filter(|index| *index > 0)?)));
     let applied = servers.values().map(|server| (server.id, server.main.applied.0));
-    // Where there are both, the later one stays.
+    // If both are known, the applied index overwrites the match index.
     let mut behind = BTreeMap::new();
     behind.extend(matched.chain(applied).map(|(server, index)| (server, committed.saturating_sub(index))));
     behind
 }
 
-/// Tells from the statuses of the servers that have answered which voters are healthy, and how many of them
-/// may fail.
+/// Determines which voters are healthy and how many may fail, based on the statuses of the servers that
+/// responded.
 pub(crate) struct VoterHealth<'a> {
     servers: &'a BTreeMap<NodeId, ServerStatus>,
-    /// The servers that any status calls unhealthy in every group.
+    /// Servers that at least one status reports as unhealthy in all groups.
     unhealthy_everywhere: BTreeSet<NodeId>,
-    /// The groups and servers that any status calls unhealthy.
+    /// The (group, server) pairs that at least one status reports as unhealthy.
     unhealthy: BTreeSet<(&'a str, NodeId)>,
 }
 
-/// Why a server does not count as a healthy voter. It prints as the rest of a sentence that begins with the
-/// server.
+/// The reason a server does not count as a healthy voter. The message is meant to follow the server's name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub(crate) enum Unhealthy<'a> {
-    #[error("does not answer")]
+    #[error("is not responding")]
     NoAnswer,
-    /// It reports this critical condition.
+    /// The server reports this critical condition.
     #[error("says: {0}")]
     Condition(&'a Condition),
-    /// Its leader finds it silent or behind, or it has no leader.
-    #[error("does not keep up with a leader")]
+    /// The server has no leader, or its leader reports it as unresponsive or lagging.
+    #[error("is not keeping up with a leader")]
     NotFollowing,
-    /// It cannot send to this other voter.
+    /// The server cannot send to the given voter.
     #[error("has no connection to {0}")]
     NoConnection(NodeId),
 }
 
 impl Unhealthy<'_> {
-    /// Returns whether this needs a repair. The other problems are normal for a moment after a start or an
+    /// Returns whether the problem needs repair, as opposed to being expected briefly after startup or an
     /// election.
     pub(crate) const fn is_fault(self) -> bool {
         matches!(self, Self::Condition(it) if !matches!(it.kind, Kind::NoLeader | Kind::CatchingUp | Kind::GroupNotStarted))
@@ -202,8 +202,8 @@ impl<'a> VoterHealth<'a> {
         Self { servers, unhealthy_everywhere, unhealthy }
     }
 
-    /// Counts the halted replicas of a group as healthy if none of its replicas is. They still vote, and must
-    /// not keep servers from being added or removed.
+    /// Treats a group's halted replicas as healthy if the group has no healthy replica. They still vote, and
+    /// must not block adding or removing servers.
     pub(crate) fn accepting_failed_groups(mut self) -> Self {
         for Quorum { group, voters, .. } in self.quorums().collect::<Vec<_>>() {
             if voters.iter().all(|voter| self.problem(*voter, group).is_some()) {
@@ -219,11 +219,11 @@ impl<'a> VoterHealth<'a> {
         self
     }
 
-    /// Returns why `server` is not healthy in the group with this name. One status that says so is enough.
+    /// Returns why `server` is unhealthy in `group`. A report from any one server is sufficient.
     pub(crate) fn problem(&self, server: NodeId, group: &str) -> Option<Unhealthy<'a>> {
         let Some(status) = self.servers.get(&server) else { return Some(Unhealthy::NoAnswer) };
-        // A server that knows no leader of the main group, and is unhealthy in the metadata too, is probably
-        // cut off, also in its quiesced groups.
+        // A server that knows no leader for the main group and is also unhealthy in the metadata group is
+        // probably partitioned, which affects its quiesced groups too.
         let is_cut_off = status.main.leader.is_none() && self.unhealthy.contains(&(METADATA_NAME, server));
         let is_everywhere = is_cut_off || self.unhealthy_everywhere.contains(&server);
         if !is_everywhere && !self.unhealthy.contains(&(group, server)) {
@@ -235,8 +235,8 @@ impl<'a> VoterHealth<'a> {
         Some(status.conditions.iter().find(is_cause).map_or(Unhealthy::NotFollowing, Unhealthy::Condition))
     }
 
-    /// Checks that a group would make progress with these voters. Otherwise returns one of the servers that
-    /// prevent it.
+    /// Checks that a group could make progress with `voters`. On failure, returns one of the servers
+    /// responsible.
     pub(crate) fn check(&self, group: &str, voters: &[NodeId]) -> Result<(), (NodeId, Unhealthy<'a>)> {
         let quorum = Quorum { group: group.to_owned(), voters: voters.to_vec(), ..Quorum::default() };
         if self.fault_tolerance(&quorum).is_some() {
@@ -247,29 +247,29 @@ impl<'a> VoterHealth<'a> {
             let to = voters.iter().find(|to| !self.reaches(*from, **to))?;
             Some((*from, Unhealthy::NoConnection(*to)))
         };
-        // Prefer a problem that may end by itself, because then the caller should ask again.
+        // Prefer a transient problem, because the caller should retry in that case.
         let cause = unhealthy.min_by_key(|(_, problem)| problem.is_fault());
         cause.or_else(|| voters.iter().find_map(missing_link)).map_or(Ok(()), Err)
     }
 
-    /// Returns the voters of the groups. A server without a leader may have missed changes of the membership,
-    /// so its view counts only if there is no other.
+    /// Returns each group's voters. A server without a leader may have missed membership changes, so its view
+    /// is used only as a fallback.
     fn quorums(&self) -> impl Iterator<Item = &'a Quorum> + use<'a> {
         let has_leader = self.servers.values().any(|server| server.main.leader.is_some());
         let views = self.servers.values().filter(move |server| server.main.leader.is_some() == has_leader);
         views.flat_map(|server| &server.quorums)
     }
 
-    /// Returns how many of the healthy voters may fail, or `None` if they are too few already.
+    /// Returns how many healthy voters may fail, or `None` if there are already too few.
     ///
-    /// A leader needs only its own links. But when it fails, a follower that reaches a majority may lack
-    /// entries, and one that has them may not reach a majority. So an election is certain only among a
-    /// majority in which all reach each other.
+    /// A leader needs only its own links. After it fails, however, a follower that can reach a majority may
+    /// lack entries, and one that has them may be unable to reach a majority. An election is therefore
+    /// guaranteed to succeed only if a majority is fully connected.
     fn fault_tolerance(&self, quorum: &Quorum) -> Option<usize> {
         let voters: BTreeSet<NodeId> = quorum.voters.iter().chain(&quorum.outgoing).copied().collect();
         let healthy: Vec<_> =
             voters.into_iter().filter(|voter| self.problem(*voter, &quorum.group).is_none()).collect();
-        // During a change of the membership, both sets of voters need a majority (§6).
+        // During a membership change, both voter sets need a majority (§6).
         let spare = |servers: &[NodeId]| {
             let spare_in = |voters: &Vec<NodeId>| {
                 voters
@@ -289,8 +289,8 @@ impl<'a> VoterHealth<'a> {
         spare(&self.fully_linked(&healthy)).or_else(|| healthy.iter().any(can_lead).then_some(0))
     }
 
-    /// Leaves out the server with the most missing links until all others reach each other. Finding the
-    /// largest such set would take exponential time, and this differs from it only if many links are missing.
+    /// Greedily drops the server with the most missing links until the rest are fully connected. Finding the
+    /// maximum clique would take exponential time, and the results differ only if many links are missing.
     fn fully_linked(&self, servers: &[NodeId]) -> Vec<NodeId> {
         let mut linked = servers.to_vec();
         loop {
@@ -303,7 +303,8 @@ impl<'a> VoterHealth<'a> {
         }
     }
 
-    /// Describes the missing connections between servers that answer, unless a condition does so already.
+    /// Describes missing connections between responsive servers, except those already reported by a
+    /// condition.
     fn missing_links(&self) -> Vec<String> {
         let mut lines = Vec::new();
         for (from, status) in self.servers {
@@ -321,7 +322,7 @@ impl<'a> VoterHealth<'a> {
         from == to || self.servers.get(&from).is_some_and(|server| server.connected.contains(&to))
     }
 
-    /// Each server sends over its own connection, so a request and its response need both.
+    /// Each server sends on its own outbound connection, so a round trip needs both directions.
     fn are_linked(&self, one: NodeId, other: NodeId) -> bool {
         self.reaches(one, other) && self.reaches(other, one)
     }

@@ -1,5 +1,5 @@
-//! The administration of a cluster: its status and its health, its servers, its groups, and backups. The
-//! command `quorate` is built on this module.
+//! Cluster administration: status, health, servers, groups and backups. The `quorate` CLI is built on this
+//! module.
 //!
 //! ```no_run
 //! use std::time::Duration;
@@ -14,7 +14,7 @@
 //! for server in status.servers.values() {
 //!     println!("{} is a {}", server.id, server.main.role);
 //! }
-//! println!("{}", status.health); // The cluster can take 1 more failure
+//! println!("{}", status.health); // The cluster can tolerate 1 more failure
 //!
 //! let minutes = Duration::from_secs(600);
 //! admin.replace("10.0.0.3:7000", "10.0.0.4:7000").wait(minutes)?;
@@ -28,8 +28,8 @@
 //! # }
 //! ```
 //!
-//! A **server** is named by its address or by its id, as a [`NodeId`](crate::NodeId) or as a text such as
-//! `n3`. A **group** is named by its name. That of the main group is [`MAIN_GROUP`].
+//! A **server** is identified by its address or its ID, either as a [`NodeId`](crate::NodeId) or as a string
+//! such as `n3`. A **group** is identified by its name. The main group's name is [`MAIN_GROUP`].
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "all unexpected responses are treated alike")]
 
@@ -78,43 +78,43 @@ pub use crate::{
     node::{Condition, ConditionKind, Failure, FailureCause, MemberStatus, Method, ReplicaRole, Severity},
 };
 
-/// The default timeout for the responses of servers.
+/// The default timeout for server responses.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The pause between two checks of [`Admin::wait_until`].
+/// The polling interval of [`Admin::wait_until`].
 const WAIT_INTERVAL: Duration = Duration::from_millis(200);
 
-const NOT_ACCEPTED: &str = "no server has accepted it yet, so it may not have begun";
+const NOT_ACCEPTED: &str = "no server has accepted it yet, so it may not have started";
 
-/// The number of groups that are compared at the same time.
+/// The number of groups that are verified concurrently.
 const CONCURRENT_GROUPS: usize = 8;
 
-/// Administers a cluster: see [the module](self). [`Server::admin`](crate::Server::admin), [`Client::admin`]
-/// and [`Admin::builder`] return one. Without a server, its secret or certificate must have the
-/// [role](crate::tcp::Role) of an admin.
+/// A handle for administering a cluster; see the [module documentation](self). Obtain one from
+/// [`Server::admin`](crate::Server::admin), [`Client::admin`] or [`Admin::builder`]. Unless it comes from a
+/// server, its secret or certificate must grant the admin [role](crate::tcp::Role).
 ///
-/// A server executes each [`Operation`]. Once it has accepted it, it continues even if this program ends. It
-/// is safe to repeat an operation. After a removal has finished, repeating it is refused if the address or
-/// the name is no longer known.
+/// Each [`Operation`] runs on a server. Once accepted, it continues even if the calling process exits.
+/// Operations are safe to retry. Retrying a completed removal is rejected if the address or name is no longer
+/// known.
 ///
-/// Clones share their connections. Like a client, an admin stays with its cluster (`docs/guide/clients.md`).
+/// Clones share connections. Like a client, an admin is pinned to its cluster (`docs/guide/clients.md`).
 #[derive(Clone)]
 pub struct Admin {
     pool: Arc<ConnectionPool>,
     link: Link,
-    /// The addresses in the last status. The servers that the user has given may have been replaced.
+    /// The addresses from the latest status, needed because the seed servers may have been replaced.
     reported: Arc<Mutex<Vec<String>>>,
     timeout: Duration,
 }
 
-/// Administers one group. [`Admin::group`] returns it.
+/// A handle for administering one group. Returned by [`Admin::group`].
 #[derive(Clone, Debug)]
 pub struct GroupAdmin {
     admin: Admin,
     name: String,
 }
 
-/// Administers the replica of a group on one server. [`GroupAdmin::replica`] returns it.
+/// A handle for administering a group's replica on one server. Returned by [`GroupAdmin::replica`].
 #[derive(Clone, Debug)]
 pub struct ReplicaAdmin {
     group: GroupAdmin,
@@ -122,7 +122,7 @@ pub struct ReplicaAdmin {
 }
 
 impl ClientBuilder<Admin> {
-    /// Returns the [`Admin`]. It opens a connection only when it is used for the first time.
+    /// Builds the [`Admin`], which connects lazily on first use.
     #[must_use]
     pub fn build(self) -> Admin {
         let timeout = self.timeout;
@@ -131,7 +131,7 @@ impl ClientBuilder<Admin> {
 }
 
 impl<S: State> Client<S> {
-    /// Returns an [`Admin`] with the connections and the timeout of this client.
+    /// Returns an [`Admin`] that uses this client's connections and timeout.
     #[must_use]
     pub fn admin(&self) -> Admin {
         Admin::remote(self.pool(), self.timeout)
@@ -139,46 +139,46 @@ impl<S: State> Client<S> {
 }
 
 impl Admin {
-    /// Returns a builder for the cluster to which the servers at `addresses` belong. At least one of them
-    /// must be running. The admin learns the others from it.
+    /// Returns a builder for the cluster that includes the servers at `addresses`. At least one of them must
+    /// be running; the admin discovers the rest from it.
     pub fn builder<A: Into<String>>(addresses: impl IntoIterator<Item = A>) -> ClientBuilder<Self> {
         ClientBuilder::new(addresses, TIMEOUT)
     }
 
-    /// Returns an admin that waits for `timeout` until a server answers, or until one knows a leader that can
-    /// begin an operation.
+    /// Returns an admin that waits up to `timeout` for a server to respond, or for a leader to be available
+    /// to start an operation.
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Self {
         Self { timeout, ..self.clone() }
     }
 
-    /// Returns the id of the cluster: see [`Client::cluster_id`].
+    /// Returns the cluster ID; see [`Client::cluster_id`].
     #[must_use]
     pub fn cluster_id(&self) -> Option<u64> {
         self.pool.pin().id()
     }
 
-    /// Asks all servers for their statuses, and judges the [health](ClusterStatus::health) of the cluster. If
-    /// a server hangs, this takes the whole timeout.
+    /// Collects the status of every server and computes the cluster's [health](ClusterStatus::health). Blocks
+    /// for the full timeout if a server hangs.
     ///
     /// # Errors
-    /// [`AdminError`] if no server has answered.
+    /// [`AdminError`] if no server responds.
     pub fn status(&self) -> Result<ClusterStatus, AdminError> {
         block_on(self.collect_status())
     }
 
-    /// Waits until the [status](Self::status) meets a condition, and returns that status. The condition is
-    /// checked up to five times a second, also if the servers do not answer at first. A server that hangs
-    /// delays each check, and the end, by up to five seconds.
+    /// Waits until the [status](Self::status) satisfies a predicate, and returns that status. Polls up to
+    /// five times per second, even if the servers do not respond at first. A hung server delays each poll,
+    /// and thus the return, by up to five seconds.
     ///
     /// # Errors
-    /// [`AdminError::TimedOut`] after the timeout, or the error of `status` if the last check has got none.
+    /// [`AdminError::TimedOut`] after the timeout, or the error from `status` if the last poll failed.
     pub fn wait_until(
         &self,
         mut is_met: impl FnMut(&ClusterStatus) -> bool,
     ) -> Result<ClusterStatus, AdminError> {
         let begin = Instant::now();
-        // A server that hangs must not use up the time for all checks.
+        // A hung server must not consume the entire timeout in a single poll.
         let checker = self.with_timeout(self.timeout.min(TIMEOUT));
         loop {
             match checker.status() {
@@ -192,12 +192,11 @@ impl Admin {
         }
     }
 
-    /// Returns the named groups of the cluster in the order in which they were created, each as its leader
-    /// knows it. With these, a program can find busy servers, and [move](ReplicaAdmin::move_to) groups to
-    /// others.
+    /// Returns the cluster's named groups in creation order, each as reported by its leader. An application
+    /// can use this to find busy servers and [move](ReplicaAdmin::move_to) groups off them.
     ///
     /// # Errors
-    /// [`AdminError`] if no server could answer.
+    /// [`AdminError`] if no server can handle the request.
     pub fn groups(&self) -> Result<Vec<GroupStatus>, AdminError> {
         self.groups_in(&self.status()?)
     }
@@ -221,58 +220,58 @@ impl Admin {
         }
     }
 
-    /// Returns the handle for the group with this name, such as [`MAIN_GROUP`]. Each of its methods looks the
-    /// name up.
+    /// Returns a handle for the group called `name`, such as [`MAIN_GROUP`]. The name is resolved on each
+    /// method call.
     pub fn group(&self, name: impl Into<String>) -> GroupAdmin {
         GroupAdmin { admin: self.clone(), name: name.into() }
     }
 
-    /// Makes a [read replica](crate::ServerBuilder::learner) a voter.
+    /// Promotes a [read replica](crate::ServerBuilder::learner) to a voter.
     ///
-    /// Each group gives the server its vote when that replica has caught up. The operation is refused if the
+    /// Each group promotes the server's replica once it has caught up. The operation is rejected if the
     /// server is not [healthy](crate::admin::Health). [`demote`](Self::demote) cancels it.
     ///
-    /// The operation has finished when the server votes on the metadata, in the main group, and in every
-    /// group that gets a replica there. So its program must start those groups. For a server that
-    /// [joins](crate::ServerBuilder::join) as a voter, the operation only waits for that.
+    /// The operation completes when the server is a voter in the metadata group, the main group, and every
+    /// group that is assigned a replica on it, so the application on that server must start those groups. For
+    /// a server that [joins](crate::ServerBuilder::join) as a voter, the operation just waits for this to
+    /// happen.
     pub fn promote(&self, server: impl Display) -> Operation {
         self.begin([&server], |_, [server]| Ok(AdminCommand::Promote(server)))
     }
 
-    /// Makes a voter a [read replica](crate::ServerBuilder::learner), even if it is the leader. When the
-    /// operation has finished, the server has no vote in any group.
+    /// Demotes a voter to a [read replica](crate::ServerBuilder::learner), even if it is the leader. Once the
+    /// operation completes, the server is not a voter in any group.
     ///
-    /// The operation is refused for the last voter, and whenever [`remove`](Self::remove) would be.
+    /// The operation is rejected for the last voter, and whenever [`remove`](Self::remove) would be.
     pub fn demote(&self, server: impl Display) -> Operation {
         self.begin([&server], |_, [server]| Ok(AdminCommand::Demote(server)))
     }
 
-    /// Removes a server from the cluster. When the operation has finished, you can switch the server off.
+    /// Removes a server from the cluster. Once the operation completes, you can shut the server down.
     ///
-    /// The operation is refused if the cluster or one of its groups would not have a
-    /// [healthy](crate::admin::Health) majority without this server, or if one of its replicas could move
-    /// only to a server that is not healthy.
+    /// The operation is rejected if it would leave the cluster or any group without a
+    /// [healthy](crate::admin::Health) majority, or if one of the server's replicas could move only to an
+    /// unhealthy server.
     pub fn remove(&self, server: impl Display) -> Operation {
         self.begin([&server], |_, [server]| Ok(AdminCommand::RemoveServer(server)))
     }
 
-    /// Lets the server `new` take the place of `old`, and removes `old`. Start the new server with
+    /// Replaces server `old` with `new`, and removes `old`. Start the new server with
     /// [`join`](crate::ServerBuilder::join) and [`learner`](crate::ServerBuilder::learner) first. If `old` is
     /// a voter, the new server is promoted, so it must be healthy.
     ///
-    /// The old server stays until the new one has received all its replicas, except those of groups that have
-    /// [failed](crate::node::Failure). If the join is cancelled before that, the operation fails, and the old
-    /// server remains a member.
+    /// The old server is not removed until the new one has received all its replicas, excluding
+    /// [failed](crate::node::Failure) groups. If the join is canceled before then, the operation fails and
+    /// the old server remains a member.
     pub fn replace(&self, old: impl Display, new: impl Display) -> Operation {
         self.begin([&old, &new], |_, [old, new]| Ok(AdminCommand::ReplaceServer { old, new }))
     }
 
-    /// Transfers the leadership of named groups until all servers lead about the same number. Only a server
-    /// with a replica of a group can lead it, and of the healthy ones only those with the highest
-    /// [priority](crate::ServerBuilder::leader_priority).
+    /// Transfers leadership of named groups until all servers lead about the same number. A group's eligible
+    /// leaders are its healthy replicas with the highest [priority](crate::ServerBuilder::leader_priority).
     ///
-    /// When a server fails, the others take over the leadership of its groups, and keep it when the server is
-    /// back. Call this to distribute it evenly again.
+    /// When a server fails, the others take over leadership of its groups and keep it after the server
+    /// recovers. Call this to rebalance.
     pub fn balance_leaders(&self) -> Operation {
         self.begin([], |_, []| Ok(AdminCommand::BalanceLeaders))
     }
@@ -280,7 +279,7 @@ impl Admin {
     /// [Compares](GroupAdmin::verify) the replicas of every group now. The main group comes first.
     ///
     /// # Errors
-    /// [`AdminError`] if no server could answer.
+    /// [`AdminError`] if no server can handle the request.
     pub fn verify(&self) -> Result<Vec<Comparison>, AdminError> {
         let status = self.status()?;
         let named = self.groups_in(&status)?.into_iter().map(|group| (group.id, group.name));
@@ -294,17 +293,17 @@ impl Admin {
         Ok(done.collect::<BTreeMap<_, _>>().into_values().collect())
     }
 
-    /// Writes the state of the whole cluster into a file on this machine, from which you can [start a new
-    /// cluster](crate::recovery::Backup). The cluster continues to work meanwhile. Unlike the other
-    /// operations, this one ends with this program.
+    /// Writes the state of the whole cluster to a local file, from which you can [start a new
+    /// cluster](crate::recovery::Backup). The cluster stays available during the backup. Unlike other
+    /// operations, a backup stops if the calling process exits.
     ///
-    /// The backup shows all groups as they were at one instant after this call. For that, commands wait for a
-    /// moment, or until a state on disk has finished its sync. It comes from the server in this process, or
-    /// else from a follower if one can be reached. If that fails meanwhile, the backup starts again.
+    /// The backup captures all groups at a single point in time after this call. To achieve this, commands
+    /// are paused briefly, or until an on-disk state machine finishes syncing. The source is the in-process
+    /// server if there is one, and otherwise preferably a follower. If the source fails, the backup restarts.
     ///
-    /// The file gets its final name only when all of it is durable. Links are followed, and a pipe or a
-    /// device is written to. If some groups cannot be saved, the others are, and the operation fails with
-    /// their names: see the guide (`docs/guide/recovery.md`).
+    /// The file is renamed into place only once it is complete and durable. Symlinks are followed, and pipes
+    /// and devices are written to directly. If some groups cannot be saved, the rest are still saved and the
+    /// operation fails with the names of the missing groups; see the guide (`docs/guide/recovery.md`).
     pub fn backup(&self, path: impl AsRef<Path>) -> Operation {
         let admin = self.clone();
         let path = env::fs::absolute(path);
@@ -313,9 +312,9 @@ impl Admin {
         })
     }
 
-    /// Like [`backup`](Self::backup), but writes to a stream, such as the standard output. The operation
-    /// fails if the server fails after the first byte. What was written then lacks its manifest, so it cannot
-    /// be restored.
+    /// Like [`backup`](Self::backup), but writes to a stream, such as stdout. The operation fails if the
+    /// source server fails after the first byte is written. The partial output has no manifest and cannot be
+    /// restored.
     pub fn backup_to(&self, output: impl Write + Send + 'static) -> Operation {
         let admin = self.clone();
         spawn_operation(NOT_ACCEPTED, move |blocked_on| {
@@ -323,7 +322,7 @@ impl Admin {
         })
     }
 
-    /// Begins an operation. Its thread first looks up the ids of these servers.
+    /// Starts an operation on a thread that first resolves `servers` to IDs.
     fn begin<const N: usize>(
         &self,
         servers: [&dyn Display; N],
@@ -342,62 +341,64 @@ impl Admin {
 }
 
 impl GroupAdmin {
-    /// Returns the status of the group's leader. If there is none, it is that of the replica that knows most.
+    /// Returns the status of the group's leader, or of the most up-to-date replica if there is no leader.
     ///
     /// # Errors
-    /// [`AdminError`] if there is no such group, or none of its replicas answers.
+    /// [`AdminError`] if the group does not exist or none of its replicas responds.
     pub fn status(&self) -> Result<ReplicaStatus, AdminError> {
         let group = self.admin.find_group(&self.name, false)?;
         let status = self.admin.status()?;
         let replicas = block_on(self.admin.replicas(status.answering(), group));
         let best = replicas.into_values().flatten().max_by_key(ReplicaStatus::rank);
         best.ok_or_else(|| {
-            AdminError::Unreachable("none of the servers that answer runs a replica of the group".to_owned())
+            AdminError::Unreachable("none of the reachable servers runs a replica of the group".to_owned())
         })
     }
 
-    /// Compares the states of the group's replicas now, and waits for the result. Servers also do this by
-    /// themselves (`docs/guide/state_machines.md`), from time to time.
+    /// Compares the states of the group's replicas now and waits for the result. Servers also do this
+    /// periodically (`docs/guide/state_machines.md`).
     ///
-    /// This adds an entry to the log, and takes as long as the servers need to hash their states. A moment
-    /// later, the servers [report](ServerStatus::differences) a difference too, until it has ended.
+    /// Verification appends a log entry and takes as long as the servers need to hash their states. If it
+    /// finds a divergence, the servers start [reporting](ServerStatus::differences) it shortly afterward,
+    /// until it is resolved.
     ///
     /// # Errors
-    /// [`AdminError`] if there is no such group, or no server could answer. A server that is down is
-    /// [unchecked](Comparison::unchecked).
+    /// [`AdminError`] if the group does not exist or no server can handle the request. A server that is down
+    /// is reported as [unchecked](Comparison::unchecked).
     pub fn verify(&self) -> Result<Comparison, AdminError> {
         let group = self.admin.find_group(&self.name, false)?;
         let status = self.admin.status()?;
         Ok(block_on(self.admin.verify_group(group, &self.name, &status)))
     }
 
-    /// Transfers the group's leadership to its replica on `server`. The operation is refused if that replica
+    /// Transfers the group's leadership to its replica on `server`. The operation is rejected if that replica
     /// is not [healthy](crate::admin::Health). If another voter has a higher
-    /// [priority](crate::ServerBuilder::leader_priority), leadership will return to that, and a warning among the
-    /// [events](ServerStatus::events) says so.
+    /// [priority](crate::ServerBuilder::leader_priority), leadership will move back to that voter, and a
+    /// warning is added to the [events](ServerStatus::events).
     pub fn transfer(&self, server: impl Display) -> Operation {
         self.begin([&server], |group, [to]| AdminCommand::TransferLeader { group, to })
     }
 
-    /// Removes a named group from all servers, **and deletes its state**. A server that is down deletes its
-    /// replica when it is running again.
+    /// Removes a named group from all servers **and deletes its state**. A server that is down deletes its
+    /// replica when it restarts.
     pub fn remove(&self) -> Operation {
         self.begin([], |group, []| AdminCommand::RemoveGroup(group))
     }
 
-    /// Skips the command at `index` of the log, at which all replicas have [failed](crate::node::Failure).
-    /// The decision is permanent: the command never takes effect, even with a corrected program. Each server
-    /// restarts its replica, which then applies the log without the command. Other servers than the one that
-    /// was asked may need a moment longer.
+    /// Skips the command at log index `index`, on which all replicas have [failed](crate::node::Failure). The
+    /// decision is permanent: the command is never applied, even after the application is fixed. Each server
+    /// restarts its replica, which then replays the log without the command. Servers other than the one that
+    /// handled the request may take slightly longer.
     ///
-    /// Every replica must first confirm that it has not applied the command. The operation is refused if one
-    /// has, or does not answer. [Remove](Admin::remove) a server first that is lost for good. Only commands
-    /// can be skipped: a failure of `advance_time` or `begin_version` needs a corrected program.
+    /// Every replica must first confirm that it has not applied the command. The operation is rejected if a
+    /// replica has applied it or does not respond, so [remove](Admin::remove) any permanently lost server
+    /// first. Only commands can be skipped: a failure in `advance_time` or `begin_version` requires fixing
+    /// the application.
     pub fn skip(&self, index: LogIndex) -> Operation {
         self.begin([], move |group, []| AdminCommand::Skip { group, index: index.0 })
     }
 
-    /// Returns the handle for the group's replica on `server`.
+    /// Returns a handle for the group's replica on `server`.
     pub fn replica(&self, server: impl Display) -> ReplicaAdmin {
         ReplicaAdmin { group: self.clone(), server: server.to_string() }
     }
@@ -415,9 +416,8 @@ impl GroupAdmin {
 impl ReplicaAdmin {
     /// Moves this replica of a named group to `server`. The main group has a replica on every server.
     ///
-    /// The group continues to work meanwhile. When the operation has finished, the new server has a complete
-    /// copy, and the group no longer needs the old one. To cancel the move before that, move the replica
-    /// back.
+    /// The group stays available during the move. Once the operation completes, the new server has a full
+    /// copy and the group no longer needs the old one. To cancel a move in progress, move the replica back.
     pub fn move_to(&self, server: impl Display) -> Operation {
         self.group.begin([&self.server, &server], |group, [old, new]| AdminCommand::MoveReplica {
             group,
@@ -426,12 +426,12 @@ impl ReplicaAdmin {
         })
     }
 
-    /// Replaces the state of this replica with that of the replica on `server`. The guide
-    /// (`docs/guide/state_machines.md`) says how to choose that.
+    /// Replaces this replica's state with a copy from the replica on `server`. The guide
+    /// (`docs/guide/state_machines.md`) explains how to choose the source.
     ///
-    /// **The old state of this replica is lost.** When the operation has finished, the new one is durable.
-    /// Meanwhile the replica is stopped, so the operation is refused if a group with three or more voters
-    /// would lack its majority. If the copy fails, the replica starts from its own data, as after a restart.
+    /// **This replica's old state is lost.** Once the operation completes, the new state is durable. The
+    /// replica is stopped during the rebuild, so the operation is rejected if a group with three or more
+    /// voters would lose its majority. If the copy fails, the replica restarts from its own data.
     pub fn rebuild_from(&self, server: impl Display) -> Operation {
         self.group.begin([&self.server, &server], |group, [server, from]| AdminCommand::Rebuild {
             group,

@@ -1,4 +1,4 @@
-//! An operation on the cluster that is in progress, and its errors.
+//! In-progress cluster operations and their errors.
 
 use std::{
     pin::Pin,
@@ -15,46 +15,46 @@ use crate::{
     task::block_on_timeout,
 };
 
-/// An operation on the cluster that is in progress. Dropping it does not cancel the operation.
+/// A handle to an in-progress cluster operation. Dropping it does not cancel the operation.
 ///
-/// When it has finished, any majority of the remaining members can work without the others, on the metadata
-/// and in every group that the operation has changed. You can then switch off the servers that were removed.
+/// Once the operation completes, any majority of the remaining members can make progress on its own, both in
+/// the metadata group and in every group that the operation changed. You can then shut down the removed
+/// servers.
 pub type Operation = Pending<(), AdminError>;
 
-/// Why a method or an operation of an [`Admin`](super::Admin) has not succeeded.
+/// An error from an [`Admin`](super::Admin) method or operation.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum AdminError {
-    /// The cluster has refused it, or could not complete it.
+    /// The cluster rejected the request or could not complete it.
     #[error("{message}")]
     Rejected {
-        /// The kind of the reason, for a program.
+        /// The machine-readable cause.
         cause: RejectionCause,
-        /// The reason and what to do, for an operator.
+        /// The human-readable reason and remedy.
         message: String,
     },
-    /// The operation has not finished within the timeout. It is still in progress. The text says what it
-    /// waits for.
+    /// The operation did not complete within the timeout and is still in progress. The string describes what
+    /// it is waiting for.
     #[error("the operation is still in progress: {0}")]
     InProgress(String),
-    /// The operation has failed because no leader has executed it in time, or because the server that
-    /// executed it has stopped. Parts of it may have been done. It is safe to repeat it.
+    /// The operation failed because no leader executed it in time, or because the server executing it
+    /// stopped. It may have been partially applied, and is safe to retry.
     #[error(
-        "the operation was not finished: check that this server and a majority of the servers are running, \
-         then try again"
+        "the operation did not complete; retry once this server and a majority of the cluster are running"
     )]
     Aborted,
-    /// No server can be reached, or none that knows a leader. The text says what is wrong with each. An
-    /// operation may have begun before, and may continue.
-    #[error("no server can answer: {0}")]
+    /// No server is reachable, or none of the reachable servers knows a leader. The string lists each
+    /// server's error. The operation may already have started and may still be running.
+    #[error("no server is available: {0}")]
     Unreachable(String),
-    /// The servers and this program do not accept each other's secret or certificate
-    /// (`docs/guide/security.md`), or only one side has any.
-    #[error("this program cannot authenticate itself or the servers ({0}): check its `secret_file` or `tls`")]
+    /// The servers and this client do not accept each other's secret or certificate
+    /// (`docs/guide/security.md`), or only one side has credentials.
+    #[error("authentication (`secret_file` or `tls`) failed: {0}")]
     Unauthenticated(String),
-    /// The status has not met the [awaited](super::Admin::wait_until) condition. These were its last
-    /// problems.
-    #[error("the cluster has not reached the awaited state in time; its problems are {0:?}")]
+    /// The status did not satisfy the [`wait_until`](super::Admin::wait_until) predicate in time. Contains
+    /// the problems from the last status.
+    #[error("the cluster did not reach the expected state in time; problems: {0:?}")]
     TimedOut(Vec<String>),
 }
 
@@ -66,7 +66,7 @@ pub(crate) fn rejected<T>(cause: RejectionCause, message: impl Into<String>) -> 
     Err(AdminError::Rejected { cause, message: message.into() })
 }
 
-/// What an operation waits for at the moment, for [`AdminError::InProgress`].
+/// Describes what an operation is currently waiting for. Reported in [`AdminError::InProgress`].
 pub(crate) struct BlockedOn(Mutex<String>);
 
 impl BlockedOn {
@@ -79,7 +79,7 @@ impl BlockedOn {
     }
 }
 
-/// Runs an operation on its own thread. `first` is what it waits for until it tells something else.
+/// Runs an operation on its own thread. `first` is the initial [`BlockedOn`] message.
 pub(crate) fn spawn(
     first: &str,
     execute: impl FnOnce(&BlockedOn) -> Result<(), AdminError> + Send + 'static,
@@ -89,7 +89,7 @@ pub(crate) fn spawn(
     let blocked_on = Arc::new(BlockedOn(Mutex::new(first.to_owned())));
     let shared = Arc::clone(&blocked_on);
     let run = move || completion.complete(Outcome::Applied(execute(&shared)));
-    // If the thread cannot be started, the completion is dropped, and then the operation fails.
+    // If the thread cannot be spawned, the completion is dropped, which fails the operation.
     let _started = thread::spawn("quorate-operation", run);
     Pending::new(Running { ticket, blocked_on, end: None })
 }
@@ -106,7 +106,7 @@ impl Waitable<(), AdminError> for Running {
         let timeout = if may_wait { timeout } else { Duration::ZERO };
         block_on_timeout(std::future::poll_fn(|context| self.poll(context)), timeout).unwrap_or_else(|| {
             let own_thread =
-                "a closure or a method of a state cannot wait for it: return first, and wait afterwards";
+                "cannot wait for it inside a closure or state machine method; return first, then wait";
             Err(AdminError::InProgress(if may_wait { self.blocked_on.get() } else { own_thread.to_owned() }))
         })
     }
@@ -115,7 +115,7 @@ impl Waitable<(), AdminError> for Running {
         if let Some(end) = &self.end {
             return Poll::Ready(end.clone());
         }
-        // If there is no result, the thread could not be started, or has panicked.
+        // A missing result means that the thread failed to spawn or panicked.
         let end = ready!(Pin::new(&mut self.ticket).poll(context)).applied();
         Poll::Ready(self.end.insert(end.unwrap_or(Err(AdminError::Aborted))).clone())
     }

@@ -1,5 +1,4 @@
-//! How an [`Admin`] reaches the servers. It sends the same requests whether one of them runs in its process
-//! or not.
+//! Request routing for [`Admin`]. In-process and remote servers receive the same requests.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,16 +26,16 @@ use crate::{
     util::{backoff::BackoffRange, tap::Tap},
 };
 
-/// An operation that a server has begun fails if for this time no server that knows a leader has responded.
-/// This is longer than the usual timeout, because a new leader may have to be elected during the operation,
-/// and a user who repeats it waits from the beginning.
+/// An accepted operation fails if no server with a known leader responds for this long. This exceeds the
+/// default timeout because the operation may span a leader election, and a user who retries has to wait all
+/// over again.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The server in this process. It may have no address.
+/// The in-process server, which may have no address.
 pub(crate) trait LocalServer: Send + Sync {
     fn id(&self) -> ServerId;
 
-    /// Serves a request that needs no connection of its own. Only a promise to skip may block.
+    /// Serves a request that does not need a dedicated connection. Only `PromiseSkip` may block.
     fn serve(self: Arc<Self>, request: Request) -> BoxFuture<Response>;
 
     fn write_backup(&self, output: &mut dyn Write) -> Result<Manifest, CopyError>;
@@ -46,8 +45,8 @@ pub(crate) trait LocalServer: Send + Sync {
 #[derive(Clone)]
 pub(super) enum Link {
     Local(Arc<dyn LocalServer>),
-    /// The router stays with one server until that fails, because two servers that execute the same operation
-    /// hinder each other.
+    /// The router sticks to one server until it fails, because two servers executing the same operation would
+    /// interfere with each other.
     Remote(Arc<Router>),
 }
 
@@ -61,7 +60,7 @@ impl Admin {
         Self { pool: Arc::clone(pool), link, reported: Arc::default(), timeout }
     }
 
-    /// Sends a request to the server with this id and this address. The one in this process needs none.
+    /// Sends a request to `server` at `address`. The in-process server needs no address.
     pub(super) async fn call(
         &self,
         server: NodeId,
@@ -87,8 +86,7 @@ impl Admin {
         }
     }
 
-    /// Sends a request to all these servers at once. Returns the value of each, or the reason why there is
-    /// none.
+    /// Sends a request to all `servers` concurrently, and returns each one's reply or error.
     pub(super) async fn ask_all<R: Rpc>(
         &self,
         servers: BTreeMap<NodeId, Option<String>>,
@@ -101,7 +99,7 @@ impl Admin {
         join_all(servers.into_iter().map(ask)).await.into_iter().collect()
     }
 
-    /// Asks the servers that this admin knows for their statuses, and then those that they list.
+    /// Collects statuses from the known servers, and then from any other servers that they list.
     pub(super) async fn collect_status(&self) -> Result<ClusterStatus, AdminError> {
         let request = &rpc::GetServerStatus.into();
         let ask = |address: String| async move {
@@ -126,10 +124,11 @@ impl Admin {
             let mut rounds =
                 candidates.into_iter().map(|round| BTreeSet::from_iter(round.into_iter().filter(is_new)));
             let Some(next) = rounds.find(|round| !round.is_empty()) else { break };
-            // Each round has the whole timeout. Otherwise one silent server would leave no time for the next
-            // round.
+            // Each round gets the full timeout. Otherwise one unresponsive server would leave no time for the
+            // next round.
             answers.extend(join_all(next.into_iter().map(ask)).await);
-            // A server of a predecessor may have responded before one of the restored cluster did.
+            // A server from a predecessor cluster may have responded before any server from the restored
+            // cluster.
             for answer in answers.values_mut() {
                 if answer.as_ref().is_ok_and(|status| Some(status.cluster) != self.cluster_id()) {
                     *answer = Err(RpcError::Rejected("it belongs to another cluster".to_owned()));
@@ -148,14 +147,14 @@ impl Admin {
         Ok(status)
     }
 
-    /// Returns the value from any server that can answer.
+    /// Returns the reply from any server that can handle the request.
     pub(super) fn ask_any<R: Rpc>(&self, request: R) -> Result<R::Reply, AdminError> {
         R::decode(self.request(&request.into(), false)?)
             .or_else(|error| rejected(RejectionCause::NotPossible, error.to_string()))
     }
 
-    /// Asks the servers one after the other, until one of them knows a leader and responds. Fails at once if
-    /// no server can be reached, unless the request `resumes` an operation.
+    /// Tries the servers in turn until one that knows a leader responds. Fails immediately if no server is
+    /// reachable, unless the request `resumes` an operation.
     fn request(&self, request: &Request, resumes: bool) -> Result<Response, AdminError> {
         let limit = if resumes { self.timeout.max(RESUME_TIMEOUT) } else { self.timeout };
         let begin = Instant::now();
@@ -179,7 +178,7 @@ impl Admin {
                 Ok(Response::Forbidden(needs)) => {
                     return rejected(RejectionCause::Forbidden, RpcError::Forbidden(needs).to_string());
                 }
-                // A router goes on to another server after this response.
+                // A router would have failed over to another server on this response.
                 Ok(Response::Rejected { reason: RejectionReason::Stopped, .. }) => {
                     return Err(AdminError::Aborted);
                 }
@@ -188,7 +187,7 @@ impl Admin {
                 Ok(response) => return Ok(response),
                 Err(_) => {}
             }
-            // The server in this process continues its operation for as long as it runs.
+            // The in-process server keeps executing its operation until it stops.
             let is_endless = resumes && matches!(self.link, Link::Local(_));
             if !is_running || (begin.elapsed() >= limit && !is_endless) {
                 return Err(match &self.link {
@@ -196,18 +195,18 @@ impl Admin {
                         AdminError::Unauthenticated(router.last_errors().to_string())
                     }
                     Link::Remote(router) => AdminError::Unreachable(router.last_errors().to_string()),
-                    Link::Local(_) => AdminError::Unreachable("this one knows no leader".to_owned()),
+                    Link::Local(_) => AdminError::Unreachable("the local server knows no leader".to_owned()),
                 });
             }
             thread::sleep(backoff.next());
         }
     }
 
-    /// Returns the id of the server with this address or this id, such as `n3`.
+    /// Resolves an address or an ID string, such as `n3`, to a server ID.
     pub(super) fn find_server(&self, server: &str) -> Result<ServerId, AdminError> {
         match self.ask_any(rpc::FindServer(server.to_owned())) {
-            // This program may reach the server under an address that the cluster does not know, for example
-            // a proxy.
+            // This client may reach the server at an address that the cluster does not know, for example
+            // through a proxy.
             Err(error @ AdminError::Rejected { .. })
                 if self.pool.seeds().iter().any(|seed| seed == server) =>
             {
@@ -222,8 +221,8 @@ impl Admin {
         }
     }
 
-    /// Returns the id of the group with this name. Unless it must be `current`, it is also found while the
-    /// metadata have no leader.
+    /// Resolves a group name to its ID. Unless `current` is set, this works even while the metadata group has
+    /// no leader.
     pub(super) fn find_group(&self, name: &str, current: bool) -> Result<GroupId, AdminError> {
         if name == MAIN_GROUP {
             return Ok(GroupId::MAIN);
@@ -235,7 +234,7 @@ impl Admin {
         }
     }
 
-    /// Has a server execute an operation, and waits for its end.
+    /// Asks a server to execute an operation, and waits for it to complete.
     pub(super) fn execute(&self, command: AdminCommand, blocked_on: &BlockedOn) -> Result<(), AdminError> {
         let request = AdminRequest::Execute { id: env::random_u64(), command }.into();
         let mut response = self.request(&request, false)?;
@@ -252,20 +251,19 @@ impl Admin {
         }
     }
 
-    /// Tries one server after the other. The output is opened only when one of them answers.
+    /// Saves a backup, trying each server in turn. The output is not opened until a server has responded.
     pub(super) fn save_backup(
         &self,
         open: impl FnOnce() -> Result<Output, RecoveryError>,
         blocked_on: &BlockedOn,
     ) -> Result<(), AdminError> {
         let sources = if let Link::Local(local) = &self.link {
-            // If a server fails from which this one copies a group, everything is copied once more.
+            // Retry once from the start if a server that the local server copies a group from fails.
             vec![BackupSource::Local(&**local), BackupSource::Local(&**local)]
         } else {
             let ClusterStatus { addresses, servers, .. } = self.status()?;
             let mut servers = Vec::from_iter(servers.into_values());
-            // Prefer a follower, and ask a server that is not ready last, because it would make this program
-            // wait.
+            // Prefer followers. Try servers that are not ready last, because they would delay the backup.
             servers.sort_by_key(|it| (it.readiness_failures().count(), it.main.role == ReplicaRole::Leader));
             servers
                 .iter()
@@ -274,9 +272,9 @@ impl Admin {
                 .collect()
         };
         let mut output = open().or_else(|error| rejected(RejectionCause::BackupFailed, error.to_string()))?;
-        // From here on, each text begins with "the backup". So the command `quorate` knows that the file is
-        // its own.
-        blocked_on.set("the backup waits until each group has a leader");
+        // From here on, every message starts with "the backup", which tells the `quorate` CLI that it owns
+        // the file.
+        blocked_on.set("the backup is waiting for each group to have a leader");
         let mut bytes = 0;
         let mut show_progress = |written: &[u8]| {
             bytes += written.len();
@@ -317,7 +315,7 @@ fn unexpected<T>(response: Response) -> Result<T, AdminError> {
     )
 }
 
-/// Returns the error for servers of which none has answered.
+/// Builds the error to return when the request failed on every server.
 fn error_of(answers: &BTreeMap<Option<String>, Result<ServerStatus, RpcError>>) -> AdminError {
     let errors = || {
         answers.iter().filter_map(|(address, answer)| {

@@ -1,5 +1,5 @@
-//! The requests that return a value, each with the type of that value. The caller and the server both take
-//! it from here. [`AdminRequest`] and [`PeerRequest`] say what the requests mean.
+//! Pairs each request that returns a value with its reply type, for both the caller and the server. The
+//! requests are documented on [`AdminRequest`] and [`PeerRequest`].
 
 use serde::{Serialize, de::DeserializeOwned};
 

@@ -1,8 +1,8 @@
-//! The status of a cluster, of its servers, and of their replicas. The command `quorate`, the dashboard, the
-//! metrics and the checks before operations all read these.
+//! Cluster, server and replica statuses, used by the `quorate` CLI, the dashboard, the metrics and the safety
+//! checks for operations.
 //!
-//! Statuses are sent as JSON. Servers and programs of different releases understand each other: they ignore
-//! unknown fields, and missing fields get their default values.
+//! Statuses are sent as JSON and are compatible across releases: unknown fields are ignored, and missing
+//! fields take their default values.
 
 use std::collections::BTreeMap;
 
@@ -19,179 +19,179 @@ use crate::{
     util::hexadecimal,
 };
 
-/// What the servers of a cluster have answered at one moment. [`Admin::status`](super::Admin::status) returns
-/// it, and `quorate status --json` prints it.
+/// The combined status of a cluster's servers at a point in time. Returned by
+/// [`Admin::status`](super::Admin::status) and printed by `quorate status --json`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
 #[non_exhaustive]
 pub struct ClusterStatus {
-    /// How many more failures the cluster can take, and what is wrong.
+    /// The cluster's fault tolerance and current problems.
     pub health: Health,
-    /// The server that leads the main group. One that was cut off may still believe that it does, but its
-    /// term is lower.
+    /// The main group's leader. A partitioned server may also still consider itself leader, but with a lower
+    /// term.
     pub leader: Option<NodeId>,
-    /// The address of every server that any of them lists. For one that has answered, it is the address that
-    /// was asked. It is `None` if the server does not listen, or if another server has taken it.
+    /// The address of every server listed in any status. For a server that responded, this is the address
+    /// that was contacted. `None` if the server is not listening, or if another server has taken over its
+    /// address.
     pub addresses: BTreeMap<NodeId, Option<String>>,
-    /// The servers that have answered.
+    /// The statuses of the servers that responded.
     pub servers: BTreeMap<NodeId, ServerStatus>,
-    /// Why each of the others has not.
+    /// The servers that did not respond, each with the reason.
     pub unreachable: BTreeMap<NodeId, String>,
 }
 
-/// The status of a server at one moment. [`Server::server_status`](crate::Server::server_status) returns that
-/// of the local one.
+/// The status of a server at a point in time. [`Server::server_status`](crate::Server::server_status) returns
+/// the local server's status.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct ServerStatus {
-    /// The id of the cluster. In JSON it is a string, because many programs round such large numbers.
+    /// The cluster ID. Serialized as a string, because many JSON parsers round large integers.
     #[serde(with = "hexadecimal")]
     pub cluster: u64,
-    /// The id of the server.
+    /// The server ID.
     pub id: NodeId,
-    /// The address at which other servers and clients reach this server, or `None` if it does not listen.
+    /// The address at which other servers and clients reach this server, or `None` if it is not listening.
     pub address: Option<String>,
     /// The version of this library on the server.
     pub library_version: String,
-    /// The time of the machine's clock, in milliseconds since 1970.
+    /// The server's wall-clock time, in milliseconds since the Unix epoch.
     pub clock_ms: u64,
     /// The time since the server was started, in milliseconds.
     pub uptime_ms: u64,
-    /// Its [priority](crate::ServerBuilder::leader_priority) as a leader.
+    /// The server's [leader priority](crate::ServerBuilder::leader_priority).
     pub priority: u32,
-    /// Its replica of the main group.
+    /// The server's replica of the main group.
     pub main: ReplicaStatus,
-    /// The servers of the cluster as far as this one knows, including those that are joining or leaving, each
-    /// with its address if it has one.
+    /// The cluster members known to this server, including those that are joining or leaving, each with its
+    /// address if it has one.
     pub addresses: BTreeMap<NodeId, Option<String>>,
     /// The [read replicas](crate::ServerBuilder::learner) that have joined. Other learners are still joining,
     /// or are being promoted or removed.
     pub read_replicas: Vec<NodeId>,
-    /// The size of the log's entries and of its snapshots, in bytes.
+    /// The total size of log entries and snapshots, in bytes.
     pub log_bytes: u64,
-    /// The size of the log's files, in bytes. They are created with their full size in advance, so even an
-    /// empty log has one segment.
+    /// The total size of the log files, in bytes. Segments are preallocated, so even an empty log occupies
+    /// one full segment.
     pub allocated_bytes: u64,
-    /// The free space on the disk in bytes, or `None` if its file system does not tell.
+    /// Free disk space in bytes, or `None` if the file system does not report it.
     pub free_bytes: Option<u64>,
-    /// Counters since the start of the server, for all its groups together.
+    /// Counters since the server started, summed over all its groups.
     pub totals: Totals,
-    /// What is wrong with the server now, the most severe first. There are at most 20 conditions of one kind.
+    /// The server's current problems, most severe first. Limited to 20 conditions per kind.
     pub conditions: Vec<Condition>,
-    /// The groups on this server whose replicas have different states, at most 20. Each is among the
-    /// conditions too.
+    /// Up to 20 groups on this server whose replicas have diverged. Each is also reported as a condition.
     pub differences: Vec<Comparison>,
-    /// The number of replicas on this server that are never compared with others, because their states supply
-    /// no digest.
+    /// The number of replicas on this server that are never checked for divergence, because their state
+    /// machines provide no digest.
     pub replicas_without_digest: u64,
-    /// The replicas on this server whose states have failed, at most 20. Each is among the conditions too.
+    /// Up to 20 replicas on this server whose state machines have failed. Each is also reported as a
+    /// condition.
     pub failures: Vec<Failure>,
-    /// The latest events, in the order in which they happened.
+    /// The most recent events, oldest first.
     pub events: Vec<Event>,
     /// The servers to which this one has a working connection.
     pub connected: Vec<NodeId>,
-    /// The voters of the cluster's groups. Groups with the same voters share one item, unless a replica is
-    /// unhealthy.
+    /// The voter sets of the cluster's groups. Groups with the same voters share one item, unless a replica
+    /// is unhealthy.
     pub quorums: Vec<Quorum>,
-    /// The servers that must count as unhealthy in every group: this one if its disk hangs, and any that is
+    /// Servers to treat as unhealthy in every group: this server if its disk is hung, and any server that is
     /// unhealthy in more than 100 groups.
     pub unhealthy: Vec<NodeId>,
 }
 
-/// The status of a group's replica on one server, at one moment.
+/// The status of a group's replica on one server, at a point in time.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct ReplicaStatus {
-    /// The server on which it runs.
+    /// The server that hosts the replica.
     pub server: NodeId,
-    /// Its role in the group.
+    /// The replica's role in the group.
     pub role: ReplicaRole,
-    /// The latest term that it has seen.
+    /// The latest term that the replica has seen.
     pub term: Term,
-    /// The server of the current leader, if the replica knows one.
+    /// The server that hosts the current leader, if known.
     pub leader: Option<NodeId>,
     /// Whether the replica is quiesced, because the group is idle.
     pub is_quiesced: bool,
-    /// The active version of the group's state.
+    /// The group's active state machine version.
     pub state_version: u32,
-    /// The latest version of the state that the server's program supports.
+    /// The latest state machine version that the server's binary supports.
     pub known_state_version: u32,
-    /// The last entry of its log.
+    /// The index of the last log entry.
     pub last: LogIndex,
-    /// The last entry that it knows to be committed.
+    /// The highest index that the replica knows to be committed.
     pub committed: LogIndex,
-    /// The last entry that it has applied.
+    /// The index of the last applied entry.
     pub applied: LogIndex,
-    /// All replicas of the group, as far as this one knows. Only the leader knows how much of the log the
-    /// others have.
+    /// The group members known to this replica. Only the leader knows their replication progress.
     pub members: Vec<MemberStatus>,
-    /// Why the replica no longer applies commands, if its state has failed.
+    /// The state machine failure, if any, that stopped the replica from applying commands.
     pub failure: Option<Failure>,
-    /// Its last few digests, the oldest first.
+    /// The most recent digests, oldest first.
     pub(crate) digests: Vec<ReplicaDigest>,
-    /// The last index at which it was equal to all others that were compared, or 0.
+    /// The last index at which this replica matched all replicas it was compared with, or 0.
     pub(crate) equal_at: u64,
 }
 
-/// Where a named group runs. [`Admin::groups`](super::Admin::groups) and
-/// [`Server::groups`](crate::Server::groups) return it.
+/// The placement of a named group. Returned by [`Admin::groups`](super::Admin::groups) and
+/// [`Server::groups`](crate::Server::groups).
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct GroupStatus {
     /// The name of the group.
     pub name: String,
-    /// The id of the group. If a group is removed and then created again with the same name, it gets a new
-    /// id.
+    /// The group ID. A group that is removed and recreated under the same name gets a new ID.
     pub id: GroupId,
-    /// The servers that have its voting replicas. While the group [is moving](Self::is_moving), these are the
-    /// servers to which it moves.
+    /// The servers that host voting replicas. While the group [is moving](Self::is_moving), these are the
+    /// target servers.
     pub servers: Vec<NodeId>,
-    /// The servers that have its replicas without a vote: read replicas, and servers that are joining.
+    /// The servers that host non-voting replicas: read replicas and joining servers.
     pub learners: Vec<NodeId>,
-    /// The server that leads the group, if that is known.
+    /// The server that leads the group, if known.
     pub leader: Option<NodeId>,
-    /// The last entry that the replica has applied, or `None` if no replica was asked. To find out how busy a
-    /// group is, compare two of these numbers.
+    /// The replica's applied index, or `None` if no replica was queried. Sample it twice to measure how busy
+    /// the group is.
     pub applied: Option<u64>,
     /// Whether a replica is being moved, added or removed.
     pub is_moving: bool,
 }
 
-/// The servers that vote in a group, from which [`Health`] computes how many failures it can take.
+/// A group's voters, from which [`Health`] computes its fault tolerance.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct Quorum {
-    /// The name of the group, or of the first one with these voters.
+    /// The group name. If several groups share these voters, the name of the first.
     pub group: String,
     /// The servers whose replicas vote.
     pub voters: Vec<NodeId>,
-    /// During a change of the membership, the earlier voters, which need a majority too. Otherwise empty.
+    /// During a membership change, the outgoing voters, of which a majority is also required. Otherwise
+    /// empty.
     pub outgoing: Vec<NodeId>,
-    /// The servers whose replicas do not do their part, as far as the reporting server knows.
+    /// The servers whose replicas the reporting server considers unhealthy.
     pub unhealthy: Vec<NodeId>,
 }
 
-/// An important message from the log of a server.
+/// An important message that a server logged.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct Event {
-    /// The time of the event by the machine's clock, in milliseconds since 1970.
+    /// The wall-clock time of the event, in milliseconds since the Unix epoch.
     pub clock_ms: u64,
-    /// The level or the tag of the message: `warning`, `error`, `start`, `election`, `follow` if the server
-    /// has learned who leads, `membership`, or `resolved` if a condition has ended.
+    /// The message's level or tag: `warning`, `error`, `start`, `election`, `follow` (the server discovered
+    /// the leader), `membership`, or `resolved` (a condition cleared).
     pub kind: String,
     /// The message.
     pub text: String,
 }
 
 impl ClusterStatus {
-    /// Combines the answers from these addresses.
+    /// Builds the cluster status from the responses, keyed by address.
     pub(crate) fn of(mut answers: BTreeMap<Option<String>, Result<ServerStatus, RpcError>>) -> Self {
-        // A server that was removed may still answer.
+        // A removed server may still respond.
         let runs =
             |server: &ServerStatus| server.conditions.iter().all(|it| it.kind != ConditionKind::Stopped);
         let members: Vec<_> = answers
@@ -209,9 +209,9 @@ impl ClusterStatus {
             let answer = if address.is_some() { answers.get(address) } else { None };
             let error = answer.and_then(|answer| answer.as_ref().err()).map(RpcError::to_string);
             let other = if address.is_none() || answer.is_some() {
-                "another server has its address, and no new one is known"
+                "another server took over its address, and its new address is unknown"
             } else {
-                "it has not been asked yet"
+                "it has not been contacted yet"
             };
             status.unreachable.insert(*server, error.unwrap_or_else(|| other.to_owned()));
         }
@@ -228,22 +228,22 @@ impl ClusterStatus {
         status
     }
 
-    /// Returns the addresses of the servers that have answered. The one in this process may have none.
+    /// Returns the addresses of the servers that responded. The in-process server may have none.
     pub(super) fn answering(&self) -> BTreeMap<NodeId, Option<String>> {
         self.servers.keys().map(|server| (*server, self.addresses[server].clone())).collect()
     }
 }
 
 impl ServerStatus {
-    /// Returns the conditions because of which clients should not be sent to this server: the critical ones
-    /// of the server, of its main group and of the metadata. The server is **ready** if there is none. The
-    /// guide (`docs/guide/operations.md`) says more.
+    /// Returns the conditions that make this server unfit to serve clients: critical conditions of the server
+    /// itself, the main group or the metadata group. The server is **ready** if there are none. See the guide
+    /// (`docs/guide/operations.md`).
     pub fn readiness_failures(&self) -> impl Iterator<Item = &Condition> {
         self.conditions.iter().filter(|it| it.severity == Severity::Critical && !it.is_of_named_group())
     }
 
-    /// Returns the conditions that only a restart may end: the server has stopped, or one of these two groups
-    /// is stuck. The server is **live** if there is none.
+    /// Returns the conditions that only a restart may clear: the server has stopped, or its replica of the
+    /// main or metadata group is stalled. The server is **live** if there are none.
     pub fn liveness_failures(&self) -> impl Iterator<Item = &Condition> {
         self.readiness_failures()
             .filter(|it| matches!(it.kind, ConditionKind::Stopped | ConditionKind::ReplicaStalled))
@@ -251,7 +251,7 @@ impl ServerStatus {
 }
 
 impl ReplicaStatus {
-    /// Returns a key that is greatest for the replica that knows most about its group.
+    /// Returns a sort key that is highest for the most up-to-date replica.
     pub(super) fn rank(&self) -> impl Ord + use<> {
         (self.role == ReplicaRole::Leader, self.term, self.last)
     }
@@ -262,7 +262,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_status_of_another_release_is_understood() {
+    fn status_is_compatible_across_releases() {
         let main = ReplicaStatus { leader: Some(NodeId(1)), ..ReplicaStatus::default() };
         let status = ServerStatus { cluster: u64::MAX, id: NodeId(3), main, ..ServerStatus::default() };
         let json = serde_json::to_string(&status).unwrap();

@@ -1,4 +1,4 @@
-//! The description of a backup's contents.
+//! The manifest, which describes a backup's contents.
 
 use std::{
     collections::BTreeMap,
@@ -18,38 +18,38 @@ use crate::{
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Manifest {
-    /// The id of the cluster. In JSON it is text, because many programs round such large numbers.
+    /// The cluster ID. Serialized as a string, because many JSON parsers round large integers.
     #[serde(with = "hexadecimal")]
     pub cluster: u64,
-    /// When the states were copied, in milliseconds since 1970.
+    /// When the backup was taken, in milliseconds since the Unix epoch.
     pub clock_ms: u64,
-    /// The address of each server, by node id, or `None` if it had none.
+    /// Each server's address by node ID, or `None` if it had none.
     pub servers: BTreeMap<NodeId, Option<String>>,
     /// The version of this library that wrote the backup.
     pub library_version: String,
-    /// The groups, ordered by id. The first one has the metadata.
+    /// The groups, ordered by ID. The first is the metadata group.
     pub groups: Vec<GroupManifest>,
 }
 
-/// A group in a backup, with its state after a certain entry of its log.
+/// Describes a group in a backup, whose state was captured at a specific log entry.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct GroupManifest {
-    /// The id of the group. [`GroupId::METADATA`] contains the list of servers and groups.
+    /// The group ID. [`GroupId::METADATA`] holds the list of servers and groups.
     pub id: GroupId,
     /// The name of the group.
     pub name: String,
-    /// The index of the last entry that the state contains.
+    /// The index of the last entry applied to the state.
     pub index: u64,
-    /// The term of that entry.
+    /// The term of the last entry applied to the state.
     pub term: u64,
-    /// The version of the state.
+    /// The state machine version.
     pub state_version: u32,
     /// The size of the state in this backup, in bytes.
     pub bytes: u64,
-    /// The BLAKE2b hash of the state, as `b2sum` prints it.
+    /// The BLAKE2b hash of the state, in `b2sum` format.
     pub blake2b: String,
-    /// Why the state could not be saved. The group is then missing from the backup.
+    /// The error that prevented saving the state. If set, the group is missing from the backup.
     #[serde(deserialize_with = "Option::deserialize")]
     pub error: Option<String>,
 }
@@ -60,7 +60,7 @@ impl Manifest {
         self.groups.iter().filter(|group| group.error.is_some())
     }
 
-    /// Returns a line for each group that is missing. Each begins with a line break.
+    /// Returns one line per missing group, each preceded by a newline.
     pub(super) fn list_missing(&self) -> String {
         let line = |group: &GroupManifest| {
             Some(format!("\n  ! {} is missing: {}", describe_group(&group.name), group.error.as_ref()?))

@@ -1,8 +1,7 @@
-//! Backups of a cluster. A backup is a tar file with the whole state, from which a new cluster can be
-//! started.
+//! Cluster backups. A backup is a tar archive of the entire state, from which a new cluster can be started.
 //!
-//! [`recovery`](crate::recovery) offers the public part of this module. `docs/backup-format.md` specifies the
-//! file format.
+//! [`recovery`](crate::recovery) re-exports the public part of this module. `docs/backup-format.md` specifies
+//! the file format.
 
 mod manifest;
 mod output;
@@ -35,19 +34,18 @@ use crate::{
     group::GroupId,
 };
 
-/// The name of a backup without a path, for errors.
+/// Placeholder path for a streamed backup in error messages.
 const STREAM: &str = "(stream)";
 
-/// The operation on a backup's file, for errors.
+/// The operation name in I/O errors on a backup file.
 const USE: &str = "use the backup";
 
-/// A backup that has not been read yet. It is read once, from its first byte to its last, so it may come from
-/// a pipe.
+/// An unread backup. Backups are read in a single sequential pass, so the source can be a pipe.
 #[must_use = "only `verify` and `restore` read the backup"]
 pub struct Backup {
     path: PathBuf,
     reader: BackupReader<Box<dyn Read + Send>>,
-    /// The error that has ended the reading. It is clearer than those that follow from it.
+    /// The first read error, which is more informative than the errors it causes later.
     failure: Option<ReadError>,
     accepts_loss: bool,
 }
@@ -56,48 +54,47 @@ impl Backup {
     /// Opens a file, a pipe or a device.
     ///
     /// # Errors
-    /// [`RecoveryError::Io`] if it cannot be opened.
+    /// [`RecoveryError::Io`] if `path` cannot be opened.
     pub fn open(path: impl AsRef<Path>) -> Result<Self, RecoveryError> {
         let path = path.as_ref();
         let input = fs::open_stream(path).map_err(RecoveryError::io(USE, path))?;
         Ok(Self { path: path.to_owned(), ..Self::from_reader(input) })
     }
 
-    /// Returns the backup that `input` will provide.
+    /// Creates a `Backup` that reads from `input`.
     pub fn from_reader(input: impl Read + Send + 'static) -> Self {
         let input: Box<dyn Read + Send> = Box::new(input);
         Self { path: STREAM.into(), reader: BackupReader::new(input), failure: None, accepts_loss: false }
     }
 
-    /// Allows a [restore](Self::restore) although groups are [missing](Manifest::missing). They begin with
-    /// the initial state of the program.
+    /// Allows a [restore](Self::restore) even if groups are [missing](Manifest::missing). Missing groups
+    /// start from the application's initial state.
     pub fn accept_loss(self) -> Self {
         Self { accepts_loss: true, ..self }
     }
 
-    /// Reads the whole backup, and verifies its hashes. The server that has written it has verified that its
-    /// program can decode the states in it.
+    /// Reads the whole backup and verifies its hashes. The server that wrote the backup already checked that
+    /// its binary can decode the states.
     ///
     /// # Errors
-    /// [`RecoveryError::BackupCorrupt`] if any part of the backup is missing or has changed, or if its
-    /// metadata cannot be read. A [restore](Self::restore) refuses the same backups as damaged.
+    /// [`RecoveryError::BackupCorrupt`] if any part of the backup is missing or modified, or if its metadata
+    /// cannot be read. A [restore](Self::restore) rejects the same backups as corrupt.
     pub fn verify(mut self) -> Result<Manifest, RecoveryError> {
         let metadata = self.read_metadata();
         let manifest = self.finish()?;
         metadata.map(|_| manifest)
     }
 
-    /// Creates the directory of the first server of a new cluster, which continues with the state in this
-    /// backup. The directory `into` must be empty, or not exist. `progress` is called with the number of
-    /// bytes of states that were read so far.
+    /// Restores this backup into a data directory for the first server of a new cluster. The directory `into`
+    /// must be empty or not exist. `progress` is called with the number of state bytes read so far.
     ///
-    /// Start a [`Server`](crate::Server) with this directory, and let other servers with empty directories
-    /// [join](crate::ServerBuilder::join) it. The servers of the old cluster cannot join the new one. No
-    /// server can be started with the directory until the whole backup is verified. If the restore fails or
-    /// is interrupted, you can repeat it.
+    /// Start a [`Server`](crate::Server) on this directory, then have other servers with empty directories
+    /// [join](crate::ServerBuilder::join) it. Servers from the old cluster cannot join the new one. A server
+    /// cannot start on the directory until the whole backup has been verified. A failed or interrupted
+    /// restore is safe to retry.
     ///
     /// # Errors
-    /// [`RecoveryError`] if the backup is damaged, if it [lacks groups](Self::accept_loss), or if the
+    /// [`RecoveryError`] if the backup is corrupt or [is missing groups](Self::accept_loss), or if the
     /// directory cannot be written.
     pub fn restore(
         mut self,
@@ -108,20 +105,23 @@ impl Backup {
             Err(error @ RecoveryError::NotEmpty(_)) => return Err(error),
             restored => restored,
         };
-        // If the backup is damaged, that has caused any other error. Only its end may show this.
+        // Report corruption first, as the root cause of any other error. It may only be detectable at the end
+        // of the backup.
         let manifest = self.finish()?;
         let restored = restored?;
         let missing = manifest.list_missing();
         if !missing.is_empty() && !self.accepts_loss {
             return Err(RecoveryError::LossNotAccepted(format!(
-                "the restore is not finished, because the backup lacks groups. Use another backup, or accept that they begin empty:{missing}"
+                "cannot finish the restore because the backup lacks groups; use another backup, unless you \
+                 accept that these groups start empty:{missing}"
             )));
         }
         restored.finish()?;
         Ok(manifest)
     }
 
-    /// Writes the states into the directory `into`, until the backup ends or cannot be read.
+    /// Writes each group's state into the directory `into`, stopping at the end of the backup or on a read
+    /// error.
     fn restore_groups(
         &mut self,
         into: &Path,
@@ -132,7 +132,7 @@ impl Backup {
         restored.add_group(GroupId::METADATA, last, |output| output.write_all(&metadata))?;
         while let Some((group, last)) = self.next_group() {
             let added = restored.add_group(group, last, |output| self.copy_state(output, &mut progress));
-            // A group that is missing from the backup is left out.
+            // Skip groups that are missing from the backup.
             if self.reader.contents.last != Some(Kind::Error) {
                 added?;
             }
@@ -140,8 +140,8 @@ impl Backup {
         Ok(restored)
     }
 
-    /// Reads the metadata, which come first because the ids of the new replicas depend on them. Returns what
-    /// they say about the cluster, their last entry, and their state.
+    /// Reads the metadata group, which comes first because the new replica IDs depend on it. Returns the
+    /// predecessor cluster it describes, its last entry and its encoded state.
     fn read_metadata(&mut self) -> Result<(Predecessor, EntryId, Vec<u8>), RecoveryError> {
         let mut state = Vec::new();
         let last = match self.next_group() {
@@ -154,8 +154,8 @@ impl Backup {
         Ok((Predecessor { cluster, ancestors: metadata.predecessors, free_node }, last, state))
     }
 
-    /// Returns the group whose state follows, with the last entry in that. Returns `None` at the end and
-    /// after an error.
+    /// Advances to the next group and returns its ID and last applied entry. Returns `None` at the end of the
+    /// backup or after an error.
     fn next_group(&mut self) -> Option<(GroupId, EntryId)> {
         while self.reader.contents.last != Some(Kind::Group) {
             self.next_member()?;
@@ -164,7 +164,7 @@ impl Backup {
         Some((group.id, EntryId::new(group.term, group.index)))
     }
 
-    /// Copies the state of the current group, and reads the member after it. Fails if the state is
+    /// Copies the current group's state and reads the following archive member. Fails if the state is
     /// incomplete.
     fn copy_state(&mut self, output: &mut dyn Write, mut progress: impl FnMut(u64)) -> io::Result<()> {
         loop {
@@ -177,7 +177,7 @@ impl Backup {
         }
     }
 
-    /// Returns `None` at the end and after an error.
+    /// Returns the next archive member, or `None` at the end of the backup or after an error.
     fn next_member(&mut self) -> Option<(Kind, Vec<u8>)> {
         if self.failure.is_some() || self.reader.contents.last == Some(Kind::Manifest) {
             return None;
@@ -186,7 +186,7 @@ impl Backup {
         Some((kind, content))
     }
 
-    /// Reads the rest of the backup. Returns its manifest if all of it was intact.
+    /// Reads the rest of the backup, and returns the manifest if the whole backup is intact.
     fn finish(&mut self) -> Result<Manifest, RecoveryError> {
         while self.next_member().is_some() {}
         let manifest = std::mem::take(&mut self.reader.contents.manifest);
@@ -194,7 +194,7 @@ impl Backup {
             Some(ReadError::Io(error)) => Err(RecoveryError::io(USE, &self.path)(error)),
             Some(ReadError::Corrupt(reason)) => Err(self.corrupt(reason)),
             None if manifest.groups.is_sorted_by(|group, next| group.id < next.id) => Ok(manifest),
-            None => Err(self.corrupt("it has two groups with the same id")),
+            None => Err(self.corrupt("it has two groups with the same ID")),
         }
     }
 

@@ -1,4 +1,4 @@
-//! Where a backup goes: into a file, which is replaced atomically, or into a stream.
+//! Backup destinations: an atomically replaced file, or a stream.
 
 use std::{
     io::{self, Write},
@@ -20,18 +20,19 @@ pub(crate) struct Output {
     path: PathBuf,
     sink: Sink,
     is_empty: bool,
-    /// The error with which writing has failed. It is clearer than those that follow from it.
+    /// The original write error, which is more informative than the errors it causes later.
     failure: Option<io::Error>,
 }
 
 enum Sink {
-    /// A temporary file, which gets its name when it is complete and durable.
+    /// A temporary file that is renamed into place once it is complete and durable.
     File(File),
     Stream(Box<dyn Write>),
 }
 
 impl Output {
-    /// Follows links. Writes into a pipe or a device, and replaces any other file.
+    /// Opens the destination, following symlinks. Pipes and devices are written to directly; any other file
+    /// is replaced.
     pub(crate) fn create(path: &Path) -> Result<Self, RecoveryError> {
         let failed = RecoveryError::io(USE, path);
         if let Some(stream) = fs::open_special(path).map_err(&failed)? {
@@ -47,7 +48,7 @@ impl Output {
         Self { path: super::STREAM.into(), sink: Sink::Stream(stream), is_empty: true, failure: None }
     }
 
-    /// Discards what was written, for another attempt. Returns whether that is possible.
+    /// Discards the output so far in preparation for a retry. Returns `false` if that is not possible.
     pub(crate) fn rewind(&mut self) -> bool {
         match &mut self.sink {
             _ if self.failure.is_some() => false,
@@ -56,9 +57,9 @@ impl Output {
         }
     }
 
-    /// Ends the backup that was `written`, or deletes it after an error of its source. An earlier file with
-    /// the same name remains then. It also remains if groups are missing, because it may have the only copy
-    /// of them.
+    /// Finalizes the backup, or deletes it if `written` is an error, in which case any existing file with the
+    /// same name is kept. The existing file is also kept if groups are missing, because it may hold their
+    /// only copy.
     pub(crate) fn finish(self, written: Result<Manifest, String>) -> Result<(), RecoveryError> {
         let Self { mut path, sink, failure, .. } = self;
         let missing = written.as_ref().map(Manifest::list_missing).unwrap_or_default();
@@ -75,8 +76,8 @@ impl Output {
             let failed = RecoveryError::io(USE, &path);
             written = written.and_then(|()| publish(file, &unfinished, &path).map_err(failed));
             if written.is_err() {
-                // If this fails, the file only uses disk space, and the next backup with this name removes
-                // it.
+                // If this fails, the file merely wastes disk space until the next backup with this name
+                // removes it.
                 let _removed = file_system().remove(&unfinished);
             }
         }
@@ -84,7 +85,7 @@ impl Output {
         if missing.is_empty() { Ok(()) } else { Err(RecoveryError::BackupIncomplete(path, missing)) }
     }
 
-    /// Calls the file or the stream, and records its error.
+    /// Runs `call` on the file or stream, and records any error.
     fn record<T>(&mut self, call: impl FnOnce(&mut dyn Write) -> io::Result<T>) -> io::Result<T> {
         let result = match &mut self.sink {
             Sink::File(file) => call(file),

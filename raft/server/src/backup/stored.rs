@@ -1,4 +1,4 @@
-//! Copies a state from a log, without a running replica.
+//! Exports a state from log storage, without a running replica.
 
 use std::io;
 

@@ -1,8 +1,8 @@
-//! Writes and reads a backup from its first byte to its last, with at most one member in memory.
+//! Streaming backup writer and reader, which hold at most one archive member in memory.
 //!
-//! The writer and the reader both build the [`Manifest`] from the members that pass. The writer appends it,
-//! and the reader compares it with its own. [backup-format.md](../../../../docs/backup-format.md) specifies the
-//! format.
+//! The writer and the reader both build a [`Manifest`] from the members they process. The writer appends it
+//! to the archive, and the reader checks it against its own.
+//! [backup-format.md](../../../../docs/backup-format.md) specifies the format.
 
 use std::io::{self, BufWriter, Read, Write};
 
@@ -14,41 +14,41 @@ use super::{
     tar::{self, ReadError},
 };
 
-/// The name of the first member. Its number is the version of the format.
+/// The name of the first archive member. The number is the format version.
 const FIRST_NAME: &str = "quorate-backup-1.json";
 
-/// The maximum size of a part of a group's state.
+/// A group's state is split into parts of at most this size.
 pub(super) const PART_BYTES: usize = 1 << 20;
 
-/// The kinds of members, in their order.
+/// The kinds of archive members, in order of appearance.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Kind {
     /// A [`Manifest`] without groups.
     Cluster,
-    /// The [`GroupManifest`] of the state that follows, without its size and its hash.
+    /// The [`GroupManifest`] for the state that follows, without its size and hash.
     Group,
-    /// A part of that state.
+    /// One part of the current group's state.
     State,
-    /// The reason why that state is incomplete.
+    /// The reason the current group's state is incomplete.
     Error,
     Manifest,
 }
 
-/// What the members so far contain.
+/// A summary of the archive members processed so far.
 #[derive(Default)]
 pub(super) struct Contents {
     pub(super) manifest: Manifest,
-    /// The size of all states.
+    /// The total size of all states.
     pub(super) bytes: u64,
     /// The kind of the last member.
     pub(super) last: Option<Kind>,
-    /// The hash of the last group's state, and the number of its parts.
+    /// The running hash and part count of the current group's state.
     state: (Blake2b512, u64),
 }
 
 impl Contents {
-    /// Returns the name of the next member if it has this kind, and `None` if no such member may follow. A
-    /// group's directory has the number of its position in the backup.
+    /// Returns the name that the next member must have if it is of this kind, or `None` if the kind is not
+    /// allowed here. A group's directory is named after its position in the backup.
     fn next_name(&self, kind: Kind) -> Option<String> {
         let groups = self.manifest.groups.len();
         Some(match (self.last, kind) {
@@ -96,7 +96,7 @@ fn parse<T: DeserializeOwned>(content: &[u8]) -> Result<T, ReadError> {
     serde_json::from_slice(content).map_err(|_| ReadError::CHANGED)
 }
 
-/// Reads and checks the members of a backup.
+/// Reads and validates a backup's archive members.
 pub(super) struct BackupReader<R> {
     input: R,
     pub(super) contents: Contents,
@@ -107,14 +107,14 @@ impl<R: Read> BackupReader<R> {
         Self { input, contents: Contents::default() }
     }
 
-    /// Returns the kind, the name and the content of the next member. Only the manifest proves that the
-    /// others were right.
+    /// Returns the next member's kind, name and content. The content is unverified until the manifest has
+    /// been read.
     pub(super) fn next(&mut self) -> Result<(Kind, String, Vec<u8>), ReadError> {
         let (name, content) = tar::read_member(&mut self.input)?;
         let mut kinds = [Kind::Cluster, Kind::Group, Kind::State, Kind::Error, Kind::Manifest].into_iter();
         let kind = kinds.find(|kind| self.contents.next_name(*kind).as_ref() == Some(&name));
         let kind = kind.ok_or(ReadError::Corrupt(match self.contents.last {
-            None => "its format is not known here, perhaps because a later release has written it",
+            None => "its format is unknown, possibly because a newer release wrote it",
             Some(_) => "its parts are not in the right order",
         }))?;
         self.contents.add(kind, &content)?;
@@ -128,13 +128,13 @@ impl<R: Read> BackupReader<R> {
     }
 }
 
-/// Why a copy is incomplete.
+/// An error while copying a backup.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CopyError {
-    /// Writing has failed.
+    /// Writing the output failed.
     #[error(transparent)]
     Output(#[from] io::Error),
-    /// Reading the source has failed. Another server may be able to provide the same data.
+    /// Reading from the source failed. Another server may be able to provide the same data.
     #[error(transparent)]
     Source(#[from] ReadError),
 }
@@ -147,15 +147,15 @@ pub(crate) struct BackupWriter<'a> {
 }
 
 impl<'a> BackupWriter<'a> {
-    /// Begins a backup of the cluster in this manifest, which has no groups.
+    /// Starts a backup of the cluster described by `cluster`, a manifest without groups.
     pub(crate) fn begin(output: &'a mut dyn Write, cluster: &Manifest) -> io::Result<Self> {
         let mut backup = Self { output, contents: Contents::default(), has_output_failed: false };
         backup.put(Kind::Cluster, &serde_json::to_vec(cluster)?)?;
         Ok(backup)
     }
 
-    /// Adds a group, whose state `write` writes. If `write` fails although the output works, the group is
-    /// [missing](Manifest::missing).
+    /// Adds a group whose state is produced by `write`. If `write` fails for any reason other than an output
+    /// error, the group is recorded as [missing](Manifest::missing).
     pub(crate) fn add_group(
         &mut self,
         group: &GroupManifest,
@@ -164,7 +164,7 @@ impl<'a> BackupWriter<'a> {
         self.put(Kind::Group, &serde_json::to_vec(group)?)?;
         let mut parts = BufWriter::with_capacity(PART_BYTES, &mut *self);
         let written = write(&mut parts).and_then(|()| parts.flush());
-        // Unlike dropping the buffer, this does not write it.
+        // Discard the buffer. Dropping the `BufWriter` directly would flush it.
         drop(parts.into_parts());
         match written {
             Err(error) if !self.has_output_failed => self.put(Kind::Error, error.to_string().as_bytes()),
@@ -172,7 +172,7 @@ impl<'a> BackupWriter<'a> {
         }
     }
 
-    /// Adds the groups in the backup that another server sends.
+    /// Adds all groups from another server's backup stream.
     pub(crate) fn copy_groups(&mut self, from: impl Read) -> Result<(), CopyError> {
         let mut from = BackupReader::new(from);
         loop {
@@ -184,12 +184,12 @@ impl<'a> BackupWriter<'a> {
         }
     }
 
-    /// Returns the groups so far.
+    /// Returns the manifest of the groups added so far.
     pub(crate) const fn manifest(&self) -> &Manifest {
         &self.contents.manifest
     }
 
-    /// Completes the backup, after all groups were added.
+    /// Completes the backup. Call this after adding all groups.
     pub(crate) fn finish(mut self) -> io::Result<Manifest> {
         self.put(Kind::Manifest, &[])?;
         tar::write_end(self.output).map(|()| self.contents.manifest)
@@ -205,7 +205,7 @@ impl<'a> BackupWriter<'a> {
     }
 }
 
-/// Turns each write into a part of the last group's state.
+/// Stores each write as one part of the current group's state.
 impl Write for BackupWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let taken = bytes.len().min(PART_BYTES);
@@ -217,7 +217,7 @@ impl Write for BackupWriter<'_> {
     }
 }
 
-/// Copies a backup, and checks it. The copy gets its manifest only if that is right.
+/// Copies a backup while verifying it. The manifest is written only if verification succeeds.
 pub(crate) fn copy(from: impl Read, output: &mut dyn Write) -> Result<Manifest, CopyError> {
     let mut from = BackupReader::new(from);
     loop {

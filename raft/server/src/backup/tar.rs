@@ -1,6 +1,6 @@
-//! The members of a tar file (ustar, POSIX.1-1988), as a stream.
+//! Streaming reader and writer for tar archives (ustar, POSIX.1-1988).
 //!
-//! Only the name and the size of a member vary. So a reader computes the header that it expects, and notices
+//! Only the name and size vary between headers, so the reader can recompute the expected header and detect
 //! any other change.
 
 use std::io::{self, Read, Write};
@@ -26,12 +26,11 @@ impl ReadError {
     pub(super) const CHANGED: Self = Self::Corrupt("a part of it does not match its checksum");
 }
 
-/// Returns the header of a file that only its owner may read. `name` has at most 100 bytes.
+/// Returns the header for a file readable only by its owner. `name` must be at most 100 bytes.
 fn header(name: &str, size: usize) -> [u8; BLOCK_BYTES] {
     let mut header = [0; BLOCK_BYTES];
     let size = format!("{size:011o}");
-    // The name, the mode, the size, blanks in place of the checksum, the type, and the format with its
-    // version.
+    // Name, mode, size, blank checksum, type, magic and version.
     let fields = [
         (0, name),
         (100, "0000600"),
@@ -62,7 +61,7 @@ pub(super) fn write_end(output: &mut dyn Write) -> io::Result<()> {
     output.flush()
 }
 
-/// Returns the name and the content of the next member.
+/// Returns the next member's name and content.
 pub(super) fn read_member(input: &mut dyn Read) -> Result<(String, Vec<u8>), ReadError> {
     let found = read_exactly(input, BLOCK_BYTES)?;
     let text = |field| str::from_utf8(field).unwrap_or_default().trim_end_matches('\0');
@@ -78,8 +77,8 @@ pub(super) fn read_member(input: &mut dyn Read) -> Result<(String, Vec<u8>), Rea
     Ok((name.to_owned(), content))
 }
 
-/// A device has other data after the end. But if another backup follows there, it is not clear which one is
-/// meant.
+/// Reads the end-of-archive marker. Trailing data is allowed, since a device will have some, but a second
+/// backup is rejected as ambiguous.
 pub(super) fn read_end(input: &mut dyn Read, first_name: &str) -> Result<(), ReadError> {
     if read_exactly(input, END.len())? != END {
         return Err(ReadError::CHANGED);
@@ -87,15 +86,15 @@ pub(super) fn read_end(input: &mut dyn Read, first_name: &str) -> Result<(), Rea
     let mut next = Vec::new();
     input.take(first_name.len() as u64).read_to_end(&mut next)?;
     if next == first_name.as_bytes() {
-        Err(ReadError::Corrupt("another backup follows its end"))
+        Err(ReadError::Corrupt("another backup is appended to it"))
     } else {
         Ok(())
     }
 }
 
-/// Memory is allocated as the data arrive, so a wrong size cannot cause a large allocation.
+/// Allocates as data arrives, so that a bogus size cannot cause a large allocation.
 fn read_exactly(input: &mut dyn Read, size: usize) -> Result<Vec<u8>, ReadError> {
     let mut bytes = Vec::new();
     input.take(size as u64).read_to_end(&mut bytes)?;
-    if bytes.len() == size { Ok(bytes) } else { Err(ReadError::Corrupt("it is cut short")) }
+    if bytes.len() == size { Ok(bytes) } else { Err(ReadError::Corrupt("it is truncated")) }
 }

@@ -1,4 +1,4 @@
-//! Tests that backups are read as they were written, and that damaged ones are refused.
+//! Tests that backups round-trip and that corrupt backups are rejected.
 
 use std::{fs, io::Cursor, os::unix::fs::symlink};
 
@@ -21,8 +21,8 @@ fn group(id: u32, name: &str) -> GroupManifest {
     GroupManifest { id: GroupId(id), name: name.to_owned(), index: 9, term: 2, ..GroupManifest::default() }
 }
 
-/// Returns the stream of another server, with a group whose state cannot be written to its end, and with one
-/// that can.
+/// Returns another server's backup stream with two groups: one that fails partway through, and one that is
+/// complete.
 fn stream() -> Vec<u8> {
     let mut bytes = Vec::new();
     let mut stream = BackupWriter::begin(&mut bytes, &Manifest::default()).unwrap();
@@ -75,7 +75,7 @@ fn manifest_describes_the_contents_of_a_backup() {
 }
 
 #[test]
-fn every_changed_byte_is_noticed() {
+fn verify_detects_corruption_of_any_byte() {
     let mut bytes = small();
     for at in 0..bytes.len() {
         for bit in [0x01, 0x80] {
@@ -92,14 +92,14 @@ fn truncation_and_concatenation_are_detected_but_padding_is_ignored() {
     let bytes = small();
     for length in 0..bytes.len() {
         let error = backup(&bytes[..length]).verify().unwrap_err().to_string();
-        assert!(error.contains("cannot be restored: it is cut short"), "{length} bytes: {error}");
+        assert!(error.contains("cannot be restored: it is truncated"), "{length} bytes: {error}");
     }
     backup(&bytes.repeat(2)).verify().unwrap_err();
     backup(&[&bytes[..], &[7; 512]].concat()).verify().unwrap();
 }
 
 #[test]
-fn large_states_are_cut_into_parts_whose_order_is_checked() {
+fn large_state_is_split_into_ordered_parts() {
     let mut bytes = Vec::new();
     let mut writer = BackupWriter::begin(&mut bytes, &cluster()).unwrap();
     writer
@@ -142,11 +142,11 @@ fn restored_directory_starts_only_if_verified_and_loss_is_accepted() {
 }
 
 #[test]
-fn a_backup_with_right_hashes_that_cannot_be_restored_is_not_verified() {
+fn verify_rejects_unrestorable_backup_with_valid_hashes() {
     let mut metadata = Vec::new();
     initial_snapshot(SystemState::new(0, 1), Some(&example(3, "orders").1))(&mut metadata).unwrap();
     let (intact, undecodable) = (&metadata[..], &metadata[..metadata.len() - 1]);
-    // Each case has the ids of the groups, and the state that all of them have.
+    // Each case lists the group IDs and the state to store for each of them.
     let cases: [(&[u32], &[u8]); 4] =
         [(&[], intact), (&[1, 0], intact), (&[0], undecodable), (&[0, 2, 2], intact)];
     for (ids, state) in cases {
@@ -190,7 +190,7 @@ fn backup_file_is_renamed_into_place_only_when_complete() {
     assert_eq!(fs::read(&path).unwrap(), b"the backup of yesterday");
     assert_eq!(names(&directory), [PathBuf::from("small.backup")]);
 
-    // The unfinished file of a process that was killed.
+    // Simulate a temporary file left behind by a killed process.
     fs::write(directory.path().join("small.backup.unfinished"), vec![7; 10_000]).unwrap();
     save(&path, b"today").unwrap();
     assert_eq!(fs::read(&path).unwrap(), b"today");
@@ -198,7 +198,7 @@ fn backup_file_is_renamed_into_place_only_when_complete() {
 }
 
 #[test]
-fn a_file_can_begin_again_but_a_stream_only_while_it_is_empty() {
+fn rewind_requires_file_or_empty_stream() {
     let (_directory, path) = file(b"");
     let (mut file, mut stream) = (Output::create(&path).unwrap(), Output::of_stream(Box::new(io::sink())));
     assert!(stream.rewind());
@@ -223,7 +223,7 @@ fn links_are_followed_even_to_a_file_that_does_not_exist_yet() {
 }
 
 #[test]
-fn a_backup_in_which_groups_are_missing_replaces_no_other() {
+fn incomplete_backup_keeps_existing_file() {
     let (directory, path) = file(b"the backup of yesterday");
     for (asked, written) in [("small.backup", "small.backup.incomplete"), ("new.backup", "new.backup")] {
         let mut output = Output::create(&directory.path().join(asked)).unwrap();
@@ -239,7 +239,7 @@ fn a_backup_in_which_groups_are_missing_replaces_no_other() {
 }
 
 #[test]
-fn a_symlink_at_the_temporary_name_is_rejected() {
+fn symlink_at_temporary_path_is_rejected() {
     let (directory, victim) = file(b"victim");
     let absent = directory.path().join("absent");
     for (name, target) in [("existing", &victim), ("dangling", &absent)] {
@@ -253,7 +253,7 @@ fn a_symlink_at_the_temporary_name_is_rejected() {
 }
 
 #[test]
-fn a_hard_link_at_the_temporary_name_is_replaced() {
+fn hard_link_at_temporary_path_is_replaced() {
     let (directory, victim) = file(b"victim");
     let path = directory.path().join("new");
     fs::hard_link(&victim, path.with_extension("unfinished")).unwrap();

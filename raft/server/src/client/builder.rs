@@ -1,4 +1,4 @@
-//! Configures how programs without a server connect to a cluster.
+//! Connection options for applications that do not run a server.
 
 use std::{
     fmt,
@@ -52,8 +52,8 @@ impl<T> ClientBuilder<T> {
         )
     }
 
-    /// Reads a secret from a file: that of a client or of an admin, or the cluster's own. It decides which
-    /// requests are allowed (`docs/guide/security.md`). The file is read again for each new connection.
+    /// Reads a client, admin or cluster secret from a file. The secret determines which requests are allowed
+    /// (`docs/guide/security.md`). The file is reloaded for each new connection.
     ///
     /// # Errors
     /// [`SecretError`] if the file cannot be read, or does not contain a secret.
@@ -67,17 +67,17 @@ impl<T> ClientBuilder<T> {
         self
     }
 
-    /// Uses a certificate that the cluster's certificate authority has signed, instead of a secret. That of
-    /// an admin needs the DNS name [`Tls::ADMIN`](crate::tcp::Tls::ADMIN).
+    /// Authenticates with a certificate signed by the cluster's CA instead of a secret. An admin certificate
+    /// needs the DNS name [`Tls::ADMIN`](crate::tcp::Tls::ADMIN).
     #[cfg(feature = "tls")]
     pub fn tls(mut self, tls: crate::tcp::Tls) -> Self {
         self.tcp.tls = Some(tls.for_servers());
         self
     }
 
-    /// Sets the id of the cluster. [`Server::cluster_id`](crate::Server::cluster_id) returns it, and
-    /// `quorate status` shows it in hexadecimal. By default, the cluster is that of the first server that
-    /// answers.
+    /// Sets the expected cluster ID. [`Server::cluster_id`](crate::Server::cluster_id) returns it, and
+    /// `quorate status` shows it in hexadecimal. By default, the client adopts the cluster ID of the first
+    /// server that responds.
     ///
     /// Requests are sent only to this cluster, and to clusters that were restored or recovered from it: see
     /// the guide (`docs/guide/clients.md`).
@@ -86,23 +86,22 @@ impl<T> ClientBuilder<T> {
         self
     }
 
-    /// Sets whether the client continues with a cluster that was [restored or recovered](crate::recovery)
-    /// from its own. Default: `true`.
+    /// Sets whether the client switches to a cluster that was [restored or recovered](crate::recovery) from
+    /// its original cluster. Default: `true`.
     ///
-    /// Turn this off in a program whose commands depend on the replies to earlier ones, such as a transaction
-    /// across groups. A restored cluster may lack the earlier commands. Calls then fail with
-    /// [`OtherCluster`](crate::client::CallError::OtherCluster), and the program can begin again with a new
-    /// client.
+    /// Disable this if commands depend on the replies to earlier ones, as in a cross-group transaction,
+    /// because a restored cluster may have lost the earlier commands. Calls then fail with
+    /// [`OtherCluster`](crate::client::CallError::OtherCluster), and the application can start over with a
+    /// new client.
     pub fn follow_restores(mut self, follows: bool) -> Self {
         self.follows_restores = follows;
         self
     }
 
-    /// Sets how long the cluster may take to answer a call. Default: 10 seconds for a
-    /// [`Client`](super::Client), and 5 seconds for an [`Admin`](crate::admin::Admin). An
-    /// [operation](crate::admin::Operation) also fails if no server knows a leader that could begin it within
-    /// this time. Apart from that, its duration is not limited. [`Duration::MAX`] means that there is no
-    /// limit.
+    /// Sets the request timeout. Default: 10 seconds for a [`Client`](super::Client), and 5 seconds for an
+    /// [`Admin`](crate::admin::Admin). An [operation](crate::admin::Operation) also fails if no leader is
+    /// found to start it within this time, but its duration is otherwise unlimited. [`Duration::MAX`]
+    /// disables the timeout.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self

@@ -1,4 +1,4 @@
-//! The error of a call or a read.
+//! The error type for calls and reads.
 
 use std::sync::Arc;
 
@@ -10,84 +10,85 @@ use crate::{
     util::invalid_address,
 };
 
-/// The error of a call or a read.
+/// An error returned by a call or a read.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CallError {
-    /// The command was refused, and will never take effect. Or the read was refused.
+    /// The command or read was rejected. A rejected command will never take effect.
     #[error(transparent)]
     Rejected(#[from] Rejection),
-    /// A [`Client`](crate::Client) could not reach any server that accepts the request, so nothing was done.
-    /// The text says what is wrong with each server.
+    /// A [`Client`](crate::Client) could not reach any server that accepts the request, so the request was
+    /// not executed. The string describes the problem with each server.
     #[error(
-        "the cluster does not answer, and nothing was done ({0}): check that more than half of its servers \
-         are running"
+        "cluster is unreachable, so the request was not executed ({0}); check that a majority of its \
+         servers are running"
     )]
     Unreachable(Arc<str>),
-    /// The [`Client`](crate::Client) was given this address, which is not of the form `host:port`. Nothing was done.
+    /// The [`Client`](crate::Client) was given an address that is not of the form `host:port`. The request
+    /// was not executed.
     #[error("{}", invalid_address(.0))]
     InvalidAddress(Arc<str>),
-    /// The servers and this program do not accept each other's secret or certificate
-    /// (`docs/guide/security.md`), or only one side has any. Nothing was done. The text says what is wrong
-    /// with each server.
+    /// The client and the servers do not accept each other's secret or certificate
+    /// (`docs/guide/security.md`), or only one side has credentials. The request was not executed. The string
+    /// describes the problem with each server.
     #[error(
-        "this program cannot authenticate itself or the servers, and nothing was done ({0}): check its \
-         `secret_file` or `tls`"
+        "authentication failed, so the request was not executed ({0}); check the client's `secret_file` or \
+         `tls`"
     )]
     Unauthenticated(Arc<str>),
-    /// It is unknown whether the command has taken effect. To be able to try again without applying a command
-    /// twice, use keys (`docs/guide/clients.md`).
-    #[error("it is unknown whether the command has taken effect: {0}")]
+    /// The command may or may not have taken effect. Use idempotency keys to retry safely
+    /// (`docs/guide/clients.md`).
+    #[error("the command may or may not have taken effect: {0}")]
     Unknown(UnknownReason),
-    /// The timeout of a command has passed without a result. It may have taken effect, or may still do so. To
-    /// be able to try again without applying a command twice, use keys (`docs/guide/clients.md`).
-    #[error("the timeout has passed without a result: the command may have taken effect, or may still do so")]
+    /// The command timed out. It may have taken effect, or may still do so. Use idempotency keys to retry
+    /// safely (`docs/guide/clients.md`).
+    #[error("command timed out; it may have taken effect, or may still do so")]
     TimedOut,
-    /// The timeout of a read has passed without an answer, and not because servers are down. The text says
-    /// what the client has seen of each server.
+    /// A read timed out for a reason other than servers being down. The string describes what the client
+    /// observed for each server.
     #[error(
-        "the read has got no answer before the timeout ({0}): wait longer (`with_timeout`), or look for the \
-         cause with `quorate status`"
+        "read timed out ({0}); run `quorate status` to find the cause"
     )]
     ReadTimedOut(Arc<str>),
-    /// No server that answers knows a [group](crate::Client::group) with this name. Nothing was done.
-    #[error("there is no group {0}: check the name, and that the programs of the servers start this group")]
+    /// None of the responding servers knows a [group](crate::Client::group) with this name. The request was
+    /// not executed.
+    #[error("group {0} not found; check that the servers start a group with this name")]
     NoGroup(Arc<str>),
-    /// The [group](crate::Group) was removed, together with its state. Nothing was done.
-    #[error("the group was removed, with its state: start it again to have a new one")]
+    /// The [group](crate::Group) and its state were removed. The request was not executed.
+    #[error("the group was removed along with its state; start it again to create a new one")]
     GroupRemoved,
-    /// All servers that the client knows belong to another cluster, which was not restored from the client's.
+    /// All known servers belong to a different cluster that was not restored from the client's cluster.
     /// Nothing was sent to them.
     #[error(
-        "the servers belong to cluster {found:016x}, and this program to cluster {expected:016x}: correct \
-         the addresses, or create a new client if the cluster was replaced on purpose{}",
-        if *was_sent { ". The command may have taken effect in this program's cluster" } else { "" }
+        "the servers belong to cluster {found:016x}, but this client expects cluster {expected:016x}{}; \
+         check the server addresses",
+        if *was_sent { ", where the command may have taken effect" } else { "" }
     )]
     OtherCluster {
-        /// The id of the client's cluster.
+        /// The client's cluster ID.
         expected: u64,
-        /// The id of the servers' cluster.
+        /// The servers' cluster ID.
         found: u64,
-        /// Whether the command was sent to the client's cluster before, and got no answer.
+        /// Whether the command had already been sent to the client's cluster without receiving a response.
         was_sent: bool,
     },
-    /// The secret or the certificate of this program has too weak a [role](crate::tcp::Role) for
-    /// the request. Nothing was done.
-    #[error("this request needs the role `{}`: connect with {}", needs.name(), needs.credential())]
+    /// The [role](crate::tcp::Role) granted by the client's secret or certificate does not permit the
+    /// request. The request was not executed.
+    #[error("this request needs the role `{}`; connect with {}", needs.name(), needs.credential())]
     Forbidden {
-        /// The weakest role that may send the request.
+        /// The least privileged role that may send the request.
         needs: Role,
     },
-    /// The command [cannot be encoded](super#which-types), and was not proposed. Or the result of a read
-    /// cannot be decoded.
+    /// Either the command [could not be encoded](super#which-types) and was not proposed, or a read result
+    /// could not be decoded.
     #[error(transparent)]
     Encoding(#[from] EncodingError),
-    /// The command has taken effect, but the server could not [encode](super#which-types) its reply, or the
-    /// reply is too large for a message. The text says why.
-    #[error("the command was applied, so do not send it again, but its reply cannot be sent: {0}")]
+    /// The command took effect, but its reply could not be [encoded](super#which-types) or exceeds the
+    /// message size limit. The string gives the reason.
+    #[error("the command was applied and must not be retried, but its reply cannot be sent: {0}")]
     ReplyNotEncoded(Arc<str>),
-    /// The command has taken effect, and was sent again because its reply had not arrived. But the servers
-    /// have discarded the reply, to stay within their limit (`docs/guide/limits.md`).
+    /// The command took effect and was retried because its reply did not arrive, but the servers had already
+    /// discarded the reply to stay within their limit (`docs/guide/limits.md`).
     #[error("{}", SessionRejection::ResponseDiscarded)]
     ReplyDiscarded,
     /// The closure needs a replica in this process, and there is none. This applies to
@@ -95,39 +96,39 @@ pub enum CallError {
     /// machine.
     #[error("cannot run this closure without a replica of the group in this process; use `query` or `watch`")]
     NoLocalReplica,
-    /// The server could not answer the read. The text says why.
+    /// The server could not serve the read. The string gives the reason.
     #[error("{0}")]
     ReadFailed(Arc<str>),
-    /// The state has failed at the command, and an operator has [skipped](crate::admin::GroupAdmin::skip) it.
-    /// It has not taken effect, and never will.
+    /// The state machine failed on the command, and an operator [skipped](crate::admin::GroupAdmin::skip) it.
+    /// The command did not take effect and never will.
     #[error(
-        "the state machine has failed at this command, and an operator has skipped it: do not send it again"
+        "an operator skipped this command because the state machine failed on it; do not retry it"
     )]
     Skipped,
-    /// The servers do not know the command, or their reply has another type than this program expects. The
-    /// command may have taken effect.
+    /// The servers do not recognize the command, or their reply is not of the type that the client expects.
+    /// The command may have taken effect.
     #[error(
-        "this program and the servers use different types of commands or replies: run versions with the same \
-         types"
+        "the client and the servers use different command or reply types; run versions with matching types"
     )]
     TypeMismatch,
-    /// The awaited change of the state has not happened before the timeout. Wait again, or for longer.
+    /// The awaited state change did not happen before the timeout. Retry, or increase the timeout.
     #[error(
-        "the state has not changed as expected before the timeout: wait again, or for longer (`with_timeout`)"
+        "timed out waiting for the state to change; retry to keep waiting"
     )]
     WaitTimedOut,
-    /// The state's own thread has begun to wait for its group, for example in the closure of a read, or a
-    /// main loop has in a callback. Only that thread could answer.
+    /// The call would block the only thread that can complete it: either the group's state machine thread,
+    /// for example in a read closure, or a main loop in a callback.
     #[error(
-        "a closure or a method of a state cannot wait for its own group: return first, and make the call \
-         afterwards"
+        "a read closure or state machine method cannot wait for its own group; make the call after it \
+         returns"
     )]
     WouldDeadlock {
-        /// Whether a command was sent before, with [`call_async`](crate::Group::call_async). It goes on.
+        /// Whether a command had already been sent with [`call_async`](crate::Group::call_async). That
+        /// command remains in flight.
         was_sent: bool,
     },
     /// This [`Pending`](crate::Pending) has already returned its result.
-    #[error("the result was already returned: wait for each request only until it has one")]
+    #[error("cannot wait for a request that has already returned its result")]
     AlreadyReturned,
 }
 
@@ -160,7 +161,7 @@ impl CallError {
         Self::Unreachable("no server can be reached".into())
     }
 
-    /// Returns the reason if a node has refused the request.
+    /// Returns the reason if a node rejected the request.
     pub(crate) const fn rejection_reason(&self) -> Option<RejectionReason> {
         if let Self::Rejected(rejection) = self { Some(rejection.reason) } else { None }
     }

@@ -1,4 +1,4 @@
-//! The handle through which programs use a replicated state.
+//! The application's handle to a replicated state machine.
 
 use std::{
     borrow::Borrow,
@@ -28,17 +28,15 @@ use crate::{
     state::{self, State},
 };
 
-/// The default timeout of calls. It is long enough to elect a leader, and for a busy server to apply a
-/// command.
+/// The default call timeout: long enough for a leader election, and for a busy server to apply a command.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A handle to a replicated state: the main state of a cluster, or that of a [named
-/// group](crate::Server::group).
+/// A handle to the replicated state machine of the main group or a [named group](crate::Server::group).
 ///
-/// A [`Server`](crate::Server) and a [`Client`](super::Client) dereference to the handle of the main state,
-/// and their method `group` gives you the others. The methods and their guarantees are the same everywhere.
-/// If this process has a replica, that serves the requests. Otherwise they go to other servers. A server's
-/// handles are [`LocalGroup`](super::LocalGroup)s, which add the methods that need a replica.
+/// [`Server`](crate::Server) and [`Client`](super::Client) dereference to the main group's handle, and their
+/// `group` method provides the others. All handles have the same methods and guarantees. Requests are served
+/// by the local replica if there is one, and by other servers otherwise. A server's handles are
+/// [`LocalGroup`](super::LocalGroup)s, which add the methods that need a replica.
 ///
 /// | you want to | blocking | returns a [`Pending`] |
 /// |---|---|---|
@@ -47,10 +45,10 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
 /// | wait until the answer to a query changes | [`watch`](Self::watch) | [`watch_async`](Self::watch_async) |
 /// | read it with a closure | [`read`](Self::read) | [`read_async`](Self::read_async) |
 ///
-/// All reads are linearizable, unless you choose [another consistency](Self::with_consistency).
+/// All reads are linearizable unless you choose [another consistency level](Self::with_consistency).
 ///
-/// A closure runs in this process. So if there is no replica here, a server **sends the whole state** for
-/// each read. That is fine for small states and for tools. For a query, the server sends only the answer.
+/// Closures run in this process, so without a local replica a server **sends the entire state** for each
+/// read. That is fine for small states and for tools. For a query, the server sends only the answer.
 ///
 /// An [`Admin`](crate::admin::Admin) moves and repairs groups.
 ///
@@ -64,7 +62,7 @@ pub struct Group<S> {
 
     pub(crate) timeout: Duration,
     pub(super) reads: ReadOptions,
-    /// Whether all reads go to the first server that answers, and not to the leader.
+    /// Whether all reads go to the first responding server instead of the leader.
     pub(super) reads_from_followers: bool,
     state: PhantomData<fn() -> S>,
 }
@@ -103,17 +101,17 @@ impl<S: State> Group<S> {
     }
 
     /// Returns a handle whose blocking methods give up after `timeout`. Default: 10 seconds.
-    /// [`Duration::MAX`] means that there is no limit.
+    /// [`Duration::MAX`] disables the timeout.
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Self {
         Self { timeout, ..self.clone() }
     }
 
-    /// Returns a handle whose reads have this consistency. Default: [`Consistency::Linearizable`].
+    /// Returns a handle that reads at the given consistency level. Default: [`Consistency::Linearizable`].
     ///
-    /// A read that may be out of date is cheaper, and does not need a leader. If this process has no replica,
-    /// such a read goes to the first server that the client was [given](super::Client::builder), for as long
-    /// as that keeps up. So put the nearest server first in the list.
+    /// Stale reads are cheaper and do not need a leader. Without a local replica, they go to the first server
+    /// in the client's [address list](super::Client::builder) for as long as that server keeps up, so list
+    /// the nearest server first.
     ///
     /// ```no_run
     /// # use quorate::{Consistency, Replicated, Server, client::CallError};
@@ -128,13 +126,14 @@ impl<S: State> Group<S> {
         Self { reads: ReadOptions { consistency, ..self.reads }, ..self.clone() }
     }
 
-    /// Returns a handle for slow reads. The replica clones its state, and reads the clone on another thread,
-    /// so that commands do not wait for the read. This works for closures and for queries, and does not
-    /// weaken the consistency.
+    /// Returns a handle for slow reads. The replica clones its state and reads the clone on another thread,
+    /// so the read does not block commands. This works for both closures and queries, and does not weaken
+    /// consistency.
     ///
-    /// Commands do wait while the state is cloned, so keep a [large state](crate::node::typed#large-states)
-    /// in persistent maps. A state [on disk](crate::state::OnDiskStateMachine) is always read this way,
-    /// through its views. A server runs up to 16 such reads at a time, and further ones wait.
+    /// Cloning the state does block commands, so keep a [large state](crate::node::typed#large-states) in
+    /// persistent maps. An [on-disk state machine](crate::state::OnDiskStateMachine) is always read in the
+    /// background, through its views. A server runs up to 16 background reads concurrently and queues the
+    /// rest.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -151,36 +150,35 @@ impl<S: State> Group<S> {
         Self { reads: ReadOptions { in_background: true, ..self.reads }, ..self.clone() }
     }
 
-    /// Returns a handle whose reads go to the first of the client's addresses that answers, and not to the
-    /// leader, whatever their consistency is. Use it with the address of a [read
+    /// Returns a handle that sends reads to the first responding server in the client's address list instead
+    /// of the leader, regardless of consistency level. Use it with the address of a [read
     /// replica](crate::ServerBuilder::learner).
     ///
-    /// The reads keep their guarantees, because the server asks the leader how much of the log it must have
-    /// applied (thesis §6.4). That takes one more round trip. A handle in the process of a server always
-    /// reads from that server's replica.
+    /// Follower reads keep their guarantees, because the server asks the leader for a read index (thesis
+    /// §6.4), at the cost of one extra round trip. A server's own handle always reads from the local replica.
     #[must_use]
     pub fn with_follower_reads(&self) -> Self {
         Self { reads_from_followers: true, ..self.clone() }
     }
 
     /// Sends a command, waits until the group has applied it, and returns the reply. The command takes effect
-    /// exactly once, even if it has to be sent several times because the leader changes (thesis §6.3).
+    /// exactly once, even if it is retried because of leader changes (thesis §6.3).
     ///
     /// # Errors
-    /// [`CallError`]. Its method [`may_have_taken_effect`](CallError::may_have_taken_effect) tells whether it
-    /// is possible that the command was applied, or will still be applied.
+    /// [`CallError`]. Use [`may_have_taken_effect`](CallError::may_have_taken_effect) to check whether the
+    /// command may have been applied or may still be.
     pub fn call(&self, command: impl Borrow<S::Command>) -> Result<S::Reply, CallError> {
         self.route.check_may_wait(false)?;
         self.call_async(command).wait(self.timeout)
     }
 
-    /// Like [`call`](Self::call), but does not wait. Up to 1,024 commands are in flight, and further ones
-    /// wait in this process. The commands of a handle and its clones go to the server in batches, also those
-    /// of threads that each wait in `call`.
+    /// Like [`call`](Self::call), but does not block. Up to 1,024 commands can be in flight, and the rest are
+    /// queued locally. Commands from a handle and its clones are sent in batches, including commands from
+    /// threads blocked in `call`.
     ///
-    /// You can collect the replies in any order, and as late as you like. But keep each [`Pending`] until you
-    /// have its reply, because **dropping it cancels a command that was not sent**, and one that has to be
-    /// sent again. The guide shows how to send many commands (`docs/guide/clients.md`).
+    /// You can collect the replies in any order and at any time. Keep each [`Pending`] until you have its
+    /// reply, because **dropping it cancels the command if it has not been sent yet** or needs a retry. The
+    /// guide shows how to send many commands (`docs/guide/clients.md`).
     pub fn call_async(&self, command: impl Borrow<S::Command>) -> Pending<S::Reply> {
         let decode = |reply| match reply {
             Reply::User(reply) => state::decode(&reply).map_err(|_| CallError::TypeMismatch),
@@ -192,8 +190,8 @@ impl<S: State> Group<S> {
         }
     }
 
-    /// Has a replica answer a [query](crate::Replicated::query). This is cheaper than [`call`](Self::call), because
-    /// nothing is written to the log (thesis §6.4).
+    /// Runs a [query](crate::Replicated::query) on a replica. This is cheaper than [`call`](Self::call),
+    /// because nothing is written to the log (thesis §6.4).
     ///
     /// ```
     /// # use quorate::{Group, Replicated};
@@ -227,8 +225,8 @@ impl<S: State> Group<S> {
         self.query_async(query).wait(self.timeout)
     }
 
-    /// Like [`query`](Self::query), but does not wait. Reads have a window of 1,024 in flight, and further ones wait
-    /// in this process.
+    /// Like [`query`](Self::query), but does not block. Up to 1,024 reads can be in flight, and the rest are
+    /// queued locally.
     pub fn query_async(&self, query: impl Borrow<S::Query>) -> Pending<S::Answer> {
         match state::encode(query.borrow()) {
             Ok(query) => read::query(self, Read::Query(query)),
@@ -236,8 +234,8 @@ impl<S: State> Group<S> {
         }
     }
 
-    /// Like [`query`](Self::query), but returns only when the answer differs from `seen`. This way, the
-    /// program learns of a change at once, and does not have to poll:
+    /// Like [`query`](Self::query), but returns only when the answer differs from `seen`. This lets the
+    /// application learn of a change immediately, without polling:
     ///
     /// ```no_run
     /// # use quorate::{Client, Replicated, client::CallError};
@@ -253,25 +251,24 @@ impl<S: State> Group<S> {
     /// # }
     /// ```
     ///
-    /// Unless the consistency is [`Local`](Consistency::Local), the answer is never older than one that this
-    /// handle has returned before, even if it comes from another server. If the state changes quickly, you
-    /// see only the result of several changes. If you must see every change, keep a history in the state, as
-    /// the example `watch` does.
+    /// Unless the consistency level is [`Local`](Consistency::Local), the answer is never older than one that
+    /// this handle returned earlier, even if it comes from another server. Rapid changes are coalesced. If
+    /// you must see every change, keep a history in the state, as the `watch` example does.
     ///
-    /// The encoded answers are compared. If they contain a `HashMap`, the order of its entries may differ,
-    /// and then the answer seems to have changed. The same happens if the server's answers have other fields
-    /// than this program's.
+    /// Answers are compared in encoded form. A `HashMap` in the answer can therefore cause spurious changes,
+    /// because its entry order varies. The same happens if the server's answer type has different fields than
+    /// the client's.
     ///
     /// # Errors
-    /// [`CallError::WaitTimedOut`] if the answer has not changed until the timeout: in that case, call this
-    /// again. Otherwise the same as [`query`](Self::query). An unavailable cluster is reported only if it has
-    /// not answered during the whole timeout, so a failover that is shorter than the timeout does not end the
-    /// loop above.
+    /// [`CallError::WaitTimedOut`] if the answer does not change before the timeout; call again to keep
+    /// waiting. Other errors are the same as for [`query`](Self::query). The cluster is reported as
+    /// unavailable only if it was unresponsive for the entire timeout, so a shorter failover does not break
+    /// the loop above.
     pub fn watch(&self, query: impl Borrow<S::Query>, seen: &S::Answer) -> Result<S::Answer, CallError> {
         self.watch_async(query, seen).wait(self.timeout)
     }
 
-    /// Like [`watch`](Self::watch), but does not wait.
+    /// Like [`watch`](Self::watch), but does not block.
     pub fn watch_async(&self, query: impl Borrow<S::Query>, seen: &S::Answer) -> Pending<S::Answer> {
         match (state::encode(query.borrow()), state::encode(seen)) {
             (Ok(query), Ok(seen)) => read::query(self, Read::Watch { query, seen }),
@@ -282,13 +279,13 @@ impl<S: State> Group<S> {
     /// Passes the state to `read`, and returns its result. By default, `read` sees the effect of every
     /// command that any client knew to be applied before this call.
     ///
-    /// `read` must be short, because the replica applies no commands while it runs, unless it runs [in the
-    /// background](Self::with_background_reads). If it panics, the panic continues on the caller's thread.
+    /// `read` must be fast, because it blocks the replica from applying commands unless it runs [in the
+    /// background](Self::with_background_reads). A panic in `read` is propagated to the caller's thread.
     ///
     /// # Errors
-    /// [`CallError`] if no leader has confirmed within the timeout that the state is current.
-    /// [`ReadFailed`](CallError::ReadFailed) if the state must come from another server, and does not fit
-    /// into a message.
+    /// [`CallError`] if no leader confirms within the timeout that the state is current.
+    /// [`ReadFailed`](CallError::ReadFailed) if the state must be fetched from another server and exceeds the
+    /// message size limit.
     pub fn read<T: Send + 'static>(
         &self,
         read: impl FnOnce(&S::View) -> T + Send + 'static,
@@ -296,13 +293,13 @@ impl<S: State> Group<S> {
         self.read_async(read).wait(self.timeout)
     }
 
-    /// Like [`read`](Self::read), but does not wait. If this process has no replica, the [`Pending`] holds a
-    /// copy of the state until you wait for it, and `read` runs on your thread then.
+    /// Like [`read`](Self::read), but does not block. Without a local replica, the [`Pending`] holds a copy
+    /// of the state until you wait on it, at which point `read` runs on your thread.
     pub fn read_async<T: Send + 'static>(
         &self,
         read: impl FnOnce(&S::View) -> T + Send + 'static,
     ) -> Pending<T> {
-        // A refused attempt has not run the closure, so the next one takes it.
+        // A rejected attempt does not run the closure, so it is still available for the retry.
         let read = Mutex::new(Some(read));
         let once = move |state: &S::View| {
             let read = read.lock().take()?;
@@ -311,23 +308,21 @@ impl<S: State> Group<S> {
         read::run_closure(self, once, false)
     }
 
-    /// Begins a new [epoch](crate::FencingToken::epoch), and returns its number. All later fencing tokens of
-    /// the group are greater than all earlier ones. The leader gets a new guard.
+    /// Starts a new [epoch](crate::FencingToken::epoch) and returns its number. All of the group's subsequent
+    /// fencing tokens are greater than all earlier ones. The leader gets a new guard.
     ///
-    /// This needs the [role](crate::tcp::Role) of an admin.
+    /// Requires the admin [role](crate::tcp::Role).
     ///
-    /// Call it if resources refuse the tokens of the group because they have seen greater ones. This happens
-    /// if **all** servers were reset to an earlier state, for example because the disks of their virtual
-    /// machines were restored. It is not necessary after creating a new cluster, which begins with a new
-    /// epoch.
+    /// Call this if external resources reject the group's fencing tokens because they have seen greater ones.
+    /// That happens if **all** servers were rolled back, for example by restoring their VM disks. A newly
+    /// created cluster does not need this, because it starts with a new epoch.
     ///
-    /// The number is the time of this machine's clock in milliseconds since 1970. If this clock is wrong, or
-    /// was wrong when an earlier epoch began, set `at_least` to the greatest epoch that a resource has seen,
-    /// plus one. Otherwise set it to 0.
+    /// The epoch number is this machine's Unix time in milliseconds. If the clock is wrong, or was wrong when
+    /// an earlier epoch started, set `at_least` to one more than the greatest epoch that any resource has
+    /// seen. Otherwise set it to 0.
     ///
     /// # Errors
-    /// [`CallError`], which tells whether it is possible that the epoch has begun. It is safe to begin
-    /// another one.
+    /// [`CallError`], which indicates whether the epoch may have started. Retrying is safe.
     pub fn begin_epoch(&self, at_least: u64) -> Result<u64, CallError> {
         self.route.check_may_wait(false)?;
         let command = SystemCommand::BeginEpoch(env::unix_millis().max(at_least)).encode();
@@ -344,15 +339,15 @@ impl<S: State> Group<S> {
         &self.route.target.name
     }
 
-    /// Returns the id of the group. If a group is removed and then created again with the same name, it gets
-    /// a new id. `None` until the first request of a [`Client`](super::Client) has looked it up.
+    /// Returns the group ID, or `None` if a [`Client`](super::Client) has not yet resolved it with its first
+    /// request. A group that is removed and recreated under the same name gets a new ID.
     #[must_use]
     pub fn group_id(&self) -> Option<GroupId> {
         self.route.target.id()
     }
 }
 
-/// So a function can take a group, a [`Server`](crate::Server) or a [`Client`](super::Client) alike.
+/// Lets a function accept a group, a [`Server`](crate::Server) or a [`Client`](super::Client).
 impl<S> AsRef<Self> for Group<S> {
     fn as_ref(&self) -> &Self {
         self
@@ -374,7 +369,7 @@ impl<S> fmt::Debug for Group<S> {
     }
 }
 
-/// A command that its session repeats until there is a reply, and the function that converts this reply.
+/// A command that the session retries until it gets a reply, and the decoder for that reply.
 struct Write<T> {
     route: Arc<GroupRoute>,
     call: Call,

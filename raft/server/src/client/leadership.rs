@@ -1,4 +1,4 @@
-//! Tells a program when its server leads a group.
+//! Notifies the application when its server gains or loses leadership of a group.
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -7,14 +7,14 @@ use crate::{
     replica::ReplicaSlot,
 };
 
-/// An iterator that tells when this server leads a group, returned by
-/// [`LocalGroup::leadership`](super::LocalGroup::leadership). It is like [`LeadershipChanges`], but continues if the
-/// group's replica is restarted, or leaves this server and comes back.
+/// An iterator over this server's leadership changes in a group, returned by
+/// [`LocalGroup::leadership`](super::LocalGroup::leadership). Unlike [`LeadershipChanges`], it continues if
+/// the replica restarts, or moves off this server and back.
 ///
 /// [`next`](Iterator::next) returns `None` when the server has stopped, or the group was removed.
 pub struct GroupLeadership {
     slot: Arc<ReplicaSlot>,
-    /// The changes of the current replica on this server.
+    /// Leadership changes of the current local replica.
     changes: Option<LeadershipChanges>,
 }
 
@@ -25,7 +25,7 @@ impl GroupLeadership {
         leadership
     }
 
-    /// Returns the next change if there is one already. Does not block.
+    /// Returns the next change if one is available. Does not block.
     pub fn try_next(&mut self) -> Option<LeadershipChange> {
         let change = self.changes.as_mut().and_then(LeadershipChanges::try_next);
         if change.is_none() && self.changes.as_ref().is_none_or(LeadershipChanges::has_ended) {
@@ -34,7 +34,7 @@ impl GroupLeadership {
         change
     }
 
-    /// Continues with the replica that runs now. Returns `None` if there will be no other one.
+    /// Subscribes to the currently running replica. Returns `None` if no replica will ever run here again.
     fn follow_replica(&mut self) -> Option<()> {
         if self.slot.ended().is_some() {
             return None;

@@ -1,4 +1,4 @@
-//! The handle to a group in the process of a server.
+//! A server's in-process handle to a group.
 
 use std::{fmt, ops::Deref, sync::Arc, time::Duration};
 
@@ -16,9 +16,9 @@ use crate::{
 /// A server's handle to a group. It dereferences to a [`Group`] for commands and reads, and adds the methods that
 /// need a replica in this process.
 ///
-/// A [`Server`](crate::Server) dereferences to the handle of its main group, and
-/// [`Server::group`](crate::Server::group) starts named ones. Their replicas can move between servers, and the handle
-/// stays valid meanwhile. It does not keep its server running.
+/// A [`Server`](crate::Server) dereferences to its main group's handle, and
+/// [`Server::group`](crate::Server::group) starts named groups. A handle stays valid when replicas move
+/// between servers. It does not keep its server running.
 ///
 /// A [`Client`](crate::Client) never has a replica, so it does not have these methods:
 ///
@@ -78,17 +78,16 @@ impl<S: State> LocalGroup<S> {
     /// # }
     /// ```
     ///
-    /// The first state that `check` sees is as current as for [`read`](Group::read). After that, `check` is
-    /// called again whenever the state has changed, and never sees an older state after a newer one. If the
-    /// state changes quickly, it sees only the result of several changes. It must be short, and must not have
-    /// side effects.
+    /// The first call to `check` has the same consistency as [`read`](Group::read). After that, `check` is
+    /// called whenever the state changes, and never sees an older state after a newer one. Rapid changes are
+    /// coalesced. `check` must be fast and free of side effects.
     ///
     /// The wait continues across a restart of the replica. Without a replica, use [`watch`](Group::watch).
     ///
     /// # Errors
-    /// [`CallError::WaitTimedOut`] if `check` has returned `None` until the timeout: in that case, call this
-    /// again. [`CallError::NoLocalReplica`] if this server has no replica of the group. Otherwise the same as
-    /// [`read`](Group::read).
+    /// [`CallError::WaitTimedOut`] if `check` does not return `Some` before the timeout; call again to keep
+    /// waiting. [`CallError::NoLocalReplica`] if this server has no replica of the group. Other errors are
+    /// the same as for [`read`](Group::read).
     pub fn wait_until<T: Send + 'static>(
         &self,
         check: impl Fn(&S::View) -> Option<T> + Send + Sync + 'static,
@@ -96,7 +95,7 @@ impl<S: State> LocalGroup<S> {
         self.wait_until_async(check).wait(self.timeout)
     }
 
-    /// Like [`wait_until`](Self::wait_until), but does not wait.
+    /// Like [`wait_until`](Self::wait_until), but does not block.
     pub fn wait_until_async<T: Send + 'static>(
         &self,
         check: impl Fn(&S::View) -> Option<T> + Send + Sync + 'static,
@@ -104,8 +103,8 @@ impl<S: State> LocalGroup<S> {
         read::run_closure(&self.group, check, true)
     }
 
-    /// Returns an iterator that tells when the replica in this process becomes the group's leader, and when
-    /// it steps down. Use it for work that only one server may do at a time, as in the example `workers`.
+    /// Returns an iterator that yields when the local replica becomes the group's leader and when it steps
+    /// down. Use it for work that only one server may do at a time, as in the `workers` example.
     ///
     /// ```no_run
     /// # use quorate::{LeadershipChange, Replicated, Server};
@@ -127,8 +126,8 @@ impl<S: State> LocalGroup<S> {
         GroupLeadership::new(Arc::clone(&self.slot))
     }
 
-    /// Returns the [id](crate::Server::id) of the server that leads the group, as far as the local replica knows.
-    /// Returns `None` during an election, and if no replica runs here.
+    /// Returns the [server ID](crate::Server::id) of the group's leader, as known to the local replica.
+    /// Returns `None` during an election or if there is no local replica.
     ///
     /// The result may be stale. For work that only one server may do, use [`leadership`](Self::leadership).
     #[must_use]
@@ -147,7 +146,7 @@ impl<S: State> LocalGroup<S> {
         Some(self.slot.replica().or_else(|| self.slot.latest())?.node.status())
     }
 
-    /// Returns what the sessions store on the local replica, or `None` if no replica runs here.
+    /// Returns the storage used by sessions on the local replica, or `None` if there is no local replica.
     #[must_use]
     pub fn session_usage(&self) -> Option<SessionUsage> {
         Some(self.slot.replica()?.session_usage())

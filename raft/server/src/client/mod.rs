@@ -1,5 +1,5 @@
-//! The handles through which programs use a cluster: [`Group`] for a replicated state, and [`Client`] for
-//! programs that do not run a server. The guide (`docs/guide/clients.md`) shows how to use them.
+//! Handles for using a cluster: [`Group`] for a replicated state machine, and [`Client`] for applications
+//! that do not run a server. See the guide (`docs/guide/clients.md`).
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "all unexpected responses are treated alike")]
 
@@ -34,17 +34,17 @@ use self::{queue::CloseBarrier, route::GroupRoute};
 pub use crate::sessions::SessionUsage;
 use crate::{node::Consistency, state::State};
 
-/// Calls a cluster of [`Server`](crate::Server)s from a program that does not run a server itself. It
-/// dereferences to the [`Group`] of the cluster's main state, which has the methods for commands and reads.
+/// A client for a cluster of [`Server`](crate::Server)s, for applications that do not run a server
+/// themselves. It dereferences to the main [`Group`], which has the methods for commands and reads.
 ///
-/// A client begins with the addresses of some servers of the cluster, and learns the others from them. It
-/// sends its requests to the leader. If a server does not answer, the client tries another one, and still no
-/// command takes effect twice. It sends nothing to servers of another cluster (`docs/guide/clients.md`).
+/// A client starts with the addresses of some servers and discovers the rest from them. It sends requests to
+/// the leader. If a server is unresponsive, the client fails over to another one without any command taking
+/// effect twice. It never sends requests to servers of another cluster (`docs/guide/clients.md`).
 ///
 /// Clones and [groups](Self::group) share one connection to each server, and can be used by many threads.
 ///
-/// Dropping the last of them closes the client's sessions (`docs/guide/limits.md`). This waits for the
-/// cluster's answer, so that a program can exit right afterwards, but at most for one second.
+/// Dropping the last handle closes the client's sessions (`docs/guide/limits.md`). The drop waits up to one
+/// second for the cluster's response, so that the process can exit right afterward.
 ///
 /// ```no_run
 /// # use quorate::{Client, Replicated};
@@ -60,7 +60,7 @@ pub struct Client<S> {
 }
 
 impl<S: State> ClientBuilder<Client<S>> {
-    /// Returns the client. It opens a connection only when it is used for the first time.
+    /// Builds the client, which connects lazily on first use.
     #[must_use]
     pub fn build(self) -> Client<S> {
         let timeout = self.timeout;
@@ -72,8 +72,8 @@ impl<S: State> ClientBuilder<Client<S>> {
 }
 
 impl<S: State> Client<S> {
-    /// Returns a builder for a client of the cluster to which the servers at `addresses` belong. At least one
-    /// of them must be running when the client first connects.
+    /// Returns a client builder. `addresses` lists some of the cluster's servers, at least one of which must
+    /// be running when the client first connects.
     pub fn builder<A: Into<String>>(addresses: impl IntoIterator<Item = A>) -> ClientBuilder<Self> {
         ClientBuilder::new(addresses, group::TIMEOUT)
     }
@@ -84,9 +84,9 @@ impl<S: State> Client<S> {
         Self::builder(addresses).build()
     }
 
-    /// Returns the id of the client's cluster. It is `None` until a server has answered, unless it was
-    /// [given](ClientBuilder::cluster_id). It changes only when the client follows a cluster that was
-    /// restored or recovered from its own. Commands that the old cluster has acknowledged may be lost then.
+    /// Returns the client's cluster ID. Unless [configured](ClientBuilder::cluster_id), the ID is `None`
+    /// until a server responds. It changes only when the client switches to a restored or recovered cluster,
+    /// in which case commands acknowledged by the old cluster may have been lost.
     #[must_use]
     pub fn cluster_id(&self) -> Option<u64> {
         self.main.pool().pin().id()
@@ -116,11 +116,11 @@ impl<S: State> Client<S> {
         Self { main: self.main.with_follower_reads() }
     }
 
-    /// Returns a handle to the [group](crate::Server::group) with this name. It inherits what the `with_*`
-    /// methods have set.
+    /// Returns a handle to the [group](crate::Server::group) with this name. The handle inherits the options
+    /// set by the `with_*` methods.
     ///
-    /// The handle looks up the group at its first request. If the group has served a request and is removed
-    /// after that, all further requests fail, even if a new group is created with the same name.
+    /// The handle resolves the name on its first request. If the group is removed after serving a request,
+    /// all further requests fail, even if a new group is created with the same name.
     #[must_use]
     pub fn group<T: State>(&self, name: impl Into<String>) -> Group<T> {
         self.main.sibling(name.into())

@@ -1,4 +1,4 @@
-//! The result of a request that is in progress.
+//! The pending result of an in-flight request.
 
 use std::{
     fmt,
@@ -10,31 +10,31 @@ use std::{
 
 use crate::client::CallError;
 
-/// The result of a command, a read or an [operation](crate::admin::Operation) that is in progress. The
-/// methods whose names end with `_async` return it.
+/// The pending result of a command, a read or an [operation](crate::admin::Operation), returned by the
+/// `*_async` methods.
 ///
-/// A thread can [wait](Self::wait) for it, or a task can await it as a future, with any executor. The future
-/// has no timeout. If you need one, use that of your executor.
+/// Block on the result with [`wait`](Self::wait), or await it as a future on any executor. The future has no
+/// timeout; use your executor's if you need one.
 ///
-/// The request does not depend on your waiting for it, except that a closure without a replica in this
-/// process runs on the thread that waits. **Dropping this cancels what was not sent**:
+/// The request makes progress whether or not you wait for it. The exception is a read closure without a local
+/// replica, which runs on the waiting thread. **Dropping a `Pending` cancels unsent requests**:
 ///
-/// | request | while you keep this | if you drop this |
+/// | request | while the `Pending` is alive | after it is dropped |
 /// |---|---|---|
-/// | [`call_async`](super::Group::call_async) | It is sent and repeated, and its reply is stored here | It is not sent again, and not at all if 1,024 commands are before it. So it takes effect once or never |
-/// | a read or a watch | It is sent and repeated, and its answer is stored here | It is cancelled |
-/// | an operation | It continues | It continues |
-#[must_use = "dropping this cancels a command or a read that was not sent yet: keep it, and wait for it"]
+/// | [`call_async`](super::Group::call_async) | Sent and retried; the reply is stored here | Not retried, and never sent if 1,024 commands are ahead of it, so it takes effect at most once |
+/// | a read or a watch | Sent and retried; the answer is stored here | Canceled |
+/// | an operation | Continues | Continues |
+#[must_use = "dropping a `Pending` cancels an unsent command or read; wait for its result"]
 pub struct Pending<T, E = CallError>(Box<dyn Waitable<T, E>>);
 
-/// A request in progress. Threads and tasks wait for it in different ways, because a thread can decide better
-/// whether another attempt fits into its timeout.
+/// An in-flight request. Blocking waits are separate from polling because they have a timeout, and can use it
+/// to decide whether there is time for another attempt.
 pub(crate) trait Waitable<T, E>: Send {
     fn wait(&mut self, timeout: Duration) -> Result<T, E>;
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<T, E>>;
 }
 
-/// A request that has failed before it was sent.
+/// A request that failed before it was sent.
 impl<T> Waitable<T, CallError> for CallError {
     fn wait(&mut self, _timeout: Duration) -> Result<T, CallError> {
         Err(self.clone())
@@ -50,14 +50,12 @@ impl<T, E> Pending<T, E> {
         Self(Box::new(progress))
     }
 
-    /// Waits for the result, at most for `timeout`. If a closure that reads the state has panicked, the panic
-    /// continues on this thread.
+    /// Waits up to `timeout` for the result. A panic in a read closure is propagated to this thread.
     ///
     /// # Errors
-    /// The error of the request, or one that says why there was no result within `timeout`. You can wait
-    /// again after a timeout. You can also wait again for a command that was refused, which sends it again.
-    /// It still takes effect only once. A reply is returned only once: after that, the error is
-    /// [`CallError::AlreadyReturned`].
+    /// The request's error, or an error explaining why there was no result within `timeout`. You can wait
+    /// again after a timeout. Waiting again on a rejected command retries it, and it still takes effect at
+    /// most once. A reply is returned only once; later calls fail with [`CallError::AlreadyReturned`].
     pub fn wait(&mut self, timeout: Duration) -> Result<T, E> {
         self.0.wait(timeout)
     }

@@ -1,21 +1,22 @@
 //! The queue that owns all requests of a handle and its clones: commands, reads and watches.
 //!
-//! The queue sends and repeats a request until that has ended, or its caller has dropped it. So progress
-//! never depends on how the caller waits. Each request goes through these steps:
+//! The queue sends and retries a request until it completes or its caller drops it, so progress never depends
+//! on how the caller waits. Each request goes through these states:
 //!
-//! 1. It is **ready**, and waits for room, or until a [batch is due](crate::protocol::is_batch_due).
-//! 2. It is **in flight**, alone or in a batch.
-//! 3. It ends. Or it is **paused**, if there was no result and another attempt may get one. All paused
-//!    requests share one pause, which also ends when a leader is elected. Then they are ready again.
+//! 1. **Ready**: waiting for space in the window, or until a [batch is due](crate::protocol::is_batch_due).
+//! 2. **In flight**: sent individually or in a batch.
+//! 3. Completed, or **paused** if the attempt failed and is retryable. All paused requests share one backoff,
+//!    and become ready again when it expires or a leader is elected.
 //!
-//! Two tables decide what to send, and what a response means: the [session](super::session) for commands,
-//! which must take effect only once, and [that of reads](super::read_table). This file has the lock, the
-//! backoff and the timer for both. No thread runs the queue: the thread that has changed it sends what is
-//! due.
+//! Two tables decide what to send and how to interpret responses: the [session](super::session) for commands,
+//! which need exactly-once semantics, and the [read table](super::read_table). This module provides the lock,
+//! backoff and timer for both. The queue has no thread of its own: whichever thread modifies it sends the
+//! requests that are due.
 //!
 //! # Locking
-//! [`QueueState`] makes all decisions under the lock. [`RequestQueue`] executes them after releasing it, because a
-//! [`Route`] may call back at once. Each event handler is one call of [`update`](RequestQueue::update).
+//! [`QueueState`] makes all decisions under the lock. [`RequestQueue`] executes them after releasing it,
+//! because a [`Route`] may invoke a callback synchronously. Each event handler is a single call to
+//! [`update`](RequestQueue::update).
 
 use std::{
     sync::{Arc, Weak},
@@ -46,42 +47,42 @@ use crate::{
     },
 };
 
-/// The first pause if the leader may be transferring its leadership, which takes only two flushes and a few
-/// messages.
+/// Initial backoff during a possible leadership transfer, which takes only two fsyncs and a few messages.
 const TRANSFER_PAUSE: Duration = Duration::from_millis(2);
 
-/// How often a confirmed leader may make the paused requests ready before their pause has ended. A server may
-/// refuse them although it knows a leader, so without a limit, there would be no pause between the attempts.
+/// Maximum number of times that a confirmed leader may trigger a retry before the backoff expires. A server
+/// may reject requests even though it knows a leader, so without this limit the client would retry in a tight
+/// loop.
 const EARLY_RETRIES_MAX: u8 = 3;
 
-/// How long dropping a [`CloseBarrier`] waits for a cluster that does not answer.
+/// How long dropping a [`CloseBarrier`] waits for an unresponsive cluster.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The way to a group: through a replica in this process, or to another server.
+/// Delivers requests to a group, through either a local replica or another server.
 pub(super) trait Route: Send + Sync {
-    /// Proposes encoded [`SessionCommand`]s. Does not wait.
+    /// Proposes encoded [`SessionCommand`]s. Does not block.
     ///
-    /// An error must be [`CallError::Unknown`] unless none of them will ever be applied, because they may be
-    /// sent in another session then.
+    /// The error must be [`CallError::Unknown`] if any of the commands might ever be applied, because after
+    /// any other error they may be retried in a different session.
     fn propose(&self, commands: Vec<Bytes>, attempt: Attempt, on_replies: OnReplies);
 
-    /// Has a replica serve reads. Does not wait.
+    /// Sends a batch of reads to a replica. Does not block.
     fn read(self: Arc<Self>, batch: Arc<ReadBatch>, on_outcomes: OnOutcomes);
 
-    /// Returns a ticket that is applied as soon as a quorum has confirmed or elected a leader, or when no
-    /// server is left to ask.
+    /// Returns a ticket that completes as soon as a quorum confirms or elects a leader, or when no server is
+    /// left to ask.
     fn await_leader(&self) -> Ticket<()>;
 
-    /// Returns whether the same command may be accepted later, after it was refused with this error.
+    /// Returns whether a command rejected with this error may succeed on retry.
     fn is_retryable(&self, error: &CallError) -> bool;
 }
 
 pub(super) type OnReplies = Box<dyn FnOnce(Result<Replies, CallError>) + Send>;
 
-/// Gets the outcomes of the first reads of a batch. The others have not run.
+/// Receives the outcomes for a prefix of a read batch. The remaining reads were not executed.
 pub(super) type OnOutcomes = Box<dyn FnOnce(Vec<ReadOutcome>) + Send>;
 
-/// Sends requests to one group until they have ended.
+/// Sends requests to one group and retries them until they complete.
 pub(super) struct RequestQueue {
     route: Arc<dyn Route>,
     /// See [`CloseBarrier`].
@@ -93,25 +94,25 @@ pub(super) struct QueueState {
     pub(super) session: SessionState,
     pub(super) reads: ReadTable,
     pub(super) pause: Pause,
-    /// Whether a thread is sending. Only one does, so that the commands keep their order, and so that a
-    /// request which fails at once does not send the next one recursively.
+    /// Whether a thread is sending. Allowing only one sender keeps commands in order, and prevents recursion
+    /// when a request fails synchronously.
     is_sending: bool,
-    /// The earliest time for which the timer is set.
+    /// The earliest pending timer deadline.
     timer: Option<Instant>,
 }
 
-/// Decides when the paused requests are ready again.
+/// Backoff state shared by all paused requests.
 #[derive(Default)]
 pub(super) struct Pause {
     backoff: Backoff,
-    /// `None` between two pauses.
+    /// When the backoff expires, or `None` if the queue is not backing off.
     pub(super) end: Option<Instant>,
     awaits_leader: bool,
     /// See [`EARLY_RETRIES_MAX`].
     early_retries: u8,
 }
 
-/// Work that is due, and must be done without the lock.
+/// Work that must be done after releasing the lock.
 enum Action {
     WakeCaller(WakeUp),
     SendCommands(CommandBatch, Vec<Bytes>),
@@ -150,7 +151,7 @@ impl RequestQueue {
             state.is_sending = false;
             timer = state.next_timer();
         }
-        // This is not left to another thread, because the caller may drop the `CloseBarrier` next.
+        // Close the session on this thread, because the caller may drop the `CloseBarrier` next.
         let unused_session = state.session.take_unused();
         let barrier = if unused_session.is_some() { self.barrier.upgrade() } else { None };
         drop(state);
@@ -192,7 +193,8 @@ impl RequestQueue {
         let is_retryable = outcome.as_ref().is_err_and(|error| self.route.is_retryable(error));
         let needs_leader = outcome.as_ref().is_err_and(needs_new_leader);
         let callers = self.update(|state| state.on_replies(batch, outcome, is_retryable));
-        // This wakes the callers. All tickets are filled by now, so a caller that waits for many finds them all.
+        // Dropping wakes the callers. All tickets are filled by now, so a caller waiting on several sees all
+        // of its results at once.
         drop(callers);
         if needs_leader {
             self.await_leader();
@@ -210,7 +212,7 @@ impl RequestQueue {
         }
     }
 
-    /// Arranges for the next election to end the pause early.
+    /// Arranges for the next election to end the backoff early.
     fn await_leader(self: &Arc<Self>) {
         if !self.update(QueueState::begin_leader_wait) {
             return;
@@ -273,7 +275,7 @@ impl QueueState {
         self.reads.on_outcomes(batch, outcomes)
     }
 
-    /// Returns `false` if the queue already waits for a leader, or has used up its early retries.
+    /// Returns `false` if the queue is already waiting for a leader or has used up its early retries.
     fn begin_leader_wait(&mut self) -> bool {
         if self.pause.awaits_leader || self.pause.early_retries >= EARLY_RETRIES_MAX {
             return false;
@@ -305,7 +307,7 @@ impl QueueState {
         self.session.has_paused() || self.reads.has_paused()
     }
 
-    /// Begins again with the shortest pause, unless a request is paused.
+    /// Resets the backoff to its minimum, unless a request is paused.
     pub(super) fn reset_backoff(&mut self) {
         if !self.has_paused() {
             self.pause.backoff.reset();
@@ -319,8 +321,8 @@ impl QueueState {
         self.reads.resume();
     }
 
-    /// Begins a pause if requests need one. Returns the time for which the timer must be set, unless it is
-    /// already set for that or an earlier time.
+    /// Starts a backoff if any request needs one. Returns the deadline to set the timer for, or `None` if no
+    /// new timer is needed.
     fn next_timer(&mut self) -> Option<Instant> {
         if self.pause.end.is_none() && self.has_paused() {
             self.pause.end = Some(Instant::now() + self.pause.backoff.next());
@@ -341,17 +343,17 @@ fn needs_new_leader(error: &CallError) -> bool {
         || may_transfer(error)
 }
 
-/// Returns whether the leader may be transferring its leadership. A follower does not learn why its leader
-/// has refused a command.
+/// Returns whether the error may be due to a leadership transfer. A follower is not told why the leader
+/// rejected a command.
 fn may_transfer(error: &CallError) -> bool {
     use RejectionReason::{RejectedByLeader, TransferringLeadership};
     matches!(error.rejection_reason(), Some(TransferringLeadership | RejectedByLeader))
 }
 
-/// When this is dropped, it waits until the cluster has answered the requests that close its sessions.
-/// Without it, a process that exits right after its last call would leave its sessions open.
+/// Blocks on drop until the cluster has acknowledged closing the client's sessions. Otherwise, a process that
+/// exits right after its last call would leave its sessions open.
 pub(super) struct CloseBarrier {
-    /// Each of these requests holds a reference.
+    /// Each in-flight close request holds a reference.
     token: Option<Arc<LatchGuard>>,
     ended: Latch,
 }
@@ -366,7 +368,7 @@ impl CloseBarrier {
 impl Drop for CloseBarrier {
     fn drop(&mut self) {
         self.token = None;
-        // A closure of the user may own a client, and be dropped by a thread of its node.
+        // Never block a node's thread, which may drop an application closure that owns a client.
         if !ThreadRole::is_any() {
             self.ended.wait(CLOSE_TIMEOUT);
         }

@@ -1,8 +1,8 @@
-//! The caller's side of a read. The [queue](super::queue) sends and repeats it, and the caller's thread
+//! The caller's side of a read. The [queue](super::queue) sends and retries the read, and the caller's thread
 //! decodes the answer.
 //!
-//! A closure runs on the replica in this process. Without one, the answer is a copy of the state, and the
-//! caller's thread runs the closure.
+//! A read closure runs on the local replica. Without one, the answer is a copy of the state, and the closure
+//! runs on the caller's thread.
 
 use std::{
     any::Any,
@@ -35,44 +35,47 @@ use crate::{
     task::{BoxFuture, InlineTask, block_on_timeout},
 };
 
-/// The interval at which a read that waits for a change in this process asks the leader again. This server
-/// may be cut off from the others, which would know of newer changes.
+/// How often a read that waits for a change on the local replica reconfirms with the leader. This server may
+/// be partitioned and missing newer changes.
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(5);
 
-/// After this time, the end of an attempt no longer explains a timeout, because the next one must be stuck.
+/// An error older than this is not reported as the cause of a timeout, because the following attempt must be
+/// stuck.
 const LAST_ERROR_LIFETIME: Duration = Duration::from_secs(6);
 
-/// One read of a caller, with all its attempts.
+/// The state of one read across all of its attempts.
 pub(super) struct Reader {
     route: Arc<GroupRoute>,
     queue: Arc<RequestQueue>,
-    /// What the caller wants. For a closure, that is the state.
+    /// The read request. A closure requests the entire state.
     pub(super) read: Read,
-    /// The caller owns the closure, so that no thread of the client runs the `Drop` of what it has captured.
+    /// The caller owns the closure, so that its captured values are never dropped on an internal client
+    /// thread.
     closure: Option<Weak<Closure>>,
-    /// Whether no other server can answer, because a closure waits for a change or reads a database.
+    /// Whether the read needs a local replica, because its closure waits for a change or reads an on-disk
+    /// state machine.
     pub(super) needs_replica: bool,
-    /// Whether it continues until the state has changed as expected.
+    /// Whether the read waits for a state change.
     waits: bool,
     pub(super) options: ReadOptions,
     pub(super) preference: Preference,
-    /// How its first attempt is sent.
+    /// How the first attempt is sent.
     pub(super) mode: Mode,
-    /// Its latest attempt with a replica in this process.
+    /// The latest attempt on the local replica.
     pub(super) task: Mutex<Option<Arc<InlineTask>>>,
-    /// Why the last attempt that has ended has brought no result, and when it has ended.
+    /// The error and completion time of the last unsuccessful attempt.
     last_error: Mutex<Option<(CallError, Instant)>>,
-    /// Whether a replica has found no change since the caller's last timeout.
+    /// Whether a replica has reported the state as unchanged since the caller's last timeout.
     was_unchanged: AtomicBool,
 }
 
-/// Gets a state, and returns `None` if that is not the one for which the caller waits.
+/// A type-erased read closure. Returns `None` if the state does not yet satisfy the caller's condition.
 type Closure = dyn Fn(&dyn Any) -> Option<Answer> + Send + Sync;
 
-/// The answer of a replica.
+/// A replica's answer to a read.
 pub(super) enum Answer {
     Encoded(ReadResult),
-    /// The result of a closure of the user, or its panic.
+    /// The result or panic of an application closure.
     Closure(thread::Result<Box<dyn Any + Send>>),
 }
 
@@ -84,7 +87,7 @@ pub(super) fn query<S: State>(group: &Group<S>, read: Read) -> Pending<S::Answer
     reader.into_pending(async { Ok(state::decode(&value_in(answer.await?)?)?) })
 }
 
-/// Passes the state to `closure`. If the read `waits`, does so again until that returns `Some`.
+/// Runs `closure` on the state. If `waits` is set, reruns it until it returns `Some`.
 pub(super) fn run_closure<S: State, T: Send + 'static>(
     group: &Group<S>,
     closure: impl Fn(&S::View) -> Option<T> + Send + Sync + 'static,
@@ -121,8 +124,8 @@ impl Reader {
         let options = group.reads;
         // A read that any replica can serve goes to the nearest one.
         let prefers_leader = options.needs_leader() && !group.reads_from_followers;
-        // A batch delays none of its queries only on a leader that reads on the thread of its state, one read
-        // after the other.
+        // Batch only where it adds no latency: on a leader that runs reads sequentially on the state machine
+        // thread anyway.
         let is_batched = prefers_leader
             && closure.is_none()
             && !options.in_background
@@ -144,7 +147,7 @@ impl Reader {
         })
     }
 
-    /// Adds the read to the queue at once. It stays there until it is answered, or the future is dropped.
+    /// Enqueues the read immediately. It stays queued until it completes or the future is dropped.
     fn send(self: &Arc<Self>) -> impl Future<Output = Result<Answer, CallError>> + use<> {
         let (number, ticket) = self.queue.update(|state| {
             if state.reads.is_empty() {
@@ -167,8 +170,8 @@ impl Reader {
         Pending::new(ReadProgress { reader: self, future: Ok(Box::pin(future)) })
     }
 
-    /// Runs one attempt on the replica in this process. If the read waits for a change, and there is none for
-    /// a while, the answer is [`Unchanged`](ReadResult::Unchanged).
+    /// Runs one attempt on the local replica. A read that waits for a change returns
+    /// [`Unchanged`](ReadResult::Unchanged) if none happens for a while.
     pub(super) async fn run_on(&self, replica: &Replica, options: ReadOptions) -> Outcome<Answer> {
         let check: Arc<Closure> = if let Some(closure) = self.closure.clone() {
             Arc::new(move |state| closure.upgrade()?(state))
@@ -198,7 +201,7 @@ impl Reader {
         })
     }
 
-    /// Adds an attempt to the metrics of the replica. Of a read that waits, only the first check counts.
+    /// Records an attempt in the replica's metrics. For a waiting read, only the first check counts.
     fn count<T>(&self, replica: &Replica, outcome: &Outcome<T>, begun: Instant) {
         if !matches!(*self.last_error.lock(), Some((CallError::WaitTimedOut, _))) {
             replica.node.record_queries(outcome, begun.elapsed(), 1);
@@ -213,29 +216,29 @@ impl Reader {
         }
     }
 
-    /// Returns the consistency for the attempts after one that has found no change. Another server may
-    /// respond then, and must not show an older state.
+    /// Returns the consistency level to use after an attempt found no change. The next attempt may reach a
+    /// different server, which must not return an older state.
     pub(super) fn later_consistency(&self) -> Consistency {
         if self.options.needs_leader() { self.options.consistency } else { Consistency::Sequential }
     }
 
-    /// Records why an attempt has brought no result.
+    /// Records why an attempt failed.
     pub(super) fn record(&self, error: CallError) {
         *self.last_error.lock() = Some((error, Instant::now()));
     }
 
-    /// Records that a replica has not found the awaited change.
+    /// Records that a replica did not observe the awaited change.
     pub(super) fn record_unchanged(&self) {
         self.record(CallError::WaitTimedOut);
         self.was_unchanged.store(true, Ordering::Relaxed);
     }
 
-    /// Returns whether an attempt may wait for a change on the replica in this process, which takes seconds.
+    /// Returns whether an attempt may wait for a change on the local replica, which can take seconds.
     pub(super) fn may_wait_locally(&self) -> bool {
         self.waits && self.route.slot.is_some()
     }
 
-    /// Returns the error for a caller whose timeout has passed.
+    /// Returns the error to report when the caller times out.
     fn timeout_error(&self) -> CallError {
         // A timeout may expire in the middle of a short failover. Like a command, a watch must fail only if the
         // cluster was unavailable for the whole timeout.
@@ -248,10 +251,10 @@ impl Reader {
     }
 }
 
-/// Takes a read out of the queue when its caller drops it.
+/// Removes a read from the queue when its caller drops it.
 struct CancelGuard {
     reader: Arc<Reader>,
-    /// `None` if the read has ended.
+    /// `None` once the read has completed.
     number: Option<u64>,
 }
 
@@ -267,7 +270,7 @@ impl Drop for CancelGuard {
         let _read = self.reader.queue.update(|state| state.reads.remove(number));
         let task = self.reader.task.lock().take();
         if let Some(task) = task {
-            // A cancelled attempt reports no outcome.
+            // A canceled attempt reports no outcome, so release its window slot here.
             task.cancel();
             self.reader.queue.update(|state| state.reads.release(number));
         }
@@ -276,7 +279,7 @@ impl Drop for CancelGuard {
 
 struct ReadProgress<T> {
     reader: Arc<Reader>,
-    /// After the read has ended, the error for further calls.
+    /// The in-flight read or, once it has completed, the error to return from further calls.
     future: Result<BoxFuture<Result<T, CallError>>, CallError>,
 }
 
@@ -288,7 +291,7 @@ impl<T> Waitable<T, CallError> for ReadProgress<T> {
     }
 
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<T, CallError>> {
-        // If a closure panics, this error stays.
+        // If the closure panics, later polls return this error.
         let mut future = std::mem::replace(&mut self.future, Err(CallError::AlreadyReturned));
         let poll = match &mut future {
             Ok(future) => future.as_mut().poll(context),

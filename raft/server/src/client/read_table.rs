@@ -1,8 +1,8 @@
-//! The table of the reads and watches in a [queue](super::queue).
+//! Tracks the reads and watches in a [queue](super::queue).
 //!
-//! A read has no effect, so it is repeated until a replica has served it. But it is repeated only after its
-//! attempt has failed, and never because it takes long: a query that hangs would stop one server after the
-//! other.
+//! Reads have no side effects, so they are retried until a replica serves them. A read is retried only after
+//! an attempt fails, never because it is slow: a query that hangs would otherwise stall one server after
+//! another.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -22,46 +22,49 @@ use crate::{
     protocol::{BATCH_BYTES, Read, ReadResult, batch_len, is_batch_due},
 };
 
-/// The longest time for which a query waits until its batch is due. The earlier batches may never end.
+/// Maximum time a query is held back for batching. The limit is needed because earlier batches may never
+/// complete.
 const BATCH_DELAY_MAX: Duration = Duration::from_millis(20);
 
-/// The memory that the watches of one queue may hold on a server. Further ones wait for their turn. The
-/// server reads nothing from a connection that holds 16 MiB, and the rest of that is for commands and
-/// queries.
+/// Maximum server memory that one queue's watches may use. Further watches are queued. The server stops
+/// reading from a connection that uses 16 MiB, so this leaves room for commands and queries.
 const WATCH_BYTES_MAX: usize = 12 << 20;
 
-/// What a server charges for a request besides its bytes.
+/// The per-request memory overhead that a server counts on top of the request size.
 const WATCH_OVERHEAD: usize = 2 << 10;
 
-/// The maximum number of batched reads in flight, and of the reads in a [`Lane`]. Without a limit, a burst
-/// would expire in the server's queue, and be retried again and again.
+/// Maximum number of in-flight reads, applied separately to batched reads and to each [`Lane`]. Without a
+/// limit, a burst would time out in the server's queue and be retried over and over.
 const WINDOW: usize = 1_024;
 
 #[derive(Default)]
 pub(super) struct ReadTable {
     next_number: u64,
-    /// All reads that have not ended, by their numbers. The lists below may also have the numbers of reads
-    /// that were dropped.
+    /// All outstanding reads, keyed by number. The lists below may still contain the numbers of dropped
+    /// reads.
     slots: BTreeMap<u64, QueuedRead>,
     /// The ready reads with [`Mode::Batched`] and [`Mode::Watch`].
     batched: VecDeque<u64>,
     watches: VecDeque<u64>,
-    /// The reads with [`Mode::Alone`]. Slow background reads have their own lane, so that they delay no others.
+    /// The reads with [`Mode::Alone`]. Slow background reads have their own lane so that they do not delay
+    /// other reads.
     foreground: Lane,
     background: Lane,
-    /// The ready reads that wait for a change on the local replica. That takes seconds, so they have no window.
+    /// Ready reads that wait for a change on the local replica. They can take seconds, so no window limits
+    /// them.
     local_waits: VecDeque<u64>,
     paused: BTreeSet<u64>,
     batched_in_flight: usize,
-    /// The batched reads for which the next batch waits. Reset when it has waited too long.
+    /// Number of in-flight batched reads that hold back the next batch. Reset when that batch has waited too
+    /// long.
     awaited: usize,
-    /// When the batched reads are sent, although no batch is due.
+    /// Deadline for sending the batched reads even if no batch is due.
     pub(super) batch_deadline: Option<Instant>,
-    /// What the watches in flight count for [`WATCH_BYTES_MAX`].
+    /// Memory used by in-flight watches, counted against [`WATCH_BYTES_MAX`].
     watch_bytes: usize,
 }
 
-/// Reads that are sent alone, and share a [`WINDOW`].
+/// Unbatched reads that share a [`WINDOW`].
 #[derive(Default)]
 struct Lane {
     ready: VecDeque<u64>,
@@ -91,24 +94,25 @@ pub(super) struct QueuedRead {
 /// How the next attempt of a read is sent.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mode {
-    /// In one request with other queries.
+    /// Sent in one request with other queries.
     Batched,
     Alone,
-    /// Alone, and another server holds the response back until the reply has changed, or for two seconds. A
-    /// watch begins as a query, so that its caller can tell an unchanged reply from a missing one.
+    /// Sent individually as a long poll: the remote server responds when the answer changes, or after two
+    /// seconds. A watch starts as a plain query, so that its caller can tell an unchanged answer from no
+    /// response.
     Watch,
 }
 
-/// The reads that are sent in one request. There is at least one, and all have the same options.
+/// A non-empty set of reads with the same options, sent in one request.
 pub(super) struct ReadBatch {
-    /// Each with its number.
+    /// The reads and their numbers.
     pub(super) readers: Vec<(u64, Arc<Reader>)>,
     pub(super) consistency: Consistency,
     pub(super) mode: Mode,
     pub(super) attempt: Attempt,
 }
 
-/// How one attempt of a read has ended.
+/// The outcome of one read attempt.
 pub(super) enum ReadOutcome {
     Answered(Answer),
     /// Another attempt may succeed.
@@ -116,10 +120,10 @@ pub(super) enum ReadOutcome {
     Failed(CallError),
 }
 
-/// A read that has left the queue. Its result may be a value of the user, which must not be dropped while the
-/// queue is locked.
+/// A read that was removed from the queue. Its result may hold an application value, which must not be
+/// dropped while the queue is locked.
 pub(super) struct EndedRead {
-    /// `None` if its caller has dropped it.
+    /// `None` if the caller dropped the read.
     slot: Option<QueuedRead>,
     result: Result<Answer, CallError>,
 }
@@ -144,7 +148,7 @@ impl ReadBatch {
         self.first().preference == Preference::Leader
     }
 
-    /// Returns what another server is asked for.
+    /// Returns the reads to send to a remote server.
     pub(super) fn reads(&self) -> Vec<Read> {
         let read_of = |(_, reader): &(u64, Arc<Reader>)| match &reader.read {
             Read::Watch { query, .. } if self.mode != Mode::Watch => Read::Query(query.clone()),
@@ -180,20 +184,20 @@ impl ReadTable {
         (number, ticket)
     }
 
-    /// Takes out a read that its caller has dropped.
+    /// Removes a read that its caller dropped.
     pub(super) fn remove(&mut self, number: u64) -> Option<QueuedRead> {
         self.paused.remove(&number);
         self.slots.remove(&number)
     }
 
-    /// Frees the place in the window of a read that was sent alone. A dropped read keeps its place until its
-    /// attempt has ended, so that the window also limits reads for which nobody waits.
+    /// Frees the window slot of an unbatched read. A dropped read keeps its slot until its attempt completes,
+    /// so that the window also limits abandoned reads.
     pub(super) fn release(&mut self, number: u64) {
         self.foreground.in_flight.remove(&number);
         self.background.in_flight.remove(&number);
     }
 
-    /// Makes the paused reads ready, the oldest first.
+    /// Makes the paused reads ready, oldest first.
     pub(super) fn resume(&mut self) {
         for number in mem::take(&mut self.paused) {
             self.make_ready(number);
@@ -244,7 +248,8 @@ impl ReadTable {
         Some(batch)
     }
 
-    /// Returns whether the batched reads are sent now. If they wait, sets their deadline.
+    /// Returns whether to send the batched reads now. If they are held back for batching, sets their
+    /// deadline.
     fn is_batch_due(&mut self) -> bool {
         if self.batched.is_empty() || self.batched_in_flight >= WINDOW {
             self.batch_deadline = None;
@@ -256,14 +261,14 @@ impl ReadTable {
             if now < *self.batch_deadline.get_or_insert(now + BATCH_DELAY_MAX) {
                 return false;
             }
-            // The batches in flight are slow or hang, so later reads must not wait for them either.
+            // The in-flight batches are slow or hung, so later reads must not wait for them either.
             self.awaited = 0;
         }
         self.batch_deadline = None;
         true
     }
 
-    /// Handles the outcomes of the first reads of a batch. Returns those that have ended.
+    /// Handles the outcomes for a prefix of a batch. Returns the completed reads.
     pub(super) fn on_outcomes(&mut self, batch: &ReadBatch, outcomes: Vec<ReadOutcome>) -> Vec<EndedRead> {
         match batch.mode {
             Mode::Batched => {
@@ -281,7 +286,7 @@ impl ReadTable {
             .collect()
     }
 
-    /// `outcome` is `None` if the read has not run, because its batch had no time or no room for it.
+    /// `outcome` is `None` if the read was not executed because its batch hit a time or size limit.
     fn on_outcome(
         &mut self,
         number: u64,
@@ -289,14 +294,14 @@ impl ReadTable {
         outcome: Option<ReadOutcome>,
     ) -> Option<EndedRead> {
         let mode = match outcome {
-            // Such reads are expensive, so a batch saves nothing. In another one, most would be left over
-            // again, and each would cost a round trip.
+            // These reads are expensive, so batching gains nothing. In another batch, most would be left over
+            // again, costing a round trip each.
             None => Mode::Alone,
             Some(ReadOutcome::Answered(Answer::Encoded(result))) if reader.is_unchanged(&result) => {
                 reader.record_unchanged();
                 let slot = self.slots.get_mut(&number)?;
                 slot.consistency = reader.later_consistency();
-                // A replica in this process waits for the change in any mode.
+                // A local replica waits for the change regardless of the mode.
                 if result == ReadResult::Unchanged { slot.mode } else { Mode::Watch }
             }
             Some(ReadOutcome::Retry(error)) => {
@@ -304,7 +309,8 @@ impl ReadTable {
                 let slot = self.slots.get_mut(&number)?;
                 slot.attempt = Attempt::Retry;
                 if slot.mode == Mode::Watch {
-                    // The next server would hold a watch back, and the error would be stale meanwhile.
+                    // Retry as a plain query: a long poll would leave the stale error in place until it
+                    // returns.
                     slot.mode = reader.mode;
                 }
                 self.paused.insert(number);
@@ -323,7 +329,7 @@ impl ReadTable {
     }
 }
 
-/// Takes the first of the `ready` reads that was not dropped, and begins a batch with it.
+/// Starts a batch with the first `ready` read that was not dropped.
 fn take_next(ready: &mut VecDeque<u64>, slots: &BTreeMap<u64, QueuedRead>) -> Option<ReadBatch> {
     while let Some(number) = ready.pop_front() {
         if let Some(&QueuedRead { ref reader, consistency, mode, attempt, .. }) = slots.get(&number) {

@@ -1,5 +1,4 @@
-//! Decides where the requests of a [`Group`](super::Group) go: to the replica in this process, or to other
-//! servers.
+//! Routes a [`Group`](super::Group)'s requests to the local replica or to other servers.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -28,10 +27,9 @@ use crate::{
 pub(super) struct GroupRoute {
     pub(super) target: Arc<GroupRef>,
     pub(super) pool: Arc<ConnectionPool>,
-    /// `None` if this program does not run a server.
+    /// `None` if the application does not run a server.
     pub(super) slot: Option<Arc<ReplicaSlot>>,
-    /// The routers, by their preference. They are created when they are first needed, because there may be
-    /// thousands of groups.
+    /// One router per preference, created lazily because there may be thousands of groups.
     routers: [OnceLock<Arc<Router>>; 2],
     pub(super) watermark: ReadWatermark,
 }
@@ -51,19 +49,19 @@ impl GroupRoute {
         Self { target, pool, slot, routers: Default::default(), watermark: ReadWatermark::default() }
     }
 
-    /// Returns the replica in this process, if there is one.
+    /// Returns the local replica, if there is one.
     pub(super) fn replica(&self) -> Option<Arc<Replica>> {
         self.slot.as_ref()?.replica()
     }
 
-    /// Fails if this thread runs the state of the group's replica.
+    /// Fails if blocking would deadlock, because the current thread runs the group's local replica.
     pub(super) fn check_may_wait(&self, was_sent: bool) -> Result<(), CallError> {
         let would_deadlock = self.replica().is_some_and(|replica| replica.node.would_deadlock());
         if would_deadlock { Err(CallError::WouldDeadlock { was_sent }) } else { Ok(()) }
     }
 
-    /// Returns the destination for a request, or the reason why this group takes no more requests in this
-    /// process.
+    /// Returns the destination for a request, or an error if this process no longer accepts requests for the
+    /// group.
     fn destination(&self, preference: Preference) -> Result<Destination<'_>, CallError> {
         if let Some(replica) = self.replica() {
             return Ok(Destination::Local(replica));
@@ -88,7 +86,7 @@ impl GroupRoute {
         })
     }
 
-    /// Returns the error that says what is wrong with each server. `None` if requests do not go to other
+    /// Returns an error describing the problem with each server, or `None` if requests are not sent to other
     /// servers.
     fn unreachable(&self, preference: Preference) -> Option<CallError> {
         let Ok(Destination::Remote(router)) = self.destination(preference) else { return None };
@@ -100,7 +98,7 @@ impl GroupRoute {
         Some(error(router.last_errors()))
     }
 
-    /// Adds what this route knows to the error of the last attempt of a request.
+    /// Adds routing context to the error from a request's last attempt.
     pub(super) fn explain(&self, error: CallError, preference: Preference) -> CallError {
         match (&error, error.rejection_reason()) {
             // The replica may have stopped because its group was removed.
@@ -113,10 +111,10 @@ impl GroupRoute {
         .unwrap_or(error)
     }
 
-    /// Returns the error for a read whose timeout has passed. `last_error` is that of its last attempt,
-    /// unless none has failed lately.
+    /// Returns the error for a read that timed out. `last_error` is the error from its last attempt, if one
+    /// failed recently.
     pub(super) fn explain_read(&self, last_error: Option<CallError>, preference: Preference) -> CallError {
-        // A read has no effect that could be in doubt.
+        // Reads have no side effects, so never report an unknown outcome.
         let error = match last_error {
             Some(CallError::Unknown(_)) => self.unreachable(preference),
             error => error.map(|error| self.explain(error, preference)),
@@ -138,13 +136,13 @@ impl GroupRoute {
                 })),
                 _,
             ) => CallError::ReadTimedOut(
-                "this server's state machine is slow, or no leader confirms the read".into(),
+                "this server's state machine is slow, or no leader confirmed the read".into(),
             ),
             (Some(error), _) => error,
         }
     }
 
-    /// Returns the outcomes of the reads of a batch, from the response of another server.
+    /// Converts a remote server's response into the outcomes for a read batch.
     fn outcomes_in(
         &self,
         response: RpcResult,
@@ -156,7 +154,7 @@ impl GroupRoute {
             Ok(Response::Read { results, index }) if !results.is_empty() => {
                 self.watermark.end(open, index);
                 let outcome_of = |result| match result {
-                    // The client may be newer than the servers, and then waits for their update.
+                    // The client may be newer than the servers, so retry until they are upgraded.
                     ReadResult::UnknownQuery => {
                         ReadOutcome::Retry(CallError::rejected(RejectionReason::UnknownCommand))
                     }
@@ -169,17 +167,17 @@ impl GroupRoute {
         };
         if let Some(RejectionReason::TooLarge { size, max }) = error.rejection_reason() {
             if count > 1 {
-                // The messages of this cluster are smaller than a batch, so each read is sent alone.
+                // The batch exceeds the cluster's message size limit, so retry each read individually.
                 return Vec::new();
             }
             let reason =
-                format!("the read has {size} bytes, more than the {max} that `tcp.max_message_bytes` allows");
+                format!("read request of {size} bytes exceeds `tcp.max_message_bytes` ({max})");
             return vec![ReadOutcome::Failed(CallError::ReadFailed(reason.into()))];
         }
         (0..count).map(|_| self.failed_read(error.clone(), preference)).collect()
     }
 
-    /// Returns the outcome of a read whose attempt has ended with this error.
+    /// Classifies a read attempt's error as retryable or final.
     fn failed_read(&self, error: CallError, preference: Preference) -> ReadOutcome {
         if matches!(error, CallError::Unknown(_)) || self.is_retryable(&error) {
             ReadOutcome::Retry(error)
@@ -193,7 +191,7 @@ impl Route for GroupRoute {
     fn propose(&self, commands: Vec<Bytes>, attempt: Attempt, on_replies: OnReplies) {
         match self.destination(Preference::Leader) {
             Ok(Destination::Local(replica)) => {
-                // The replica checks the commands with code of the user, whose panic must not block the
+                // The replica validates commands with application code. A panic there must not block the
                 // session.
                 let ticket = catch_unwind(AssertUnwindSafe(|| replica.propose(commands)));
                 let ticket = ticket.unwrap_or_else(|_| Ticket::rejected(RejectionReason::UnknownCommand));
@@ -215,7 +213,8 @@ impl Route for GroupRoute {
         let options = ReadOptions { consistency: open.consistency, ..reader.options };
         let route = Arc::clone(&self);
         match self.destination(preference) {
-            // The replica is new. Without an outcome, each read is sent again alone.
+            // The local replica started after these reads were queued. Returning no outcomes retries each one
+            // individually.
             Ok(Destination::Local(_)) if batch.mode != Mode::Alone => on_outcomes(Vec::new()),
             Ok(Destination::Local(replica)) => {
                 let reader = Arc::clone(reader);
@@ -266,8 +265,8 @@ impl Route for GroupRoute {
 
     fn is_retryable(&self, error: &CallError) -> bool {
         match error.rejection_reason() {
-            // A client may be newer than the servers, and then waits for their update. But the program in
-            // this process stays.
+            // Remote servers may be upgraded to support the command, but a replica in this process will not
+            // be.
             Some(RejectionReason::UnknownCommand) => self.replica().is_none(),
             // If the replica was moved to another server, it has stopped here, but the group continues there.
             Some(RejectionReason::Stopped) => {
@@ -284,8 +283,8 @@ fn replies_in(response: Response) -> Result<Replies, CallError> {
     if let Response::Applied(replies) = response { Ok(replies) } else { Err(error_in(&response)) }
 }
 
-/// Converts the response of one server that has not served a command or a read into an error of the cluster.
-/// If this server cannot serve it, another one may.
+/// Converts one server's failure response into a cluster-level error, since another server may still be able
+/// to serve the request.
 const fn error_in(response: &Response) -> CallError {
     use RejectionReason::{NoLeader, NotLeader, ReadTimeout, UnknownCommand};
     match *response {

@@ -1,11 +1,10 @@
-//! The client's side of a [session](crate::sessions): the table of the commands in a [queue](super::queue).
+//! The client side of a [session](crate::sessions), which tracks the commands in a [queue](super::queue).
 //!
-//! Each command has a sequence number, which it keeps when it is sent again. It is sent when the session is
-//! open, and the window has room for its number. A refused command that holds up the window [gives up its
-//! number](SessionState::unblock_window).
+//! Each command has a sequence number, which it keeps across retries. A command is sent once the session is
+//! open and its number is within the window. A rejected command that blocks the window is
+//! [renumbered](SessionState::unblock_window).
 //!
-//! The first command opens the session. If the cluster has ended the session, the next command opens another
-//! one.
+//! The first command opens the session. If the cluster expires the session, the next command opens a new one.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,17 +31,17 @@ use crate::{
     util::backoff::BackoffRange,
 };
 
-/// How long a command is retried after it was first rejected because of a full disk. The leader transfers its
-/// leadership meanwhile, if another voter has free space.
+/// How long a command is retried after it is first rejected because of a full disk. This gives the leader
+/// time to transfer leadership to a voter with free space.
 const STORAGE_FULL_GRACE: Duration = Duration::from_secs(2);
 
-/// Sends commands so that each is applied at most once. It is closed when this is dropped and its commands
-/// have ended.
+/// Sends commands with at-most-once semantics. The session is closed once this is dropped and all of its
+/// commands have completed.
 pub(super) struct Session {
     pub(super) queue: Arc<RequestQueue>,
 }
 
-/// A command whose reply the caller has not collected yet. If this is dropped, the command is not sent again.
+/// A command whose reply the caller has not collected yet. Dropping this stops retries.
 pub(super) struct Call {
     queue: Arc<RequestQueue>,
     /// See [`Command::sequence`].
@@ -52,13 +51,13 @@ pub(super) struct Call {
 
 enum CallState {
     Queued(Ticket<CommandResult>),
-    /// The caller has seen a refusal. If it waits again, the command returns to the queue.
+    /// The caller has seen a rejection. Waiting again re-enqueues the command.
     Rejected(Command),
     /// The caller has seen the result, and gets this error from now on.
     Ended(CallError),
 }
 
-/// How a command leaves the queue.
+/// The result of a command that was removed from the queue.
 enum CommandResult {
     Final(Result<Reply, CallError>),
     Rejected(CallError, Command),
@@ -67,17 +66,17 @@ enum CommandResult {
 #[derive(Default)]
 pub(super) struct SessionState {
     options: SessionOptions,
-    /// The session for new commands. The cluster may have ended it without this client's knowledge.
+    /// The session for new commands. It may have expired without this client's knowledge.
     id: Option<SessionId>,
     /// When the last command was added.
     used_at: Option<Instant>,
     is_opening: bool,
-    /// The random number of the attempts to open the next session.
+    /// Random nonce shared by all attempts to open the next session.
     nonce: Option<u64>,
     /// Whether the [`Session`] was dropped.
     is_dropped: bool,
     next_sequence: u64,
-    /// All commands without a reply, by their sequence numbers. The window begins with the first one.
+    /// All outstanding commands, keyed by sequence number. The window starts at the first one.
     slots: BTreeMap<u64, QueuedCommand>,
     ready: BTreeSet<u64>,
     paused: BTreeSet<u64>,
@@ -88,19 +87,20 @@ pub(super) struct SessionState {
 struct QueuedCommand {
     command: Command,
     caller: Completion<CommandResult>,
-    /// Why the last attempt was refused, and how long it took.
+    /// Why the last attempt was rejected, and how long it took.
     rejection: Option<(CallError, Duration)>,
-    /// When the caller stops waiting, and for how long it does.
+    /// When the caller started waiting, and its timeout.
     wait: Option<(Instant, Duration)>,
-    /// Whether it needs a request of its own, because its batch was refused for a reason that may concern
-    /// only one command.
+    /// Whether the command must be sent individually, because its batch was rejected for a reason that may
+    /// apply to only one command.
     is_alone: bool,
     /// When the command was first rejected because of a full disk.
     storage_full_since: Option<Instant>,
 }
 
 impl QueuedCommand {
-    /// Returns whether `refusal` reports a full disk, and the [grace period](STORAGE_FULL_GRACE) is not over.
+    /// Returns whether `rejection` reports a full disk and the [grace period](STORAGE_FULL_GRACE) has not
+    /// expired.
     fn awaits_leader_with_space(&mut self, rejection: &CallError) -> bool {
         if rejection.rejection_reason() != Some(RejectionReason::StorageFull) {
             return false;
@@ -112,9 +112,10 @@ impl QueuedCommand {
 
 struct Command {
     payload: Vec<u8>,
-    /// Its current number, by which its [`Call`] finds it. Use it only while the queue is locked.
+    /// The current sequence number, which the [`Call`] uses to find the command. Access only while the queue
+    /// is locked.
     sequence: Arc<AtomicU64>,
-    /// The session of its earlier attempts.
+    /// The session used by earlier attempts.
     session: Option<SessionId>,
     /// Whether an earlier attempt may have been applied.
     is_in_doubt: bool,
@@ -129,7 +130,7 @@ pub(super) struct CommandBatch {
 }
 
 impl Session {
-    /// Sends a command, and repeats it until there is a reply. Does not wait.
+    /// Sends a command and retries it until there is a reply. Does not block.
     pub(super) fn call(&self, payload: Vec<u8>) -> Call {
         let sequence = Arc::default();
         let command = Command { payload, sequence: Arc::clone(&sequence), session: None, is_in_doubt: false };
@@ -145,8 +146,8 @@ impl Drop for Session {
 }
 
 impl Call {
-    /// Waits for the reply, at most for `timeout`. If the command has only been refused until then, takes it
-    /// out of the queue, and returns the refusal.
+    /// Waits up to `timeout` for the reply. If every attempt until then was rejected, removes the command
+    /// from the queue and returns the rejection.
     pub(super) fn wait(&mut self, timeout: Duration) -> Result<Reply, CallError> {
         if let Poll::Ready(result) = self.poll(&mut Context::from_waker(Waker::noop())) {
             return result;
@@ -201,7 +202,6 @@ impl Drop for Call {
     }
 }
 
-/// Adds a command to a queue.
 fn push(queue: &Arc<RequestQueue>, command: Command) -> Ticket<CommandResult> {
     let (caller, ticket) = Completion::ticket();
     queue.update(|state| {
@@ -214,7 +214,7 @@ fn push(queue: &Arc<RequestQueue>, command: Command) -> Ticket<CommandResult> {
     ticket
 }
 
-/// Returns the error for a command that is refused, after an earlier attempt may have been applied.
+/// Returns the error for a rejected command that an earlier attempt may have applied.
 fn in_doubt(rejection: &CallError) -> CallError {
     match *rejection {
         CallError::OtherCluster { expected, found, .. } => {
@@ -227,14 +227,14 @@ fn in_doubt(rejection: &CallError) -> CallError {
     }
 }
 
-/// Returns whether the cluster may accept other commands, although it has refused one with this error.
+/// Returns whether a rejection may be specific to one command, so that the cluster may still accept others.
 fn may_concern_one(rejection: &CallError) -> bool {
     use RejectionReason::{TooLarge, UnknownCommand, VersionPending};
     matches!(rejection.rejection_reason(), Some(TooLarge { .. } | UnknownCommand | VersionPending))
         || matches!(rejection, CallError::Forbidden { .. })
 }
 
-/// Returns whether a request for these commands is the first attempt of one of them.
+/// Returns [`Attempt::First`] if any of the commands is being sent for the first time.
 fn attempt_of<'a>(mut slots: impl Iterator<Item = &'a QueuedCommand>) -> Attempt {
     let is_new = slots.any(|slot| slot.rejection.is_none() && !slot.command.is_in_doubt);
     if is_new { Attempt::First } else { Attempt::Retry }
@@ -251,7 +251,8 @@ impl SessionState {
 
     fn push(&mut self, command: Command, caller: Completion<CommandResult>) {
         self.used_at = Some(Instant::now());
-        // The servers deduplicate by sequence number, so a command that may have been applied keeps its own.
+        // Servers deduplicate by sequence number, so a command that may have been applied must keep its
+        // number.
         let sequence =
             if command.is_in_doubt { command.sequence.load(Relaxed) } else { self.assign_sequence(&command) };
         let slot = QueuedCommand {
@@ -266,15 +267,15 @@ impl SessionState {
         self.ready.insert(sequence);
     }
 
-    /// Records that the caller of a command starts to wait for `timeout`.
+    /// Records that a command's caller has started waiting with the given `timeout`.
     fn on_wait(&mut self, sequence: u64, timeout: Duration) {
         if let Some(slot) = self.slots.get_mut(&sequence) {
             slot.wait = Some((Instant::now(), timeout));
         }
     }
 
-    /// Removes a command that its caller has dropped. A command inside the window still gets its first attempt, and
-    /// keeps its place meanwhile, so that the window also limits commands for which nobody waits.
+    /// Removes a command that its caller dropped. A command inside the window still gets its first attempt
+    /// and holds its slot until then, so that the window also limits abandoned commands.
     fn cancel(&mut self, sequence: u64) {
         let is_beyond_window = sequence >= self.window_end();
         if self.paused.remove(&sequence) || (is_beyond_window && self.ready.remove(&sequence)) {
@@ -282,13 +283,14 @@ impl SessionState {
         }
     }
 
-    /// Returns the session that must be closed, because no command can use it any more.
+    /// Returns the session to close once no command can use it anymore.
     pub(super) fn take_unused(&mut self) -> Option<SessionId> {
         if self.is_dropped && self.slots.is_empty() { self.id.take() } else { None }
     }
 
-    /// Has the next command open a new session, if this one may expire soon. A connection that was idle for
-    /// so long may be broken, and a command that is lost in an expired session stays in doubt.
+    /// Makes the next command open a new session if the current one may expire soon. A connection that has
+    /// been idle this long may be broken, and the outcome of a command lost in an expired session can never
+    /// be determined.
     fn abandon_if_idle(&mut self) {
         if self.used_at.is_some_and(|used_at| used_at.elapsed() >= self.options.timeout / 2) {
             self.id = None;
@@ -302,7 +304,7 @@ impl SessionState {
             .map_or(u64::MAX, |(first, _)| first.saturating_add(self.options.window.max(1)))
     }
 
-    /// Gives the next sequence number to a command that has certainly not been applied.
+    /// Assigns the next sequence number to a command that is known not to have been applied.
     fn assign_sequence(&mut self, command: &Command) -> u64 {
         let sequence = self.next_sequence;
         self.next_sequence += 1;
@@ -310,14 +312,14 @@ impl SessionState {
         sequence
     }
 
-    /// Moves refused commands from the front of the window to the end of the queue, while others wait for
-    /// room. A command that may have been applied cannot get another number. It ends with an unknown outcome
-    /// instead, and this returns its caller.
+    /// Moves rejected commands from the front of the window to the back of the queue while others are waiting
+    /// for a slot. A command that may have been applied cannot be renumbered. It fails with an unknown
+    /// outcome instead, and its caller is returned.
     pub(super) fn unblock_window(&mut self) -> Option<WakeUp> {
         while *self.ready.last()? >= self.window_end() {
             let (&first, slot) = self.slots.first_key_value()?;
             let (rejection, _) = slot.rejection.clone()?;
-            // If the cluster refuses all commands, the window must still limit how many are sent.
+            // If the cluster rejects all commands, the window must still limit how many are sent.
             let remaining = self.slots.range(..self.window_end()).count() as u64;
             let is_overtaken = remaining <= self.options.window / 2 && !slot.command.is_in_doubt;
             if !(may_concern_one(&rejection) || is_overtaken) || !self.paused.remove(&first) {
@@ -371,8 +373,8 @@ impl SessionState {
         Some((CommandBatch { sequences, attempt, sent_at: Instant::now() }, commands))
     }
 
-    /// Handles the outcome of a request. `is_retryable` says whether waiting may help, if it was refused.
-    /// Returns the callers to wake.
+    /// Handles the outcome of a request. `is_retryable` indicates whether a rejection is transient. Returns
+    /// the callers to wake.
     pub(super) fn on_outcome(
         &mut self,
         batch: &CommandBatch,
@@ -397,7 +399,8 @@ impl SessionState {
         }
     }
 
-    /// If no session was opened, that counts as an attempt of the commands that have waited for it.
+    /// Handles the outcome of opening a session. A failure counts as a failed attempt for each waiting
+    /// command.
     fn on_opened(
         &mut self,
         batch: &CommandBatch,
@@ -413,7 +416,7 @@ impl SessionState {
             }
             Err(rejection) if !rejection.may_have_taken_effect() => (rejection, is_retryable),
             // The session may have been opened. The next attempt replaces it.
-            _ => (CallError::Unreachable("the request to open a session has got no answer".into()), true),
+            _ => (CallError::Unreachable("no response to the request to open a session".into()), true),
         };
         let later = self.ready.split_off(&self.window_end());
         let waiting = mem::replace(&mut self.ready, later).into_iter();
@@ -451,8 +454,8 @@ impl SessionState {
         let end = match response {
             Some(SessionResponse::Applied(reply)) => Some(Ok(reply)),
             Some(SessionResponse::Rejected(ResponseDiscarded)) => Some(Err(CallError::ReplyDiscarded)),
-            // The servers have forgotten whether they have applied it. In a new session, it could be applied
-            // again.
+            // The servers no longer know whether they applied the command. Retrying in a new session could
+            // apply it twice.
             Some(SessionResponse::Rejected(Expired | Acknowledged)) if command.is_in_doubt => {
                 Some(Err(CallError::UNDECIDED))
             }
@@ -478,7 +481,8 @@ impl SessionState {
         self.end(sequence, |_| CommandResult::Final(end))
     }
 
-    /// Takes a command out of the queue if it is certain that it has not been applied. Its caller is awake.
+    /// Handles the caller's timeout by dequeuing the command if it definitely was not applied. The caller is
+    /// already awake.
     fn on_timeout(&mut self, sequence: u64) {
         let Some(slot) = self.slots.get_mut(&sequence) else { return };
         slot.wait = None;
@@ -490,20 +494,21 @@ impl SessionState {
         }
     }
 
-    /// Takes a command out of the queue, and tells its caller.
+    /// Removes a command from the queue and passes the result to its caller.
     fn end(&mut self, sequence: u64, end: impl FnOnce(Command) -> CommandResult) -> Option<WakeUp> {
         let QueuedCommand { command, caller, .. } = self.slots.remove(&sequence)?;
         Some(caller.fill(Outcome::Applied(end(command))))
     }
 
-    /// Makes the paused commands ready, except those for which nobody waits any more.
+    /// Makes the paused commands ready, except abandoned ones.
     pub(super) fn resume(&mut self) {
         for sequence in mem::take(&mut self.paused) {
             let Some(QueuedCommand { command, caller, rejection, wait, .. }) = self.slots.get(&sequence)
             else {
                 continue;
             };
-            // If the caller's timeout passed during an attempt, it could not be told that nothing was done.
+            // Skip a retry that could outlast the caller's timeout, which would turn a definite rejection
+            // into an unknown outcome.
             let is_too_late = rejection.as_ref().zip(*wait).is_some_and(|((_, took), (since, timeout))| {
                 !command.is_in_doubt && since.elapsed() + *took + BackoffRange::REQUEST.min > timeout
             });

@@ -1,36 +1,35 @@
-//! Tracks what a handle has seen of a state, so that its [sequential](Consistency::Sequential) reads do not
-//! return an older one.
+//! Tracks the newest state that a handle has observed, so that its [sequential](Consistency::Sequential)
+//! reads never return an older one.
 
 use crate::{consensus::LogIndex, env::sync::Mutex, node::Consistency};
 
-/// What a handle and its clones have seen of a state.
+/// The newest state observed by a handle and its clones.
 #[derive(Default)]
 pub(super) struct ReadWatermark(Mutex<Mark>);
 
 #[derive(Clone, Copy, Default)]
 struct Mark {
-    /// The state at this index of the log contains everything that the client has seen, except for results
-    /// without an index.
+    /// The state at this log index reflects everything that the client has seen, except for results without
+    /// an index.
     index: u64,
     /// The number of results without an index, such as the replies to commands.
     unindexed: u64,
-    /// The number of these results that the state at `index` contains too.
+    /// The number of `unindexed` results known to be reflected in the state at `index`.
     covered: u64,
-    /// The [generation](super::connection::ClusterPin::generation) of the cluster to whose log `index`
-    /// belongs.
+    /// The cluster [generation](super::connection::ClusterPin::generation) that `index` refers to.
     generation: u64,
 }
 
-/// A read in progress, with what the client had seen when it began.
+/// An in-flight read and the watermark at the time it started.
 pub(super) struct OpenRead {
     before: Mark,
     generation: u64,
-    /// What the replica must provide.
+    /// The consistency level to request from the replica.
     pub(super) consistency: Consistency,
 }
 
 impl ReadWatermark {
-    /// Begins a read from the cluster of this generation.
+    /// Starts a read against the given cluster generation.
     pub(super) fn begin(&self, consistency: Consistency, generation: u64) -> OpenRead {
         let before = *self.0.lock();
         // A restored cluster has a new log, which may never reach the indexes that the client has seen in the
@@ -44,7 +43,7 @@ impl ReadWatermark {
         OpenRead { before, generation, consistency }
     }
 
-    /// Records that a read has seen a state without commands after `index`.
+    /// Records that a read observed a state no newer than `index`.
     pub(super) fn end(&self, read: &OpenRead, index: u64) {
         let mut mark = self.0.lock();
         if read.consistency == Consistency::Linearizable && read.generation >= mark.generation {
@@ -84,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sequential_read_requires_all_that_was_seen() {
+    fn sequential_read_requires_highest_observed_index() {
         let watermark = ReadWatermark::default();
         assert_eq!(read(&watermark, 0, Sequential, 7), at_least(0));
         assert_eq!(read(&watermark, 0, Local, 5), Local);
@@ -93,12 +92,12 @@ mod tests {
     }
 
     #[test]
-    fn the_first_read_after_a_command_is_linearizable() {
+    fn first_read_after_command_is_linearizable() {
         let watermark = ReadWatermark::default();
         watermark.record_write();
         let during = watermark.begin(Sequential, 0);
         assert_eq!(during.consistency, Linearizable);
-        // This command was answered after the read had begun, so the read may not have seen it.
+        // This command completed after the read started, so the read may not have seen it.
         watermark.record_write();
         watermark.end(&during, 7);
         assert_eq!(read(&watermark, 0, Sequential, 8), Linearizable);

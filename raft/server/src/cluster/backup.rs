@@ -1,20 +1,20 @@
 //! Backups of the whole cluster.
 //!
-//! One server takes the backup. It finds a server with a current state of each group, has all of them copied
-//! at one instant, and then writes the copies one after the other. Groups that no server can copy are named
-//! as missing.
+//! One server coordinates the backup. It finds an up-to-date replica of each group, has all their states
+//! copied as of one instant, and then writes the copies sequentially. Groups that no server can copy are
+//! listed as missing.
 //!
 //! # The cut
 //! The states of all groups are copied as they were at one instant: a consistent cut.
 //!
-//! 1. All servers pause their commands, and report the commit index of each group.
+//! 1. All servers pause new commands and report the commit index of each group.
 //! 2. Then one replica of each group copies its state, after a linearizable read.
-//! 3. The pause ends. The cut is used only if each copy ends exactly at the index from step 1.
+//! 3. Commands resume. The cut is used only if each copy ends exactly at the index from step 1.
 //!
-//! **Why this is consistent.** Take the instant between steps 1 and 2. Each copy contains only entries that
-//! were committed before it, by step 3, and all of them, by step 2. This is the double collect of Afek et
-//! al., "Atomic Snapshots of Shared Memory" (JACM 1993). The argument needs neither clocks nor the pause. So
-//! a server that is cut off, or whose pause has ended early, can only cause another attempt.
+//! **Why this is consistent.** Consider the instant between steps 1 and 2. Each copy contains only entries
+//! committed before that instant (by step 3), and all such entries (by step 2). This is the double collect of
+//! Afek et al., "Atomic Snapshots of Shared Memory" (JACM 1993). The argument relies on neither clocks nor
+//! the pause, so a server that is partitioned or resumes early can at worst cause a retry.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -40,10 +40,10 @@ use crate::{
     util::backoff::BackoffRange,
 };
 
-/// The shortest and the longest time between two attempts.
+/// Backoff between attempts to take a consistent cut.
 const BACKOFF: BackoffRange = BackoffRange { min: Duration::from_millis(50), max: Duration::from_secs(2) };
 
-/// Takes backups, and copies states for those that other servers take.
+/// Takes backups, and exports local states for backups that other servers coordinate.
 pub(crate) struct Backups {
     metadata: Arc<MetadataStore>,
     replicas: Arc<Replicas>,
@@ -55,7 +55,7 @@ impl Backups {
         Self { metadata: Arc::clone(metadata), replicas: Arc::clone(replicas), peers: Arc::clone(peers) }
     }
 
-    /// Copies all groups that are available, after it has waited for the others.
+    /// Copies all available groups, after giving the unavailable ones time to recover.
     fn take_cut(&self) -> Result<(Sources, Cut), CutError> {
         let begin = Instant::now();
         let mut backoff = BACKOFF.start();
@@ -80,12 +80,12 @@ impl Backups {
             if waited >= COPY_TIMEOUT || self.replicas.stop_reason().is_some() {
                 return Err(problem);
             }
-            // So commands are held back for a third of the time at most.
+            // Keep commands paused for at most a third of the time.
             thread::sleep(backoff.next().max(2 * paused.min(PAUSE_MAX)));
         }
     }
 
-    /// Writes a backup. Its first group has the metadata, which come from this server.
+    /// Writes a backup. The metadata group comes first and is always copied from this server.
     pub(crate) fn write_backup(&self, output: &mut dyn Write) -> Result<Manifest, CopyError> {
         let (sources, Cut { local, remote }) = self.take_cut().map_err(io::Error::other)?;
         let cluster = Manifest {
@@ -112,7 +112,7 @@ impl Backups {
             let reason = self.explain(*group, *reason, &status);
             backup.add_group(&self.empty_manifest(*group), |_| Err(io::Error::other(reason)))?;
         }
-        // Nothing can be restored without the metadata, and a backup without any state is of no use.
+        // Nothing can be restored without the metadata, and a backup without application state is useless.
         let needed = if sources.len() == 2 { GroupId::MAIN } else { GroupId::METADATA };
         if let Some(reason) =
             backup.manifest().missing().find(|it| it.id <= needed).and_then(|it| it.error.clone())
@@ -127,35 +127,35 @@ impl Backups {
 #[derive(Default)]
 struct Sources {
     found: BTreeMap<GroupId, ServerId>,
-    /// The groups that no server can copy now, each with the best reason. That is `Stopped` if no replica has
-    /// answered.
+    /// Groups that no server can currently copy, each with the most relevant reason (`Stopped` if no replica
+    /// responded).
     unavailable: BTreeMap<GroupId, RejectionReason>,
 }
 
-/// Why the groups were not copied at one instant.
+/// Why taking a consistent cut failed.
 #[derive(Debug, thiserror::Error)]
 enum CutError {
-    #[error("no server has a current state of {group}: {cause}")]
+    #[error("no server has an up-to-date state of {group}: {cause}")]
     NoSource { group: String, cause: String },
-    #[error("the metadata have no leader")]
+    #[error("the metadata group has no leader")]
     NoLeader,
-    #[error("it has no replica")]
+    #[error("the server has no replica of a requested group")]
     NoReplica,
-    #[error("a group was created")]
+    #[error("a group was created during the backup")]
     GroupCreated,
-    #[error("{0} is new")]
+    #[error("{0} was just created and cannot be copied yet")]
     GroupNew(String),
     #[error(
-        "{0} has not paused its commands. Check that all servers can reach each other, and are not overloaded"
+        "{0} did not pause its commands; check that all servers can reach each other and are not overloaded"
     )]
     NotPaused(String),
-    #[error("{group} cannot be copied: {problem}")]
+    #[error("cannot copy {group}: {problem}")]
     NotCopied { group: String, problem: String },
     #[error(transparent)]
     Download(#[from] io::Error),
 }
 
-/// The copies of the states. Those on other servers wait there until they are downloaded.
+/// The state copies of a consistent cut. Remote copies stay on their servers until they are downloaded.
 struct Cut {
     local: Exports,
     remote: Vec<Download>,
@@ -167,7 +167,7 @@ impl Sources {
         self.found.len() + self.unavailable.len()
     }
 
-    /// Returns a group that may be available soon, and why it is not now.
+    /// Returns an unavailable group that may recover soon, and why it is unavailable.
     fn awaited(&self) -> Option<(GroupId, RejectionReason)> {
         let mut awaited = self.unavailable.iter().filter(|(_, reason)| !needs_operator(**reason));
         awaited.next().map(|(group, reason)| (*group, *reason))
@@ -178,18 +178,18 @@ impl Sources {
     }
 }
 
-/// Returns whether it is of no use to wait for a replica that gives this reason.
+/// Returns whether a replica that reports this reason cannot recover on its own.
 const fn needs_operator(reason: RejectionReason) -> bool {
     matches!(reason, RejectionReason::StateMachineFailed { .. })
 }
 
 impl Backups {
-    /// Returns all groups, including that of the metadata.
+    /// Returns all groups, including the metadata group.
     fn all_groups(&self) -> BTreeSet<GroupId> {
         self.metadata.snapshot().groups.groups().map(|(group, _)| group).chain([GroupId::METADATA]).collect()
     }
 
-    /// Looks for a server with a current state of each group, among `servers`. Prefers this one.
+    /// Finds an up-to-date replica of each group on one of `servers`, preferring the local server.
     async fn find_sources(&self, groups: &BTreeSet<GroupId>, servers: &BTreeSet<ServerId>) -> Sources {
         let unavailable = groups.iter().map(|group| (*group, RejectionReason::Stopped)).collect();
         let mut sources = Sources { unavailable, ..Sources::default() };
@@ -234,15 +234,14 @@ impl Backups {
         placement.is_none_or(|placement| placement.replica_on(server).is_some())
     }
 
-    /// Makes one attempt to copy the groups that have a source, and those that were created since these were
-    /// found.
+    /// Makes one attempt to copy the groups in `sources`, plus any created since the sources were chosen.
     fn cut(&self, sources: &mut Sources, servers: &BTreeSet<ServerId>) -> Result<Cut, CutError> {
         let is_listed_exactly = |sources: &Sources| {
             self.all_groups().iter().eq(sources.found.keys()) && sources.unavailable.is_empty()
         };
         if sources.len() == 2 && sources.on(self.metadata.server).len() == 2 && is_listed_exactly(sources) {
-            // The main group alone needs no pause. After the copy, the metadata are current, and show whether
-            // it is still alone.
+            // No pause is needed if the main group is the only one. The copy brings the metadata up to date,
+            // which reveals any group created in the meantime.
             let (cut, _) = self.copy_states(sources)?;
             return if is_listed_exactly(sources) { Ok(cut) } else { Err(CutError::GroupCreated) };
         }
@@ -257,7 +256,7 @@ impl Backups {
         }
     }
 
-    /// Pauses the commands on these servers. Returns the greatest commit index that they know of each group.
+    /// Pauses commands on `servers`. Returns the highest commit index reported for each group.
     async fn pause_servers(&self, servers: &BTreeSet<ServerId>, time: Duration) -> BTreeMap<GroupId, u64> {
         let request = rpc::Pause(u32::try_from(time.as_millis()).unwrap_or(u32::MAX));
         let replies = self.peers.call_all(servers.iter().copied(), request, PAUSE_MAX * 3 / 4).await;
@@ -269,7 +268,7 @@ impl Backups {
         committed
     }
 
-    /// Adapts the sources to the groups that were created or removed before the pause.
+    /// Updates `sources` for groups that were created or removed before the pause.
     async fn update_sources(
         &self,
         sources: &mut Sources,
@@ -282,8 +281,8 @@ impl Backups {
         let mut groups = self.all_groups();
         sources.found.retain(|group, _| groups.remove(group));
         sources.unavailable.retain(|group, _| groups.remove(group));
-        // A new group that has no entry yet is left out. A program that starts it in the restored cluster
-        // creates it again.
+        // Omit new groups that have no entries yet. The application recreates such a group when it starts it
+        // in the restored cluster.
         let has_no_entry = |group: &GroupId| {
             let is_asked =
                 |server: &ServerId| servers.contains(server) || !self.is_placed_on(*group, *server);
@@ -298,8 +297,8 @@ impl Backups {
         }
     }
 
-    /// Says why a group refuses requests. A replica that hangs cannot tell, so its refusal would blame the
-    /// other servers.
+    /// Explains why a group rejects requests. A stalled replica is unaware of its stall, so its own rejection
+    /// reason would blame the other servers.
     fn explain(&self, group: GroupId, reason: RejectionReason, status: &ClusterStatus) -> String {
         let reason = if reason == RejectionReason::Stopped { RejectionReason::NoLeader } else { reason };
         let name = Some(self.metadata.name_of(group));
@@ -313,12 +312,11 @@ impl Backups {
         }
     }
 
-    /// Returns the ids of all servers.
     fn servers(&self) -> BTreeSet<ServerId> {
         self.metadata.latest_addresses().into_keys().collect()
     }
 
-    /// Has all sources copy their states at the same time. Also returns the last index in each copy.
+    /// Copies the states on all source servers concurrently. Also returns the last index in each copy.
     fn copy_states(&self, sources: &Sources) -> Result<(Cut, BTreeMap<GroupId, u64>), CutError> {
         let own = self.metadata.server;
         let others: BTreeSet<_> = sources.found.values().copied().filter(|server| *server != own).collect();
@@ -339,15 +337,15 @@ impl Backups {
     }
 }
 
-/// The longest time for which a backup holds commands back.
+/// Maximum time for which a backup pauses commands.
 const PAUSE_MAX: Duration = Duration::from_secs(4);
 
-/// The copies of some states on this server. They stay as they are, while the groups go on.
+/// Point-in-time copies of local states, unaffected by later commands.
 struct Exports(Vec<(GroupManifest, WriteSnapshotFn)>);
 
-// What each server does for a backup: it pauses its replicas, and copies their states.
+// Each server's part in a backup: pausing its replicas and copying their states.
 impl Backups {
-    /// Returns for each group why this server has no current state of it, or `None` if it has.
+    /// Returns, for each group, why this server cannot export an up-to-date state, or `None` if it can.
     pub(crate) async fn export_blockers(&self, groups: &[GroupId]) -> Vec<Option<RejectionReason>> {
         let stopped = || Ticket::rejected(RejectionReason::Stopped);
         let barrier =
@@ -368,14 +366,14 @@ impl Backups {
         blockers
     }
 
-    /// Has all replicas on this server hold new commands back for `time`, or ends that with a time of zero.
-    /// Returns their commit indexes after the earlier commands.
+    /// Pauses new commands on all local replicas for `time`, or resumes them if `time` is zero. Returns the
+    /// commit indexes once the commands in flight have completed.
     pub(crate) async fn pause_replicas(&self, time: Duration) -> Vec<(GroupId, u64)> {
         let time = time.min(PAUSE_MAX);
         let replicas = self.replicas.all();
         let tickets: Vec<_> =
             replicas.iter().map(|replica| (replica.group, replica.node.pause_commands(time))).collect();
-        // A replica answers after half of the time, unless its state machine blocks it.
+        // A replica responds within half of `time`, unless its state machine blocks it.
         let mut end = sleep(time * 5 / 8);
         let mut committed = Vec::new();
         for (group, ticket) in tickets {
@@ -404,15 +402,15 @@ impl Backups {
                 }
                 Some(Outcome::Rejected(rejection)) => rejection.to_string(),
                 Some(Outcome::Unknown(reason)) => reason.to_string(),
-                None => "its state machine does not answer".to_owned(),
+                None => "its state machine is unresponsive".to_owned(),
             };
             return Err(CutError::NotCopied { group: self.metadata.describe(group), problem });
         }
         Ok(Exports(exports))
     }
 
-    /// Copies the states of these groups for another server. It gets their last indexes at once, and reads
-    /// the states later.
+    /// Exports the states of `groups` to another server, which receives their last indexes immediately and
+    /// downloads the states later.
     pub(crate) fn write_exports(&self, groups: &[GroupId], output: &mut dyn Write) -> io::Result<()> {
         let exports = block_on(self.export(groups)).map_err(io::Error::other)?;
         for (_, index) in exports.indexes() {
@@ -424,7 +422,7 @@ impl Backups {
         stream.finish().map(drop)
     }
 
-    /// Returns the manifest of a group with nothing but its id and its name.
+    /// Returns a group manifest with only the ID and name set.
     fn empty_manifest(&self, group: GroupId) -> GroupManifest {
         GroupManifest { id: group, name: self.metadata.name_of(group), ..GroupManifest::default() }
     }
@@ -436,7 +434,7 @@ impl Exports {
         self.0.iter().map(|(group, _)| (group.id, group.index))
     }
 
-    /// Adds the states to a backup. The memory of each is freed when it is written.
+    /// Adds the states to a backup, freeing each one as soon as it is written.
     fn add_to(self, backup: &mut BackupWriter<'_>) -> io::Result<()> {
         self.0.into_iter().try_for_each(|(group, write)| backup.add_group(&group, write))
     }

@@ -1,12 +1,12 @@
 //! Finds the servers of the cluster after their addresses have changed.
 //!
-//! New addresses cannot come from the log, because nothing is committed until a majority has found each
-//! other. So a server that misses another one asks at every address that it knows which server is there, and
-//! tells its own address. It knows the addresses that the program has given, those that it uses, and those
-//! that the servers which answered last time use. So it is enough that one of any two servers knows where the
-//! other is, or where a third one is that has found it.
+//! New addresses cannot be distributed through the log, because nothing commits until a majority is
+//! connected. Instead, a server that cannot reach a peer probes every address it knows, asking which server
+//! is there and announcing its own address. It tries the seeds configured by the application, its own peer
+//! addresses, and those reported by servers that responded in the previous round. Two servers therefore find
+//! each other if one of them knows the address of the other, or of a third server that has found the other.
 //!
-//! Only servers of the same cluster answer, and each is believed only about its own address.
+//! Only servers of the same cluster respond, and each is trusted only about its own address.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -21,7 +21,7 @@ use crate::{
     util::backoff::BackoffRange,
 };
 
-/// The backoff between two rounds. The pause grows while the rounds find nothing new.
+/// Backoff between discovery rounds. It grows as long as no new address is found.
 const BACKOFF: BackoffRange = BackoffRange { min: Duration::from_millis(200), max: Duration::from_secs(5) };
 
 /// Searches for the other servers whenever one of them is missing.
@@ -35,7 +35,8 @@ impl Discovery {
         Self { metadata: Arc::clone(metadata), peers: Arc::clone(peers) }
     }
 
-    /// Returns if a server says that this one, at `address`, was removed. The program has given the `seeds`.
+    /// Runs until a peer reports that this server was removed. `address` is this server's own, and `seeds`
+    /// come from the application.
     pub(crate) async fn run(&self, address: &OptionalAddress, seeds: &[String]) {
         let mut hints = BTreeSet::new();
         let mut backoff = BACKOFF.start();
@@ -57,7 +58,7 @@ impl Discovery {
         }
     }
 
-    /// Returns whether this server has a leader, and is connected to all others at the addresses in the
+    /// Returns whether this server knows a leader and is connected to every peer at its address in the member
     /// table.
     fn has_found_all(&self) -> bool {
         let Some(transport) = &self.peers.transport else { return true };
@@ -69,8 +70,8 @@ impl Discovery {
     }
 }
 
-/// Asks which servers are at these addresses and at those that this server knows, and tells them that it is
-/// at `own`. Returns the addresses that they use, or `None` if this server was removed.
+/// Probes `addresses` and all known peer addresses, announcing `own` as this server's address. Returns the
+/// addresses that the responding servers use, or `None` if this server was removed.
 pub(crate) async fn discover(
     pool: &ConnectionPool,
     metadata: &MetadataCache,
@@ -79,7 +80,7 @@ pub(crate) async fn discover(
 ) -> Option<BTreeSet<String>> {
     let known = metadata.latest_addresses().into_values().chain(metadata.listed_addresses().into_values());
     addresses.extend(known.filter_map(|address| address.0));
-    // A server that has moved and connected to this one may have told only the transport its address.
+    // If a peer moved and then connected to this server, only the transport may know its new address.
     addresses.extend(pool.transport_addresses());
     addresses.retain(|address| !own.is(address));
     let request = &rpc::Announce(metadata.server, own.clone()).into();
@@ -91,8 +92,7 @@ pub(crate) async fn discover(
         if let Ok((server, addresses)) = response.and_then(rpc::Announce::decode)
             && server != metadata.server
         {
-            // The server may advertise another address than the one that was asked, which may be a load
-            // balancer's.
+            // The advertised address may differ from the probed one, which could be a load balancer's.
             metadata.on_announce(server, addresses.get(&server).unwrap_or(&address.into()));
             hints.extend(addresses.into_values().filter_map(|address| address.0));
         }
@@ -101,8 +101,8 @@ pub(crate) async fn discover(
     (!was_removed.await).then_some(hints)
 }
 
-/// Records the address of another server, and responds with the identity of this one. A server that was
-/// removed hears no leader, so it learns that here.
+/// Records a peer's address and responds with this server's identity. This is also how a removed server
+/// learns of its removal, since no leader contacts it anymore.
 pub(crate) fn serve_announce(
     metadata: &MetadataCache,
     server: ServerId,

@@ -1,8 +1,8 @@
-//! Keeps the latest important log messages of a server for its reports, independently of the program's
+//! Retains a server's recent important log messages for its reports, independently of the application's
 //! logger.
 //!
-//! It keeps warnings and errors. It also keeps messages at the level info that have a tag: `start`,
-//! `election`, `follow`, `membership`, or `resolved` if the reason for a warning has ended.
+//! Warnings and errors are retained, as are info messages with one of the tags `start`, `election`, `follow`,
+//! `membership` or `resolved` (the cause of a warning has cleared).
 
 use std::{collections::VecDeque, panic::AssertUnwindSafe, sync::Arc};
 
@@ -14,21 +14,21 @@ use crate::{
     logging::Pairs,
 };
 
-/// The maximum number of events.
+/// Maximum number of retained events.
 const EVENTS_MAX: usize = 200;
 
-/// The events. All clones share them. Loggers must be unwind safe. This one is, because a panic does not
-/// change the list.
+/// A list of recent events, shared by all clones. It is unwind safe, as loggers must be, because a panic
+/// leaves the list unchanged.
 #[derive(Clone, Default)]
 pub(crate) struct EventLog(Arc<AssertUnwindSafe<Mutex<VecDeque<Event>>>>);
 
 impl EventLog {
-    /// Returns a logger that keeps events, and passes all messages to `logger`.
+    /// Returns a logger that records events and forwards all messages to `logger`.
     pub(crate) fn logger(&self, logger: Logger) -> Logger {
         Logger::root(RecordingDrain { events: self.clone(), logger }, o!())
     }
 
-    /// Returns all events in the order in which they happened.
+    /// Returns all events, oldest first.
     pub(super) fn list(&self) -> Vec<Event> {
         self.0.lock().iter().cloned().collect()
     }
@@ -36,8 +36,8 @@ impl EventLog {
     fn record(&self, event: Event) {
         let mut events = self.0.lock();
         if events.len() >= EVENTS_MAX {
-            // Remove the oldest event of the most frequent kind. This way, a flood of warnings does not
-            // remove the election that has caused them.
+            // Evict the oldest event of the most frequent kind, so that a flood of warnings does not evict
+            // the election that caused them.
             let count = |kind: &str| events.iter().filter(|event| event.kind == kind).count();
             let oldest = (0..events.len()).rev().max_by_key(|position| count(&events[*position].kind));
             oldest.map(|position| events.remove(position));
@@ -58,7 +58,7 @@ impl Drain for RecordingDrain {
     fn log(&self, record: &Record<'_>, of_logger: &OwnedKVList) -> Result<(), Never> {
         if let Some(kind) = kind(record) {
             let group = Pairs::of(record, of_logger).take("group");
-            // Skip the elections of groups, because there may be thousands of groups.
+            // Skip per-group elections, because there may be thousands of groups.
             if group.is_none() || !matches!(kind, "election" | "follow" | "membership") {
                 let of_group = group.map(|group| format!(" (group {group})")).unwrap_or_default();
                 let text = format!("{}{of_group}", record.msg());
@@ -75,7 +75,7 @@ impl Drain for RecordingDrain {
     }
 }
 
-/// Returns the kind of the event, if the message is one.
+/// Returns the event kind of a log record, or `None` if it should not be retained.
 fn kind<'a>(record: &'a Record<'a>) -> Option<&'a str> {
     match record.level() {
         Level::Critical | Level::Error => Some("error"),
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_of_one_kind_does_not_push_out_the_others() {
+    fn flood_of_one_kind_does_not_evict_others() {
         let events = EventLog::default();
         let logger = logger(&events);
         info!(logger, # "election", "n1 leads");

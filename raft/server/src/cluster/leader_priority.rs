@@ -1,9 +1,10 @@
 //! Moves leadership to the servers with the highest [priority](crate::ServerBuilder::leader_priority).
 //!
-//! Elections ignore priorities, so a preferred server that is down or cut off delays none. Instead, a leader
-//! watches the voters with a higher priority than its own, and transfers its leadership (thesis §3.10) to one
-//! that has been healthy and current for a while. That time doubles with each attempt. So a server that keeps
-//! crashing, or that keeps handing over because it is slow, is soon tried only after minutes of health.
+//! Elections ignore priorities, so a preferred server that is down or partitioned never delays one. Instead,
+//! a leader monitors higher-priority voters and transfers leadership (thesis §3.10) to one that has been
+//! healthy and caught up for a while. The required time doubles with each attempt, so a server that keeps
+//! crashing, or keeps giving up leadership because it is slow, soon has to stay healthy for minutes before it
+//! is tried again.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -19,20 +20,20 @@ use crate::{
     util::backoff::BackoffRange,
 };
 
-/// The time between two checks. A replica is current if it is no further behind its leader than this.
+/// Interval between checks. A replica counts as caught up if it lags its leader by no more than this.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// The shortest and the longest time for which a candidate must be ready before it gets the leadership.
+/// Minimum and maximum time a candidate must stay ready before leadership is transferred to it.
 const BACKOFF: BackoffRange = BackoffRange { min: Duration::from_secs(5), max: Duration::from_secs(320) };
 
-/// The backoff of a replica is forgotten when it has been no candidate for this time.
+/// A replica's backoff is reset once it has not been a candidate for this long.
 const BACKOFF_RESET: Duration = Duration::from_secs(1_800);
 
-/// How far behind the successor of a server that stops may be, and how long the stop waits for it in all.
+/// Maximum lag of a transfer target during shutdown. `STOP_TIMEOUT` bounds the total wait for the transfers.
 const STOP_LAG: Duration = Duration::from_millis(100);
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Transfers the leadership of groups to preferred servers.
+/// Transfers group leadership to preferred servers.
 #[derive(Clone)]
 pub(crate) struct PriorityController {
     metadata: Arc<MetadataStore>,
@@ -47,14 +48,14 @@ struct Candidate {
     priority: u32,
     /// The last entry that the leader had applied before the check.
     applied: u64,
-    /// The uptime of its server, if the check has found it healthy and current.
+    /// Uptime of the candidate's server, if the check found it healthy and caught up.
     ready_uptime: Option<Duration>,
 }
 
-/// What a leader remembers about a candidate.
+/// Per-candidate backoff state, kept by the leader.
 struct TransferBackoff {
     checked: Instant,
-    /// For how long it has been ready in every check, while this server has led.
+    /// How long the candidate has been continuously ready while this server was the leader.
     ready_for: Duration,
     backoff: Duration,
 }
@@ -85,7 +86,8 @@ impl PriorityController {
         }
     }
 
-    /// Lets preferred servers succeed this one, which stops. The remaining groups choose successors as usual.
+    /// Transfers leadership to preferred servers before shutdown. The remaining groups choose successors as
+    /// usual.
     pub(crate) fn hand_over(self) {
         let members = &self.metadata.snapshot().members;
         let others = members.iter().filter(|(server, it)| it.is_voter() && *server != self.metadata.server);
@@ -100,8 +102,7 @@ impl PriorityController {
         block_on_timeout(attempt, STOP_TIMEOUT);
     }
 
-    /// Returns the voters on other servers with a priority `above` this one, in the groups that this one
-    /// leads.
+    /// Returns the remote voters whose priority exceeds `above`, for all groups that this server leads.
     fn candidates(&self, above: u32) -> BTreeMap<ServerId, Vec<Candidate>> {
         let metadata = self.metadata.snapshot();
         let mut candidates = BTreeMap::<_, Vec<_>>::new();
@@ -153,10 +154,10 @@ impl PriorityController {
         Some(())
     }
 
-    /// Makes one attempt in each group, with the best of its candidates that are ready.
+    /// Attempts one leadership transfer per group, to its best ready candidate.
     async fn transfer(&self, mut candidates: Vec<Candidate>) {
         candidates.retain(|candidate| candidate.ready_uptime.is_some());
-        // The group decides among equal priorities, which spreads many groups roughly.
+        // Break ties by group ID, which spreads the leaders of many groups roughly evenly.
         candidates.sort_by_key(|it| (it.priority, ServerId::of(it.node).0 ^ u64::from(it.group.0)));
         let mut best = BTreeMap::new();
         best.extend(candidates.iter().map(|candidate| (candidate.group, candidate.node)));
@@ -168,10 +169,10 @@ impl PriorityController {
 }
 
 impl TransferBackoff {
-    /// Records a check. Returns whether an attempt is due.
+    /// Records the result of a check. Returns whether a transfer attempt is due.
     fn update(&mut self, candidate: &Candidate, now: Instant) -> bool {
         self.checked = now;
-        // The uptime shows a restart between two checks.
+        // Cap at the uptime to account for a restart between checks.
         self.ready_for = candidate.ready_uptime.unwrap_or_default().min(self.ready_for + INTERVAL);
         let is_due = self.ready_for >= self.backoff;
         if is_due {

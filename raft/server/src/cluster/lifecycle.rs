@@ -1,4 +1,4 @@
-//! Keeps the file `identity` up to date, and stops a server that was removed or cannot go on.
+//! Keeps the `identity` file up to date, and stops a server that was removed or cannot continue.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::{
     task::until,
 };
 
-/// Owns the directory of a running server.
+/// Owns the data directory of a running server.
 pub(crate) struct Lifecycle {
     metadata: Arc<MetadataStore>,
     replicas: Arc<Replicas>,
@@ -35,15 +35,16 @@ impl Lifecycle {
         }
     }
 
-    /// Runs until the metadata say that this server was removed, or `removed` ends. Then stops the server.
+    /// Runs until the metadata shows that this server was removed or `removed` completes, then stops the
+    /// server.
     pub(crate) async fn run(&mut self, removed: impl Future<Output = ()>) {
         until(removed, self.update_directory()).await;
         self.store_stage(Stage::Removed);
         self.replicas.fail(&StopReason::Removed);
     }
 
-    /// Stores the addresses of the others whenever they change, and stops the server if one of its two groups
-    /// has stopped. Returns when the metadata say that it was removed.
+    /// Persists peer addresses whenever they change, and stops the server if its metadata or main replica
+    /// stops. Returns once the metadata shows that this server was removed.
     async fn update_directory(&mut self) {
         let mut has_failed = false;
         while !self.metadata.snapshot().members.was_removed(self.metadata.server) {
@@ -68,7 +69,7 @@ impl Lifecycle {
             .flatten();
         let message = |error| {
             format!(
-                "this server cannot store a change of the cluster in its directory, and will try again: {error}"
+                "cannot persist a cluster change in the data directory (will retry): {error}"
             )
         };
         self.conditions.set(Kind::DirectoryUnwritable, error.map(message));

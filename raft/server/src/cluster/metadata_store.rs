@@ -1,4 +1,4 @@
-//! Reads and changes the cluster's metadata, through their replica on this server.
+//! Reads and updates the cluster metadata through the local metadata replica.
 
 use std::{ops::Deref, sync::Arc, time::Duration};
 
@@ -16,13 +16,13 @@ use crate::{
     util::{codec, list},
 };
 
-/// How long a lookup waits until the leader has confirmed that the metadata are current.
+/// How long a lookup waits for the leader to confirm that the metadata is up to date.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The service for the metadata. It dereferences to their cache, which has the methods that need no leader.
+/// The metadata service. Dereferences to the metadata cache, which provides the methods that need no leader.
 pub(crate) struct MetadataStore {
     cache: Arc<MetadataCache>,
-    /// It is never restarted, and the server stops with it.
+    /// The local metadata replica. It is never restarted: if it stops, so does the server.
     replica: Arc<Replica>,
 }
 
@@ -31,7 +31,7 @@ impl MetadataStore {
         Self { cache, replica }
     }
 
-    /// Returns the status of this server's replica of the metadata.
+    /// Returns the status of the local metadata replica.
     pub(super) fn status(&self) -> NodeStatus {
         self.replica.node.status()
     }
@@ -44,7 +44,7 @@ impl MetadataStore {
         self.replica.leads()
     }
 
-    /// Proposes a command without waiting for it. The caller repeats it if it does not take effect.
+    /// Proposes a command without waiting for the result. The caller must retry if it does not take effect.
     pub(super) fn submit(&self, command: &MetadataCommand) {
         let _ticket = self.replica.submit(command.encode());
     }
@@ -53,8 +53,8 @@ impl MetadataStore {
         self.status().core.leader.is_some()
     }
 
-    /// Waits until this server has applied all metadata that were committed before this call. Returns false
-    /// if no leader has confirmed it in time.
+    /// Waits until this server has applied all metadata committed before the call. Returns false if no leader
+    /// confirms the read in time.
     pub(crate) async fn sync(&self) -> bool {
         let has_synced = matches!(
             timeout(RESPONSE_TIMEOUT, self.replica.read_barrier()).await,
@@ -66,12 +66,12 @@ impl MetadataStore {
         has_synced
     }
 
-    /// Like [`sync`](Self::sync), but blocks, and repeats it until it succeeds or `limit` is over.
+    /// Blocking version of [`sync`](Self::sync) that retries until it succeeds or `limit` elapses.
     pub(crate) fn sync_within(&self, limit: Duration) -> Result<(), AdminError> {
         self.retry(limit, |rest| block_on(timeout(rest, self.sync()))?.then_some(Ok(())))
     }
 
-    /// Proposes commands to the metadata, which are applied in this order. Returns their replies.
+    /// Proposes metadata commands, which are applied in order, and returns their replies.
     pub(super) async fn propose(
         &self,
         commands: &[MetadataCommand],
@@ -80,9 +80,8 @@ impl MetadataStore {
         ticket.await.map(decode_replies)
     }
 
-    /// Like [`propose`](Self::propose), but blocks, and repeats the commands until their outcome is known.
-    /// This is safe for all commands that change the tables. Fails if the placement table refuses one of
-    /// them.
+    /// Blocking version of [`propose`](Self::propose) that retries until the outcome is known. All commands
+    /// that change the tables are safe to retry. Fails if the placement table rejects a command.
     pub(crate) fn commit(
         &self,
         commands: &[MetadataCommand],
@@ -105,7 +104,7 @@ impl MetadataStore {
         self.commit(&[command], OPERATION_TIMEOUT)?.pop().ok_or(AdminError::Aborted)
     }
 
-    /// Repeats `attempt` until it returns a result, the server stops, or `limit` is over.
+    /// Retries `attempt` until it returns a result, the server stops, or `limit` elapses.
     pub(super) fn retry<T>(
         &self,
         limit: Duration,
@@ -114,8 +113,8 @@ impl MetadataStore {
         retry(&self.replica, limit, attempt)
     }
 
-    /// Repeats `attempt` until it returns a value or fails. The error `InProgress` refuses the operation only
-    /// after the grace period.
+    /// Retries `attempt` until it returns a value or fails. An `InProgress` error is retried during the grace
+    /// period and rejects the operation afterward.
     pub(super) fn retry_with_grace<T>(
         &self,
         blocked_on: &BlockedOn,
@@ -135,7 +134,7 @@ impl MetadataStore {
         })
     }
 
-    /// Turns a refusal of the placement table into an error for an operator.
+    /// Converts a rejection from the placement table into an operator-facing error.
     pub(super) fn check_reply(&self, reply: GroupReply) -> Result<(), AdminError> {
         let name = |server| self.describe_server(server);
         let cause = match reply {
@@ -145,26 +144,26 @@ impl MetadataStore {
         };
         let message = match reply {
             GroupReply::Done | GroupReply::Is(_) => return Ok(()),
-            GroupReply::Full => "the cluster has used all ids for groups: create another cluster".to_owned(),
+            GroupReply::Full => "the cluster has run out of group IDs; create another cluster".to_owned(),
             GroupReply::NoGroup => "the group was removed".to_owned(),
             GroupReply::NoServer(server) => {
                 format!(
-                    "{} is not a member of the cluster, or is a read replica, or is still joining, or is being removed: choose \
-                     another server",
+                    "{} is not a member of the cluster, is a read replica, or is joining or being removed; \
+                     choose another server",
                     name(server)
                 )
             }
             GroupReply::NoReplica(server) => {
-                format!("the group has no replica on {} that votes", name(server))
+                format!("the group has no voting replica on {}", name(server))
             }
             GroupReply::HasReplica(server) => {
-                format!("the group has a replica on {} already: choose another server", name(server))
+                format!("the group already has a replica on {}; choose another server", name(server))
             }
         };
         rejected(cause, message)
     }
 
-    /// Names a server for an operator.
+    /// Formats a server's ID and address for operator-facing messages.
     fn describe_server(&self, server: ServerId) -> String {
         match self.address_of(server) {
             Some(address) => format!("{server} at {address}"),
@@ -172,15 +171,15 @@ impl MetadataStore {
         }
     }
 
-    /// Returns the id of the group with this name, as far as this server knows.
+    /// Looks up a group ID by name in the local, possibly stale, metadata.
     pub(crate) fn group_named(&self, name: &str) -> Option<GroupId> {
         self.snapshot().groups.find(name)
     }
 
-    /// Returns the id of the server with this address or this id, such as `n3`. The id of a removed server is
-    /// found too, so that its removal can be repeated.
+    /// Looks up a server by address or by ID, such as `n3`. IDs of removed servers also resolve, so that a
+    /// removal can be retried.
     pub(crate) fn server_named(&self, server: &str) -> Result<ServerId, AdminError> {
-        // The table may still list another server at the address, which has moved.
+        // The member table may still list this address for another server that has since moved.
         let addresses = self.addresses();
         let by_address = addresses.iter().find(|(_, address)| address.is(server)).map(|(node, _)| *node);
         let members = &self.snapshot().members;
@@ -192,12 +191,11 @@ impl MetadataStore {
         let known = list(addresses.keys().map(|server| self.describe_server(*server)));
         rejected(
             RejectionCause::UnknownServer,
-            format!("no server {server} belongs to the cluster; its servers are {known}"),
+            format!("{server} is not a server of this cluster; its servers are {known}"),
         )
     }
 
-    /// Fails if this server cannot begin an operation. The caller must not wait here, because another server
-    /// may know a leader.
+    /// Fails if this server cannot start an operation. Fails fast, because another server may know a leader.
     pub(crate) fn require_leader(&self) -> Result<(), RejectionReason> {
         if self.replica.node.stop_reason().is_some() {
             return Err(RejectionReason::Stopped);
@@ -205,8 +203,8 @@ impl MetadataStore {
         if self.has_leader() { Ok(()) } else { Err(RejectionReason::NoLeader) }
     }
 
-    /// Looks up a group. Outdated metadata may name one that was removed and created again. They are used
-    /// only if they have no leader, so that the other groups stay available then.
+    /// Looks up a group by name. Stale metadata may refer to a group that was since removed and recreated, so
+    /// it is used only while the metadata group has no leader, to keep the other groups available.
     pub(crate) async fn find_group(
         &self,
         name: &str,
@@ -247,7 +245,7 @@ impl Deref for MetadataStore {
 }
 
 #[derive(PartialEq, Eq, Debug, thiserror::Error)]
-#[error("a reply of the metadata cannot be decoded: check the status before you try again")]
+#[error("cannot decode a reply from the metadata group; check the cluster status before retrying")]
 pub(super) struct UndecodableReply;
 
 fn decode_replies(responses: Vec<SessionResponse>) -> Result<Vec<MetadataReply>, UndecodableReply> {
@@ -259,7 +257,7 @@ fn decode_replies(responses: Vec<SessionResponse>) -> Result<Vec<MetadataReply>,
     replies.ok_or(UndecodableReply)
 }
 
-/// Parses the id of a server, such as `n3`. No address looks like that, because it has no port.
+/// Parses a server ID such as `n3`. An ID has no port, so it cannot be confused with an address.
 fn parse_id(server: &str) -> Option<ServerId> {
     server.strip_prefix('n')?.parse().ok().map(ServerId)
 }

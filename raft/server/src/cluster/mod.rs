@@ -1,8 +1,8 @@
-//! What a server does as a member of its cluster, besides running replicas.
+//! A server's duties as a cluster member, apart from running replicas.
 //!
-//! Three **services** own what is shared: [`Replicas`](crate::replica::Replicas), [`MetadataStore`] and
-//! [`Peers`]. The rest is done by **controllers**, each of which has private state, and holds only what it
-//! uses. A service never calls a controller. `docs/ARCHITECTURE.md` lists them all.
+//! Three **services** own the shared state: [`Replicas`](crate::replica::Replicas), [`MetadataStore`] and
+//! [`Peers`]. Everything else is done by **controllers**, each of which has private state and holds only the
+//! services it uses. A service never calls a controller. `docs/ARCHITECTURE.md` lists them all.
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "all unexpected responses are treated alike")]
 
@@ -59,26 +59,26 @@ use crate::{
     util::backoff::BackoffRange,
 };
 
-/// The timeout for the response of another server, and for the decision of the cluster on a command.
+/// How long to wait for a peer's response, or for the outcome of a proposed command.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A server counts as down if it does not respond within this time.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The interval of checks and retries that cost messages or disk accesses.
+/// Interval for checks and retries that need network or disk I/O.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a backup or a repair waits until a replica can provide a copy of its state.
+/// How long a backup or repair waits for a replica to provide a copy of its state.
 const COPY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The timeout of an operation. It is long, because a new replica may have to receive a large state.
+/// Timeout for admin operations. It is generous because a new replica may have to receive a large state.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
-/// How long an operation waits for a server that is not healthy, but may only be starting.
+/// How long an operation waits for an unhealthy server that may just be starting up.
 const GRACE_PERIOD: Duration = Duration::from_secs(5);
 
-/// Repeats `attempt` until it returns a result, `replica` stops, or `limit` is over. Passes the remaining
-/// time to it.
+/// Retries `attempt`, passing it the remaining time, until it returns a result, `replica` stops, or `limit`
+/// elapses.
 fn retry<T>(
     replica: &Replica,
     limit: Duration,

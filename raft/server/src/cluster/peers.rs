@@ -19,18 +19,19 @@ use crate::{
     tcp::{TcpOptions, TcpTransport},
 };
 
-/// The service for the connections to other servers.
+/// The service that owns the connections to other servers.
 pub(crate) struct Peers {
     pub(crate) pool: Arc<ConnectionPool>,
-    /// `None` for a server that is alone and does not listen for others.
+    /// `None` for a standalone server that does not listen for peers.
     pub(crate) transport: Option<Arc<TcpTransport>>,
     metadata: Arc<MetadataCache>,
-    /// Answers the requests to this server, which may have no address. This is the only reference upwards.
+    /// Serves requests to this server itself, which may have no address. This is the only reference to a
+    /// higher layer.
     local: OnceLock<Weak<dyn LocalServer>>,
 }
 
 impl Peers {
-    /// The connections always take their addresses from the latest metadata.
+    /// Creates the service. Connections always take their addresses from the latest metadata.
     pub(crate) fn new(
         metadata: &Arc<MetadataCache>,
         transport: Option<TcpTransport>,
@@ -44,7 +45,7 @@ impl Peers {
         };
         let pin = ClusterPin::of_server(Some(metadata.initial_members.cluster()));
         let transport = transport.map(Arc::new);
-        // The handles of the program keep the pool, even after the server has stopped.
+        // Use a weak reference: the application's handles keep the pool alive after the server has stopped.
         let weak = transport.as_ref().map(Arc::downgrade).unwrap_or_default();
         let pool = ConnectionPool::new(options, weak, pin, others);
         Self { pool, transport, metadata: Arc::clone(metadata), local: OnceLock::new() }
@@ -54,7 +55,8 @@ impl Peers {
         self.local.get_or_init(|| local);
     }
 
-    /// Closes all connections. The transport and its service refer to each other, so a drop is not enough.
+    /// Closes all connections. Dropping is not enough, because the transport and its service form a reference
+    /// cycle.
     pub(crate) fn close(&self) {
         if let Some(transport) = &self.transport {
             transport.stop();
@@ -62,7 +64,7 @@ impl Peers {
         self.pool.close();
     }
 
-    /// Sends a request to `server`, and waits at most for `limit`.
+    /// Sends a request to `server` and waits up to `limit` for the response.
     pub(super) async fn send(
         &self,
         server: ServerId,
@@ -100,7 +102,7 @@ impl Peers {
         R::decode(self.send(server, request, limit).await?)
     }
 
-    /// Calls these servers at the same time. Returns the replies of those that give one.
+    /// Calls `servers` concurrently and returns the successful replies.
     pub(super) async fn call_all<R: Rpc>(
         &self,
         servers: impl Iterator<Item = ServerId>,
@@ -118,13 +120,13 @@ impl Peers {
         Ok(self.pool.to_node(server, &address))
     }
 
-    /// Returns whether `server` responds, and runs a replica of the group.
+    /// Returns whether `server` responds and is running a replica of the group.
     pub(super) async fn is_running(&self, group: GroupId, server: ServerId) -> bool {
         let response = self.send(server, GroupRequest::Topology.to(group), PROBE_TIMEOUT).await;
         matches!(response, Ok(Response::Topology(topology)) if topology.has_replica)
     }
 
-    /// Returns those of these servers that are running.
+    /// Returns the subset of `servers` that is running.
     pub(super) async fn running_servers(
         &self,
         servers: impl IntoIterator<Item = ServerId>,
@@ -134,14 +136,14 @@ impl Peers {
         join_all(servers.into_iter().map(probe)).await.into_iter().flatten().collect()
     }
 
-    /// Returns an admin for the surveys that operators make too, unless the server was dropped.
+    /// Returns an admin client for cluster-wide queries, or `None` if the server was dropped.
     pub(super) fn admin(&self, limit: Duration) -> Option<Admin> {
         Some(Admin::local(self.local.get()?.upgrade()?, &self.pool, limit))
     }
 
-    /// Asks all servers for their statuses, and waits for `limit` if one hangs.
+    /// Collects the status of all servers, waiting up to `limit` for unresponsive ones.
     pub(super) fn collect_status(&self, limit: Duration) -> ClusterStatus {
-        // This server always answers.
+        // The local server always responds.
         self.admin(limit).and_then(|admin| admin.status().ok()).unwrap_or_default()
     }
 }

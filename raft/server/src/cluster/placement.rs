@@ -20,9 +20,9 @@ use crate::{
 /// Why a replica was not started or deleted.
 #[derive(Debug, thiserror::Error)]
 enum ReconcileError {
-    #[error("its state machine hangs or is slow, and its data stay until that has ended")]
+    #[error("its state machine is hung or slow, so its data is still in use")]
     Hangs,
-    #[error("it cannot start a thread")]
+    #[error("failed to spawn a thread")]
     NoThread,
     #[error(transparent)]
     Start(#[from] ServerError),
@@ -30,7 +30,7 @@ enum ReconcileError {
     Delete(#[from] StorageError),
 }
 
-/// Makes the replicas on this server match the placement table.
+/// Reconciles the local replicas with the placement table.
 pub(crate) struct PlacementController {
     metadata: Arc<MetadataStore>,
     replicas: Arc<Replicas>,
@@ -53,9 +53,9 @@ impl PlacementController {
         }
     }
 
-    /// Begins by making the metadata current, for which other controllers wait too.
+    /// Runs the controller. It first syncs the metadata, which other controllers also wait for.
     pub(crate) async fn run(&self) {
-        // An outdated table may lack a replica that was moved to this server.
+        // A stale table may lack a replica that was moved to this server.
         while !self.metadata.has_synced() {
             tick().await;
             if self.metadata.has_leader() {
@@ -92,7 +92,7 @@ impl PlacementController {
                 raise!(
                     self.conditions,
                     Kind::ReplicaNotReconciled,
-                    "cannot start or delete this server's replica of {group}, and will try again: {reason}"
+                    "cannot start or delete this server's replica of {group} (will retry): {reason}"
                 );
                 outcome.is_none()
             });
@@ -120,7 +120,7 @@ impl PlacementController {
     }
 }
 
-/// Returns whether the replica has left this server, or why this must be tried again.
+/// Returns whether the replica has left this server. The caller must retry on error.
 fn reconcile_group(replicas: &Replicas, group: GroupId) -> Result<bool, ReconcileError> {
     replicas.learn_skips(group);
     match replicas.reconcile(group) {

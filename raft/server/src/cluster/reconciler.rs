@@ -1,7 +1,7 @@
-//! The reconciler, a thread that runs the loops of the controllers.
+//! The reconciler: a thread that runs the controller loops.
 //!
-//! Each loop is a task, so one that waits for another server delays no other. Only this server's disk blocks the
-//! thread. The start or stop of a replica runs code of the user, so other threads do that.
+//! Each loop is an async task, so a loop that waits for a peer does not delay the others. Only local disk I/O
+//! blocks the thread. Starting or stopping a replica runs application code, so it happens on other threads.
 
 use std::{pin::Pin, time::Duration};
 
@@ -14,15 +14,15 @@ use crate::{
 /// The interval at which the reconciler checks whether there is work to do.
 const INTERVAL: Duration = Duration::from_millis(100);
 
-/// The loop of a controller.
+/// A controller's main loop.
 pub(crate) type Loop<'a> = Pin<Box<dyn Future<Output = ()> + 'a>>;
 
-/// Runs the loops on this thread until one of them ends.
+/// Runs the loops on the current thread until one of them exits.
 pub(crate) fn run(loops: Vec<Loop<'_>>) {
     block_on(any(loops, |()| true));
 }
 
-/// Returns a loop that runs `task` once, and never ends.
+/// Returns a loop that runs `task` once and then stays pending forever.
 pub(crate) async fn once(task: impl Future<Output = ()>) {
     task.await;
     std::future::pending::<()>().await;
@@ -44,7 +44,7 @@ pub(super) fn tick() -> Sleep {
     sleep(INTERVAL - Duration::new(0, since_last_tick))
 }
 
-/// Runs the tasks of some groups until the next [`tick`]. Returns the results of those that finish.
+/// Drives per-group tasks until the next [`tick`], and returns the results of those that complete.
 pub(super) async fn tick_with<F: Future + Unpin>(
     tasks: &mut TaskSet<GroupId, F>,
 ) -> Vec<(GroupId, F::Output)> {

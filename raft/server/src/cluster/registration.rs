@@ -1,4 +1,4 @@
-//! Adds servers to the table of members, and records their new addresses.
+//! Adds servers to the member table and records address changes.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,12 +18,11 @@ use crate::{
     util::backoff::BackoffRange,
 };
 
-/// The backoff before a server registers itself again. The pause is not shortened
-/// after a success, because two servers with copies of the same directory would replace each other's address
-/// all the time.
+/// Backoff before a server re-registers itself. It is not reset on success, because two servers running from
+/// copies of the same directory would constantly overwrite each other's address.
 const BACKOFF: BackoffRange = BackoffRange { min: Duration::from_secs(1), max: Duration::from_secs(10) };
 
-/// Registers the servers that join, and this one if it has moved.
+/// Registers joining servers, and re-registers this server when its address changes.
 pub(crate) struct Registrar {
     metadata: Arc<MetadataStore>,
     peers: Arc<Peers>,
@@ -35,7 +34,7 @@ impl Registrar {
         Self { metadata: Arc::clone(metadata), peers: Arc::clone(peers), conditions: conditions.clone() }
     }
 
-    /// Writes the address of this server into the metadata whenever they have another one.
+    /// Updates this server's address in the metadata whenever it is out of date.
     pub(crate) async fn run(&self, address: &OptionalAddress, dir_id: u64) {
         let mut backoff = BACKOFF.start();
         let has_moved = || {
@@ -51,7 +50,7 @@ impl Registrar {
             match timeout(RESPONSE_TIMEOUT, self.register(NewMember::new(address.clone(), dir_id))).await {
                 Some(Ok(_)) => {
                     if let Some(address) = address.get() {
-                        info!(self.conditions.logger(), # "membership", "this server has moved to {address}, and the others know it");
+                        info!(self.conditions.logger(), # "membership", "this server has moved to {address} and registered the new address");
                     }
                 }
                 Some(Err(ErrorResponse::Failed(reason))) => {
@@ -67,7 +66,7 @@ impl Registrar {
         }
     }
 
-    /// [Registers](Self::register) another server, if its clock is right.
+    /// [Registers](Self::register) a joining server, unless its clock skew is too large.
     pub(crate) async fn serve_join(
         &self,
         new_member: NewMember,
@@ -76,13 +75,13 @@ impl Registrar {
         match check_clocks(clock_ms) {
             Ok(()) => self.register(new_member).await,
             Err(apart) => Err(ErrorResponse::Failed(format!(
-                "the clocks of the two machines are {apart:.0?} apart: set both by NTP, then start it again"
+                "the clocks of the two machines are {apart:.0?} apart; synchronize them with NTP and \
+                 restart this server"
             ))),
         }
     }
 
-    /// Adds a server to the table of members, or updates its address. Returns the information with which it
-    /// can start.
+    /// Adds a server to the member table, or updates its address. Returns the information it needs to start.
     async fn register(&self, new_member: NewMember) -> Result<MemberInfo, ErrorResponse> {
         if !self.metadata.sync().await {
             return Err(RejectionReason::NoLeader.into());
@@ -101,7 +100,7 @@ impl Registrar {
         }
     }
 
-    /// Fails if the registration would take the address or the place of a server that is running.
+    /// Fails if the registration would replace a running server or take its address.
     async fn check_registration(&self, new_member: &NewMember) -> Result<(), ErrorResponse> {
         let NewMember { address, dir_id, .. } = new_member;
         let Some(address) = address.get() else { return Ok(()) };
@@ -113,15 +112,15 @@ impl Registrar {
         }
         if self.metadata.address_of(other).as_deref() == Some(address) {
             return Err(ErrorResponse::Failed(format!(
-                "{other} is running at {address}: give each server its own address, and check `advertise`"
+                "{other} is running at {address}; give each server its own `advertise` address"
             )));
         }
-        // The other server has moved, and will register its new address in a moment. Until then, the table
-        // would take a new server at the old address for its successor.
+        // The other server has moved and will register its new address shortly. Until then, the table would
+        // mistake a new server at the old address for its replacement.
         if known.is_none() { Err(RejectionReason::NoLeader.into()) } else { Ok(()) }
     }
 
-    /// Returns the information with which the server that was registered as `node` starts.
+    /// Returns the startup information for the server registered as `node`.
     fn member_info(&self, node: ServerId) -> MemberInfo {
         let addresses = self.metadata.latest_addresses();
         let skipped = self.metadata.snapshot().groups.group(GroupId::MAIN).map(|main| main.skipped.clone());

@@ -1,13 +1,15 @@
-//! Detects a split brain between clusters: this server runs alone, while its intended peers run another one.
+//! Detects split brain between clusters: this server runs alone while its intended peers form a different
+//! cluster.
 //!
 //! This happens if a backup is restored on several machines, or if a server with an empty directory is started
 //! without `join`. Each cluster is consistent by itself, so Raft cannot notice it. There are two kinds of
 //! evidence:
 //!
-//! - Another cluster answers at one of the configured addresses.
+//! - Another cluster responds at one of the configured addresses.
 //! - Servers of another cluster keep dialing this one as their member.
 //!
-//! With a secret or TLS, only authenticated peers count. A predecessor is no rival, because this cluster replaces it.
+//! With a secret or TLS, only authenticated peers count. A predecessor cluster is not a rival, because this
+//! cluster replaces it.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -22,7 +24,8 @@ use crate::{
     util::backoff::BackoffRange,
 };
 
-/// Rivals usually appear right after a start. Later checks are rarer, because each one dials all seeds.
+/// Rival clusters usually appear right after startup. Later checks are less frequent, because each one dials
+/// all seeds.
 const BACKOFF: BackoffRange = BackoffRange { min: Duration::from_millis(200), max: Duration::from_secs(3) };
 
 /// A server of another cluster at one of the configured addresses.
@@ -31,7 +34,7 @@ pub(crate) struct Rival {
     pub(crate) cluster: u64,
 }
 
-/// Raises and clears the condition `rival_cluster`.
+/// Raises and clears the `rival_cluster` condition.
 pub(crate) struct RivalDetector {
     metadata: Arc<MetadataStore>,
     peers: Arc<Peers>,
@@ -59,7 +62,7 @@ impl RivalDetector {
     }
 
     async fn find_evidence(&self, seeds: &[String]) -> Option<String> {
-        // While the log is replayed, the metadata may lack members and predecessors.
+        // During log replay, the metadata may still lack members and predecessors.
         if !self.metadata.has_synced() || self.metadata.listed_addresses().len() > 1 {
             return None;
         }
@@ -72,7 +75,7 @@ impl RivalDetector {
     }
 }
 
-/// Probes the seeds for a cluster that is neither the one of `pool`, nor one of its `predecessors`.
+/// Probes the seeds for a cluster other than `pool`'s own cluster and its `predecessors`.
 pub(crate) async fn find_rival(
     pool: &ConnectionPool,
     seeds: &[String],
@@ -81,7 +84,7 @@ pub(crate) async fn find_rival(
     let addresses = expand_seeds(seeds).await;
     let found = join_all(addresses.into_iter().map(|address| probe(pool, address))).await;
     let rivals = found.into_iter().flatten().filter(|rival| !predecessors.contains(&rival.cluster));
-    // The message must not change with the order of the responses.
+    // Keep the message independent of the response order.
     rivals.min_by(|one, other| one.address.cmp(&other.address))
 }
 

@@ -1,8 +1,8 @@
-//! Skips a command at which the replicas of a group have failed. [`failure`](crate::replica::failure)
-//! explains the protocol, and why it is safe.
+//! Skips a command on which a group's replicas failed. [`failure`](crate::replica::failure) explains the
+//! protocol and why it is safe.
 //!
-//! A halted replica is restarted when it may pass its command. A leader that is halted hands its leadership
-//! to a replica that has got further.
+//! A halted replica is restarted once it may proceed past the command. A halted leader transfers leadership
+//! to a replica that is further ahead.
 
 use std::{cmp::Ordering, sync::Arc, time::Duration};
 
@@ -27,11 +27,10 @@ use crate::{
     util::backoff::BackoffRange,
 };
 
-/// The backoff before the other replicas of a halted one are asked again how far they
-/// have got.
+/// Backoff between polls for the progress of a halted replica's peers.
 const BACKOFF: BackoffRange = BackoffRange { min: Duration::from_millis(100), max: Duration::from_secs(2) };
 
-/// Skips commands, and helps the replicas on this server that are halted.
+/// Skips commands and unblocks halted local replicas.
 pub(crate) struct Skipper {
     metadata: Arc<MetadataStore>,
     replicas: Arc<Replicas>,
@@ -49,9 +48,9 @@ impl Skipper {
         }
     }
 
-    /// Skips the command at `index` of a group's log, and waits until the replica on this server has passed
-    /// it. The skip fails if a replica does not answer, or does not catch up, within the grace period. It may
-    /// have been starting.
+    /// Skips the command at `index` in a group's log, and waits until the local replica is past it. Fails if
+    /// a replica does not respond or catch up within the grace period, which allows for replicas that are
+    /// just starting.
     pub(super) fn skip(&self, group: GroupId, index: u64, blocked_on: &BlockedOn) -> Result<(), AdminError> {
         self.metadata.retry_with_grace(blocked_on, || {
             let placement = self.metadata.snapshot().groups.group(group).cloned();
@@ -61,7 +60,7 @@ impl Skipper {
             if placement.skipped.contains(&index) {
                 return Ok(Some(()));
             }
-            // Ask first without a promise, so that a skip that is not possible holds no replica back.
+            // Do a dry run without promises first, so that an impossible skip does not block any replica.
             self.ask_replicas(group, &placement, index, None)?;
             let round = placement.skip_round;
             let generation = placement.generation;
@@ -78,8 +77,8 @@ impl Skipper {
         Ok(())
     }
 
-    /// Asks all replicas whether the command can be skipped, and for their promises if there is a `round`.
-    /// Returns those that need not promise. The error is `InProgress` if a later attempt may succeed.
+    /// Asks all replicas whether the command can be skipped, and collects their promises if `round` is set.
+    /// Returns the replicas that are exempt from promising. Fails with `InProgress` if a retry may succeed.
     fn ask_replicas(
         &self,
         group: GroupId,
@@ -103,25 +102,26 @@ impl Skipper {
                 }
                 Ok(Response::Failed(reason)) => return rejected(RejectionCause::NotPossible, reason),
                 Ok(Response::InProgress(reason)) => waiting.push((node, reason)),
-                _ => waiting.push((node, format!("{} does not answer", ServerId::of(node)))),
+                _ => waiting.push((node, format!("{} is not responding", ServerId::of(node)))),
             }
         }
         let has_left = |node: &NodeId| placement.leaving.contains(node) && !members.contains(node);
         match waiting.iter().find(|(node, _)| !has_left(node)) {
             Some((_, reason)) => Err(AdminError::InProgress(format!(
-                "{reason}, so it cannot promise that it has not applied index {index}. Try again when it has failed there too. If \
-                 it is lost for good, remove it first, but a skip then voids any replies that it has given since that command"
+                "{reason}, so it cannot promise that it has not applied index {index}; retry once it has \
+                 failed at that index too (if it is permanently lost, remove it first, but the skip then \
+                 invalidates any replies it has sent since that command)"
             ))),
             None if members.is_empty() => rejected(
                 RejectionCause::NotPossible,
-                format!("no replica has failed at index {index}: check the index and the group"),
+                format!("no replica has failed at index {index}; check the index and the group"),
             ),
             None => Ok(waiting.into_iter().map(|(node, _)| node).collect()),
         }
     }
 
-    /// Says whether this server has certainly not applied the command at `index`. If so, and if there is a
-    /// `round`, it durably promises not to apply it before that round has ended. This may block.
+    /// Verifies that this server has not applied the command at `index`. If `round` is set, also persists a
+    /// promise not to apply it until that round ends. May block.
     pub(crate) fn promise_skip(
         &self,
         group: GroupId,
@@ -136,7 +136,7 @@ impl Skipper {
                 "{server} cannot write to its directory ({error})"
             )));
         }
-        // The replica may have gone on before it saw the promise.
+        // The replica may have advanced before it saw the promise.
         self.check_not_applied(group, index)
     }
 
@@ -146,48 +146,51 @@ impl Skipper {
         let waits = |reason: &str| Err(ErrorResponse::InProgress(format!("{server} {reason}")));
         let has_applied = |advice: &str| {
             Err(ErrorResponse::Failed(format!(
-                "{server} has applied index {index}, so it cannot be skipped: {advice}"
+                "{server} has applied index {index}, so it cannot be skipped; {advice}"
             )))
         };
         if self.replicas.applied_before_stop(group) >= index {
             return Err(ErrorResponse::Failed(format!(
-                "{server} has applied index {index} before it was restarted, so it cannot be skipped: go back to the earlier program"
+                "{server} has applied index {index} in a previous run, so it cannot be skipped; roll back \
+                 to the previous application version"
             )));
         }
         let log = self.replicas.log().and_then(|log| log.summary(group).ok()?);
         if log.is_some_and(|log| log.last < index && !log.has_lost_entries) {
             return Ok(Vec::new());
         }
-        let Some(replica) = replica else { return waits("runs no replica of the group") };
+        let Some(replica) = replica else { return waits("is not running a replica of the group") };
         let Some(failure) = self.replicas.failure_of(group) else {
             return match replica.node.last_applied().0 {
                 applied if applied < index => {
                     waits(&format!("has applied the log only up to index {applied}"))
                 }
                 _ => has_applied(
-                    "if other replicas have failed there, restart them with the program that this server runs",
+                    "if other replicas failed at that index, restart them with the same application \
+                     version as this server",
                 ),
             };
         };
         match failure.index.0.cmp(&index) {
-            Ordering::Greater => has_applied(&format!("it has failed later, at index {}", failure.index)),
-            Ordering::Less => waits(&format!("has failed earlier, at index {}", failure.index)),
+            Ordering::Greater => has_applied(&format!("its replica failed later, at index {}", failure.index)),
+            Ordering::Less => waits(&format!("failed earlier, at index {}", failure.index)),
             Ordering::Equal if failure.cause == FailureCause::Promise => {
-                waits("awaits the end of an earlier attempt")
+                waits("is waiting for an earlier skip attempt to finish")
             }
             Ordering::Equal if failure.cause == FailureCause::BatchCommit => {
                 waits("is retrying a failed batch")
             }
             Ordering::Equal if failure.method != Method::Apply => Err(ErrorResponse::Failed(format!(
-                "`{}` has failed on {server}, and only commands can be skipped: correct the program, and restart the servers",
+                "`{}` failed on {server}, but only commands can be skipped; fix the application and \
+                 restart the servers",
                 failure.method
             ))),
             Ordering::Equal => Ok(Vec::from_iter(replica.node.status().core.membership.members())),
         }
     }
 
-    /// Restarts the replicas that are halted at a command that was skipped, or that they have promised to
-    /// await, and those that must retry a batch.
+    /// Restarts halted replicas whose command was skipped, whose promise has expired, or that must retry a
+    /// batch.
     pub(crate) async fn restart_unblocked(&self) {
         let mut running = TaskSet::new();
         loop {
@@ -219,8 +222,8 @@ impl Skipper {
         }
     }
 
-    /// Ends the rounds that halted replicas wait for, and transfers their leadership. What fails is repeated
-    /// by the next call.
+    /// Ends the skip rounds that halted replicas are waiting on, and transfers leadership away from halted
+    /// leaders. Failures are retried by the next call.
     async fn try_to_unblock(&self) {
         for (group, failure) in self.replicas.halted() {
             let promised = self.skips.of(group).promises.remove(&failure.index.0);

@@ -1,18 +1,17 @@
-//! Versions of a state: makes all servers switch to a new version at the same entry of the log.
+//! State machine upgrades: all servers switch to a new version at the same log entry.
 //!
-//! During a rolling update, old and new programs run at the same time, and all of them must apply each
-//! command in the same way. So the servers do not switch to a new version of a
-//! [state](crate::Replicated::VERSION) when its program is started, but at an entry of the log. The leader
-//! writes that entry in two steps:
+//! During a rolling upgrade, old and new builds of the application run side by side, and all must apply each
+//! command identically. A new [state machine version](crate::Replicated::VERSION) is therefore activated by a
+//! log entry, not by starting the new build. The leader proceeds in two steps:
 //!
-//! 1. It **asks** all servers that have a replica, or will get one, which version their programs support. If
-//!    one of them supports only the old version, or does not answer, the leader tries again later. Until
-//!    then, it is possible to return to the old program on every server.
-//! 2. It writes the **entry**, at which every replica calls
+//! 1. The leader **asks** every server that has or will get a replica which version it supports. If any
+//!    supports only the old version or does not respond, the leader retries later. Until then, every server
+//!    can still be rolled back to the old build.
+//! 2. The leader appends the **entry**, at which every replica calls
 //!    [`begin_version`](crate::Replicated::begin_version).
 //!
-//! A server may still run an older program then, for example if it was rolled back after its answer. It stops
-//! at the entry, or at a later snapshot, before it applies anything of the new version.
+//! A server may still be running an older build at that point, for example if it was rolled back after
+//! responding. It stops at the entry, or at a later snapshot, before applying anything from the new version.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -32,10 +31,10 @@ use crate::{
     util::backoff::BackoffRange,
 };
 
-/// The backoff before the other servers are asked again which versions they support.
+/// Backoff between polls for the versions that the other servers support.
 const BACKOFF: BackoffRange = BackoffRange { min: Duration::from_secs(1), max: Duration::from_secs(10) };
 
-/// Begins new versions in the groups that this server leads.
+/// Activates new state machine versions in the groups that this server leads.
 pub(crate) struct Upgrader {
     metadata: Arc<MetadataStore>,
     replicas: Arc<Replicas>,
@@ -70,7 +69,7 @@ impl Upgrader {
             let blocked = self
                 .upgrade()
                 .await
-                .map(|reason| format!("a new version of the state cannot begin yet: {reason}"));
+                .map(|reason| format!("cannot activate the new state machine version yet: {reason}"));
             if blocked.is_none() {
                 backoff.reset();
             }
@@ -79,8 +78,8 @@ impl Upgrader {
         }
     }
 
-    /// Returns the groups that this server leads, and whose state its program supports in a later version
-    /// than the active one. Leaves out those that cannot begin a version because of a failure.
+    /// Returns the groups led by this server for which the application supports a newer version than the
+    /// active one. Excludes groups whose state machine has failed.
     fn outdated_groups(&self) -> Vec<GroupId> {
         let mut outdated = self.versions.outdated();
         outdated.retain(|group| {
@@ -89,13 +88,12 @@ impl Upgrader {
         outdated
     }
 
-    /// Switches the outdated groups to the latest versions that all their servers support. Returns the reason
-    /// if that is not the latest version of this program for one of them.
+    /// Upgrades each outdated group to the latest version that all its servers support. Returns the reason if
+    /// any group stays below the latest locally supported version.
     async fn upgrade(&self) -> Option<String> {
-        // A server that was just started may not have applied the command yet that has switched to the
-        // version.
+        // A server that just started may not have applied the command that activated the version yet.
         if !self.metadata.sync().await {
-            return Some("the metadata have no leader".to_owned());
+            return Some("the metadata group has no leader".to_owned());
         }
         let versions = &self.versions;
         let groups = self.outdated_groups();
@@ -103,8 +101,7 @@ impl Upgrader {
         let mut agreed: BTreeMap<GroupId, u32> = groups.iter().copied().zip(known).collect();
         let mut servers: BTreeMap<ServerId, Vec<GroupId>> = BTreeMap::new();
         for group in groups {
-            // This includes servers that are joining, because they have already checked whether their
-            // programs are new enough.
+            // Include joining servers, because they have already passed their own version check.
             let desired = desired_members(&self.metadata.snapshot(), group).unwrap_or_default();
             for node in desired.all() {
                 servers.entry(ServerId::of(node)).or_default().push(group);
@@ -113,28 +110,28 @@ impl Upgrader {
         let mut blocker = None;
         for (server, groups) in &servers {
             let Some(supported) = versions_on(&self.peers, *server, groups).await else {
-                blocker = Some(format!("{server} does not answer"));
+                blocker = Some(format!("{server} is not responding"));
                 agreed.retain(|group, _| !groups.contains(group));
                 continue;
             };
             for (group, VersionSupport { known, .. }) in groups.iter().zip(supported) {
                 if let Some(agreed) = agreed.get_mut(group).filter(|agreed| known < **agreed) {
-                    blocker = Some(format!("the program on {server} supports only version {known}"));
+                    blocker = Some(format!("the application on {server} supports only version {known}"));
                     *agreed = known;
                 }
             }
         }
         agreed.retain(|group, version| *version > versions.active(*group));
         for (group, version) in agreed {
-            // If this command is lost, the leader repeats it.
+            // If this command is lost, the leader retries it.
             let command = SystemCommand::BeginVersion(version).encode_plain();
             drop(self.replicas.get(group).map(|replica| replica.submit(command)));
         }
         blocker
     }
 
-    /// Reports the versions and the priority of this program whenever the metadata have other ones. A new
-    /// group begins with the latest version that all its servers have reported.
+    /// Keeps this server's supported versions and leader priority up to date in the metadata. A new group
+    /// starts at the latest version that all its servers have reported.
     pub(crate) async fn report_program(&self) {
         let priority = self.metadata.priority;
         let node = self.metadata.server;
@@ -158,8 +155,8 @@ impl Upgrader {
 
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the group needs version {needed} of its state, and the program on {server} supports it only up to \
-     version {known}: start a later program there, which must start this group too"
+    "the group needs state machine version {needed}, but the application on {server} supports only up to \
+     version {known}; upgrade it to a build that also starts this group"
 )]
 pub(super) struct UnsupportedVersion {
     server: ServerId,
@@ -167,10 +164,10 @@ pub(super) struct UnsupportedVersion {
     known: u32,
 }
 
-/// Checks whether a group can get a replica on `server`. The program there must support the version of the
-/// state that the replicas of the `members` need.
+/// Checks whether `server` can host a replica of the group. Its application must support the state machine
+/// version that `members` require.
 ///
-/// A server that does not respond is not refused, because it may only be down for a moment.
+/// An unresponsive server is not rejected, because it may only be down briefly.
 pub(super) async fn check_version(
     peers: &Peers,
     group: GroupId,
@@ -188,7 +185,7 @@ pub(super) async fn check_version(
     }
 }
 
-/// Returns the versions of each of these groups on a server, or `None` if it does not respond.
+/// Returns a server's version support for each of `groups`, or `None` if it does not respond.
 async fn versions_on(peers: &Peers, server: ServerId, groups: &[GroupId]) -> Option<Vec<VersionSupport>> {
     let versions = peers.call(server, rpc::GetVersions(groups.to_vec()), PROBE_TIMEOUT).await.ok()?;
     (versions.len() == groups.len()).then_some(versions)

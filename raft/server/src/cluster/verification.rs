@@ -1,8 +1,8 @@
-//! The regular [comparisons](Comparison) of replicas, and the differences that they have found.
+//! Periodic replica [comparisons](Comparison), and the divergences they find.
 //!
-//! A replica whose state has changed adds a `Digest` entry to the log after a while. Each server that has
-//! computed its digest there fetches those of the others, and remembers the result in memory. After a
-//! restart, its replicas are compared again.
+//! Some time after its state changes, a replica proposes a `Digest` entry. Each server computes its digest at
+//! that entry, fetches the other replicas' digests, and keeps the result in memory. After a restart, its
+//! replicas are compared again.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,23 +26,23 @@ use crate::{
     task::{TaskSet, timeout},
 };
 
-/// The maximum number of differences in a status and in the metrics.
+/// Maximum number of divergences reported in a status and in the metrics.
 const DIFFERENCES_MAX: usize = 20;
 
 /// The maximum number of comparisons in progress.
 const RUNNING_MAX: usize = 64;
 
-/// What an operator must do about a difference.
-pub(super) const ADVICE: &str = "correct what is not deterministic in the state machine, choose the right replica, and run \
-    `quorate rebuild` for the others. But if a directory was replaced by an older copy, rebuild nothing: one replica may have \
-    the only copy of some commands";
+/// Operator advice for diverged replicas.
+pub(super) const ADVICE: &str = "fix the nondeterminism in the state machine, then run `quorate rebuild` for the incorrect replicas \
+     (but not if a directory was replaced by an older copy: one replica may then have the only copy of \
+     some commands)";
 
-/// The results of the comparisons in which this server has taken part.
+/// Results of the comparisons that this server took part in.
 #[derive(Default)]
 struct CheckResults {
-    /// The last index at which each replica was equal to the others.
+    /// The last index at which each replica matched the others.
     equal_at: BTreeMap<GroupId, u64>,
-    /// The comparison that has first shown the current difference in each group.
+    /// For each group, the comparison that first revealed the current divergence.
     differences: BTreeMap<GroupId, Comparison>,
     equal: u64,
     different: u64,
@@ -50,7 +50,7 @@ struct CheckResults {
 }
 
 impl CheckResults {
-    /// Records a comparison on the server `own`.
+    /// Records a comparison result. `own` is this server.
     fn record(&mut self, group: GroupId, own: NodeId, comparison: &Comparison) {
         let is_compared = comparison.states.iter().flatten().any(|server| *server == own);
         let counter = match (is_compared, comparison.differs()) {
@@ -60,12 +60,13 @@ impl CheckResults {
         };
         *counter += 1;
         let known = self.differences.get(&group);
-        // A replica that was left out may be the one that differs.
+        // An unchecked replica may be the one that diverged.
         let is_complete = known
             .iter()
             .flat_map(|known| known.states.concat())
             .all(|it| !comparison.unchecked.contains_key(&it));
-        // The first comparison that shows a difference has the narrowest range of entries.
+        // Keep the first comparison that shows a divergence, because it has the narrowest range of suspect
+        // entries.
         if comparison.differs() && known.is_none_or(|known| known.states != comparison.states) {
             self.differences.insert(group, Comparison { unchecked: BTreeMap::new(), ..comparison.clone() });
         } else if comparison.is_alone() || (comparison.states.len() == 1 && is_complete) {
@@ -105,8 +106,8 @@ impl Verifier {
         self.digests.without_digest()
     }
 
-    /// Has a replica on this server add a `Digest` entry to the log, and returns its index or that of a later
-    /// one.
+    /// Proposes a `Digest` entry through the local replica. Returns the index of that entry or a later
+    /// `Digest` entry.
     pub(crate) async fn add_digest_entry(&self, group: GroupId) -> Result<u64, ErrorResponse> {
         let replica = self.replicas.running(group).filter(|replica| replica.group != GroupId::METADATA);
         let replica = replica.ok_or_else(|| self.metadata.no_replica(group))?;
@@ -115,8 +116,8 @@ impl Verifier {
         Ok(self.digests.of(group).last().ok_or(ErrorResponse::Unknown)?.index)
     }
 
-    /// Compares the new digests of this server with those of the others. A digest that never ends delays only
-    /// its own group.
+    /// Compares new local digests with the other servers' digests. A hung digest computation delays only its
+    /// own group.
     pub(crate) async fn compare_fresh(&self) {
         let mut fresh = BTreeSet::new();
         let mut running = TaskSet::new();
@@ -133,7 +134,7 @@ impl Verifier {
         }
     }
 
-    /// Has the replicas of one group after the other compute their digests, if they have changed.
+    /// Triggers digests for groups whose state has changed, one group at a time.
     pub(crate) async fn run(&self) {
         loop {
             tick().await;
@@ -150,15 +151,15 @@ impl Verifier {
             return;
         };
         if replica.node.status().core.membership.members().count() == 1 {
-            // This ends a difference with replicas that have left.
+            // Clears any recorded divergence from replicas that have since left.
             return self.compare(replica.group).await;
         }
-        // The digest cancels this, unless the entry is lost.
+        // Schedule a retry in case the entry is lost. Computing the digest cancels it.
         digests.retry_later(replica.group);
         let _index = self.add_digest_entry(replica.group).await;
     }
 
-    /// Compares the replicas of a group at the latest digest of this server, and records the result.
+    /// Compares a group's replicas at the index of the latest local digest, and records the result.
     async fn compare(&self, group: GroupId) {
         let Some(replica) = self.replicas.running(group) else { return };
         let index = self.digests.of(group).last().map_or(0, |digest| digest.index);
@@ -170,7 +171,7 @@ impl Verifier {
             admin.compare(group, &self.metadata.name_of(group), index, replicas, &addresses).await;
         let own = self.metadata.server.node_id();
         let mut results = self.results.lock();
-        // The replica may have left meanwhile.
+        // The replica may have left this server in the meantime.
         if self.replicas.get(group).is_some() {
             results.record(group, own, &comparison);
         }
@@ -181,19 +182,19 @@ impl Verifier {
         }
     }
 
-    /// Forgets the comparisons of a replica that has left this server.
+    /// Discards the comparison results of a replica that has left this server.
     pub(super) fn forget(&self, group: GroupId) {
         let mut results = self.results.lock();
         results.equal_at.remove(&group);
         results.differences.remove(&group);
     }
 
-    /// Returns the last index at which the replica was equal to the others, or 0.
+    /// Returns the last index at which the replica matched the others, or 0.
     pub(super) fn equal_at(&self, group: GroupId) -> u64 {
         self.results.lock().equal_at.get(&group).copied().unwrap_or(0)
     }
 
-    /// Returns the first of the differences that are known to this server.
+    /// Returns up to `DIFFERENCES_MAX` of the divergences known to this server.
     pub(super) fn differences(&self) -> Vec<Comparison> {
         self.results.lock().differences.values().take(DIFFERENCES_MAX).cloned().collect()
     }
@@ -203,16 +204,17 @@ impl Verifier {
             let CheckResults { equal, different, unchecked, differences, .. } = &*self.results.lock();
             ([("equal", *equal), ("different", *different), ("unchecked", *unchecked)], differences.len())
         };
-        let help = "Comparisons of the replicas on this server with those on other servers, by their outcome";
+        let help = "Comparisons of local replicas with replicas on other servers, by outcome";
         out.counters("quorate_comparisons", help, "outcome", outcomes);
-        let help = "Groups with a replica on this server whose replicas have different states";
+        let help = "Groups hosted on this server whose replicas have diverged";
         out.gauge("quorate_groups_diverged", help, differing as u64);
-        let help = "Replicas on this server that are never compared, because their states supply no digest";
+        let help = "Replicas on this server that are never compared because their state machine supplies no digest";
         out.gauge("quorate_replicas_without_digest", help, self.digests.without_digest());
         let labels = |it: Comparison| {
             vec![("group", it.group.clone()), ("servers", it.servers()), ("entries", it.suspects())]
         };
-        let help = "1 for each `group` whose replicas differ. Further labels are the `servers` by their states, and the `entries` among which the cause is";
+        let help = "1 for each `group` whose replicas have diverged, labeled with the `servers` grouped by state \
+             and the suspect `entries`";
         let differences = self.differences().into_iter().map(|difference| (labels(difference), 1));
         out.labelled_gauges("quorate_replicas_diverged", help, differences);
     }
@@ -230,14 +232,14 @@ mod tests {
     }
 
     #[test]
-    fn a_difference_stays_until_all_its_servers_are_equal_or_gone() {
+    fn divergence_clears_when_all_servers_match_or_leave() {
         let mut results = CheckResults::default();
         let mut record = |comparison| {
             results.record(GroupId::MAIN, NodeId(1), &comparison);
             results.differences.get(&GroupId::MAIN).map(|difference| difference.index.0)
         };
         assert_eq!(record(at(5, &[&[1, 2], &[3]], &[])), Some(5));
-        assert_eq!(record(at(6, &[&[1, 2], &[3]], &[])), Some(5), "it is known");
+        assert_eq!(record(at(6, &[&[1, 2], &[3]], &[])), Some(5), "the divergence is already known");
         assert_eq!(record(at(7, &[&[1, 2]], &[3])), Some(5), "n3 is only down");
         assert_eq!(record(at(8, &[&[1, 2]], &[4])), None, "n3 was removed");
         assert_eq!(record(at(9, &[&[1], &[2]], &[])), Some(9));

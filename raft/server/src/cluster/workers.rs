@@ -1,4 +1,4 @@
-//! Threads that repeat a step until the server stops.
+//! Worker threads that run periodic tasks until the server stops.
 
 use std::{io, time::Duration};
 
@@ -7,7 +7,7 @@ use crate::{
     util::latch::{Latch, LatchGuard},
 };
 
-/// Threads that are stopped together. They also end when this is dropped.
+/// A set of threads that are stopped together. They also exit when the set is dropped.
 #[derive(Default)]
 pub(crate) struct Workers {
     running: Vec<LatchGuard>,
@@ -15,7 +15,8 @@ pub(crate) struct Workers {
 }
 
 impl Workers {
-    /// Starts a thread that calls `step` after `pause`, and again after each pause that `step` returns.
+    /// Spawns a thread that calls `step` repeatedly: first after `pause`, then after the delay that each call
+    /// returns.
     pub(super) fn repeat(
         &mut self,
         name: &str,
@@ -35,8 +36,8 @@ impl Workers {
         Ok(())
     }
 
-    /// Ends the threads, and waits for them, because a step keeps the log open. A step may hang with the
-    /// disk, so this waits at most `timeout` for each thread.
+    /// Stops the threads and waits for them to exit, because a running step keeps the log open. A step may be
+    /// stuck on a hung disk, so the wait is limited to `timeout` per thread.
     pub(crate) fn stop(&mut self, timeout: Duration) {
         self.running.clear();
         for end in self.ends.drain(..) {

@@ -1,31 +1,31 @@
-//! The data of the last hour, for the plots.
+//! Plot data for the last hour.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use crate::{admin::ClusterStatus, env::Instant, metrics::Durations, node::Totals};
 
-/// The shortest time between two points.
+/// The minimum interval between points.
 const STEP: Duration = Duration::from_secs(5);
 
-/// The time that the points cover, in milliseconds.
+/// The retention period for points, in milliseconds.
 const HOUR_MS: u64 = 3_600_000;
 
-/// The end of a step on the clock of this server, in milliseconds since 1970. Then the commands and the
-/// queries per second, and the median and the 99th percentile of the duration of commands in milliseconds.
-/// Arrays keep the page small.
+/// A timestamp and four values: commands per second, queries per second, and median and p99 command latency
+/// in milliseconds. The timestamp is the end of the interval on this server's clock, in milliseconds since
+/// the Unix epoch. Using arrays keeps the JSON small.
 pub(super) type Point = (u64, [Option<f64>; 4]);
 
 /// The history of the whole cluster.
 #[derive(Default)]
 pub(super) struct History {
-    /// The oldest comes first.
+    /// Oldest first.
     pub(super) points: VecDeque<Point>,
     /// The status at the last point, and when it was collected.
     last: Option<(Instant, Arc<ClusterStatus>)>,
 }
 
 impl History {
-    /// Adds a point with the work of all servers since the last one, if that is due.
+    /// Adds a point, if one is due, for all servers' activity since the previous point.
     pub(super) fn record(&mut self, clock_ms: u64, (at, status): (Instant, Arc<ClusterStatus>)) {
         let (before_at, before) = self.last.get_or_insert_with(|| (at, Arc::clone(&status))).clone();
         if at < before_at + STEP {
@@ -35,11 +35,12 @@ impl History {
         let mut queries = 0;
         let mut times = Durations::default();
         let zero = Totals::default();
-        // If a server has not answered last time, its work since its last answer belongs to earlier points.
+        // Skip servers that did not respond last time, because their counters include activity from earlier
+        // intervals.
         for (earlier, later) in
             status.servers.values().filter_map(|later| Some((before.servers.get(&later.id)?, later)))
         {
-            // After a restart, the totals of a server begin at zero again.
+            // A server's counters reset to zero on restart.
             let earlier = if later.uptime_ms < earlier.uptime_ms { &zero } else { &earlier.totals };
             commands += later.totals.commands.saturating_sub(earlier.commands);
             queries += later.totals.queries.saturating_sub(earlier.queries);
@@ -49,7 +50,7 @@ impl History {
                 *sum += count;
             }
         }
-        #[expect(clippy::cast_precision_loss, reason = "a plot is not that exact")]
+        #[expect(clippy::cast_precision_loss, reason = "plots do not need full precision")]
         let rate = |count: u64| Some((count as f64 / (at - before_at).as_secs_f64() * 10.0).round() / 10.0);
         let time = |part| times.quantile(part).map(|time| (time.as_secs_f64() * 1e6).round() / 1e3);
         self.points.retain(|(end, _)| end.abs_diff(clock_ms) < HOUR_MS);

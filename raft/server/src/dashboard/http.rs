@@ -1,26 +1,25 @@
-//! The part of HTTP that the dashboard needs: requests without a body, and responses after which the
-//! connection is closed.
+//! The subset of HTTP that the dashboard needs: no request bodies and no keep-alive.
 
 use bytes::Bytes;
 
-/// The maximum size of a request with its headers. Browsers send less than 1,000 bytes.
+/// The maximum request size, including headers. Browsers send less than 1,000 bytes.
 pub(super) const REQUEST_BYTES_MAX: usize = 8 << 10;
 
 /// The maximum number of headers in a request.
 const HEADERS_MAX: usize = 64;
 
-/// The request of a browser.
+/// A parsed HTTP request.
 #[derive(PartialEq, Eq, Debug)]
 pub(super) struct Request {
     /// The path, without the query string.
     pub(super) path: String,
-    /// The host name or address under which the browser has reached this server.
+    /// The `Host` header: the name or address that the browser used to reach this server.
     pub(super) host: String,
     /// Whether this is a `HEAD` request, for which only the headers are sent.
     pub(super) is_head: bool,
 }
 
-/// The response to a browser.
+/// An HTTP response.
 pub(super) struct Response {
     pub(super) status: &'static str,
     pub(super) content_type: &'static str,
@@ -36,8 +35,7 @@ impl Response {
 
     pub(super) fn encode(self, is_head: bool) -> Bytes {
         let Self { status, content_type, headers, body } = self;
-        // These headers protect the page from other websites. Those can neither read it nor embed it as a
-        // frame or a script.
+        // These headers prevent other websites from reading the page or embedding it as a frame or script.
         let head = format!(
             "HTTP/1.1 {status}\r\nContent-Type: {content_type}\r\nContent-Length: {}\r\nConnection: close\r\n\
              Cache-Control: no-store\r\nX-Content-Type-Options: nosniff\r\nX-Frame-Options: DENY\r\n\
@@ -82,7 +80,7 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Option<Request>, Response> {
     let (Some(host), None) = (hosts.next(), hosts.next()) else {
         return Err(bad("it must have exactly one `Host` header"));
     };
-    let Ok(host) = str::from_utf8(host.value) else { return Err(bad("its `Host` header is not valid text")) };
+    let Ok(host) = str::from_utf8(host.value) else { return Err(bad("its `Host` header is not valid UTF-8")) };
     let path = request.path.unwrap_or_default().split('?').next().unwrap_or_default();
     Ok(Some(Request { path: path.to_owned(), host: host.trim().to_owned(), is_head }))
 }

@@ -1,8 +1,8 @@
-//! Serves all browsers with a single thread.
+//! A single-threaded HTTP server.
 //!
-//! The thread never blocks on one connection. Each connection has a deadline, and the oldest is closed if
-//! there are too many. So slow or numerous callers only keep this thread busy and use little memory, and do
-//! not affect the rest of the server.
+//! The thread never blocks on a connection. Each connection has a deadline, and the oldest is closed at the
+//! connection limit. Slow or numerous clients can therefore only keep this thread busy and use a small amount
+//! of memory; they do not affect the rest of the server.
 
 use std::{
     collections::BTreeMap,
@@ -25,13 +25,13 @@ use super::{
 /// The maximum number of connections. A browser needs one or two.
 const CONNECTIONS_MAX: usize = 64;
 
-/// The maximum number of reads after the response, each time data arrives.
+/// The maximum number of reads per readiness event when draining input after the response.
 const DRAINED_MAX: usize = 16;
 
-/// The time in which a request must be complete, and in which the browser must accept more of the response.
+/// The timeout for receiving a complete request, and for each write of the response.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How often the thread closes connections that have lasted too long, and calls [`Pages::tick`].
+/// The interval for closing timed-out connections and calling [`Pages::tick`].
 const TICK: Duration = Duration::from_secs(1);
 
 const LISTENER: Token = Token(usize::MAX);
@@ -48,7 +48,7 @@ pub(super) struct HttpServer {
 
 struct Connection {
     stream: TcpStream,
-    /// When the connection was accepted, or when the browser last accepted a part of the response.
+    /// When the connection was accepted, or when writing the response last made progress.
     since: Instant,
     /// The received data.
     request: Vec<u8>,
@@ -57,7 +57,7 @@ struct Connection {
 }
 
 impl HttpServer {
-    /// Creates a server for this listener. The waker stops it.
+    /// Creates a server on `listener`, and a waker that stops it.
     pub(super) fn new(listener: std::net::TcpListener) -> io::Result<(Self, Waker)> {
         listener.set_nonblocking(true)?;
         let poll = Poll::new()?;
@@ -67,10 +67,10 @@ impl HttpServer {
         Ok((Self { poll, listener, connections: BTreeMap::new(), next_number: 0 }, waker))
     }
 
-    /// Answers requests until the waker is called.
+    /// Serves requests until the waker fires.
     ///
     /// # Errors
-    /// Returns an error if the operating system cannot wait for connections.
+    /// Returns an error if polling fails.
     pub(super) fn serve(mut self, mut pages: Pages) -> io::Result<()> {
         let mut events = Events::with_capacity(CONNECTIONS_MAX);
         let mut next_tick = Instant::now();
@@ -79,8 +79,8 @@ impl HttpServer {
             if now >= next_tick {
                 next_tick = now + TICK;
                 self.connections.retain(|_, connection| connection.since.elapsed() < TIMEOUT);
-                // An earlier attempt may have failed because no file descriptor was free. The system does not
-                // report that connection again.
+                // An earlier accept may have run out of file descriptors, and the OS does not signal that
+                // connection again.
                 self.accept();
                 pages.tick();
             }
@@ -98,7 +98,7 @@ impl HttpServer {
         }
     }
 
-    /// Accepts all waiting connections.
+    /// Accepts all pending connections.
     fn accept(&mut self) {
         while let Ok((mut stream, _)) = self.listener.accept() {
             if self.connections.len() >= CONNECTIONS_MAX {
@@ -115,7 +115,7 @@ impl HttpServer {
         }
     }
 
-    /// Continues a connection as far as possible without blocking. An error closes only this connection.
+    /// Drives a connection as far as possible without blocking. An error closes only this connection.
     fn handle(&mut self, number: usize, pages: &mut Pages) {
         let Some(connection) = self.connections.get_mut(&number) else { return };
         match connection.poll(pages) {
@@ -127,8 +127,8 @@ impl HttpServer {
 }
 
 impl Connection {
-    /// Continues the connection. Returns when it has ended, or returns an error if it would have to block, or
-    /// a signal has interrupted it. The next call continues where this one has stopped.
+    /// Drives the connection, and returns `Ok` when it is done. After a `WouldBlock` or `Interrupted` error,
+    /// the next call resumes where this one stopped.
     fn poll(&mut self, pages: &mut Pages) -> io::Result<()> {
         let mut piece = [0; 2 << 10];
         while self.response.is_none() {
@@ -149,8 +149,8 @@ impl Connection {
             rest.advance(length);
             self.since = Instant::now();
             if rest.is_empty() {
-                // If a socket is closed while it has unread data, the last bytes that were written can be
-                // lost. So close only the sending direction first.
+                // Closing a socket with unread data can discard the last bytes written, so shut down only the
+                // write half first.
                 self.stream.shutdown(Shutdown::Write)?;
             }
         }

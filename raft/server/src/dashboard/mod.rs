@@ -1,12 +1,11 @@
-//! The dashboard, a web page that shows the current state of a cluster. It requires the feature `dashboard`.
+//! The dashboard, a web page that shows the current state of a cluster. Requires the `dashboard` feature.
 //!
 //! [`ServerBuilder::dashboard`](crate::ServerBuilder::dashboard) describes the page. A separate thread serves
 //! it:
 //!
-//! - [`http_server`] handles the connections of the browsers, and [`http`] parses their requests.
-//! - [`pages`] selects the page for a request, and checks who may read it.
-//! - [`view`] has the data of the page, from the status that the server has last collected. [`history`]
-//!   computes the plots.
+//! - [`http_server`] handles connections, and [`http`] parses requests.
+//! - [`pages`] routes requests and checks access.
+//! - [`view`] builds the page's data from the most recently collected status. [`history`] computes the plots.
 
 mod history;
 mod http;
@@ -26,7 +25,7 @@ use slog::{Logger, error, warn};
 use self::http_server::HttpServer;
 pub(crate) use self::pages::Pages;
 
-/// A running dashboard. Dropping it stops it.
+/// A running dashboard, which stops when dropped.
 pub(crate) struct Dashboard {
     address: SocketAddr,
     waker: Waker,
@@ -39,8 +38,9 @@ impl Dashboard {
         if !address.ip().to_canonical().is_loopback() {
             warn!(
                 logger,
-                "everybody who can reach {address} can read the dashboard, with its addresses, log messages and file names: let only \
-                 operators reach it, or give `dashboard` an address such as 127.0.0.1:8080"
+                "anyone who can reach {address} can read the dashboard, including addresses, log messages \
+                 and file names; restrict access to operators, for example by binding `dashboard` to \
+                 127.0.0.1:8080"
             );
         }
         let (connections, waker) = HttpServer::new(listener)?;
@@ -48,7 +48,7 @@ impl Dashboard {
             if let Err(error) = connections.serve(pages) {
                 error!(
                     logger,
-                    "the dashboard has stopped, because waiting for connections has failed: {error}; restart this \
+                    "the dashboard stopped because polling for connections failed: {error}; restart this \
                      server"
                 );
             }
@@ -64,7 +64,7 @@ impl Dashboard {
 
 impl Drop for Dashboard {
     fn drop(&mut self) {
-        // Wait for the thread only if it could be woken. Otherwise it would never end.
+        // Join the thread only if waking it succeeded. Otherwise it would never exit.
         if self.waker.wake().is_ok()
             && let Some(thread) = self.thread.take()
         {

@@ -1,5 +1,5 @@
-// The time between two requests for new data, in milliseconds.
-const ROUND = 3000;
+// The polling interval, in milliseconds.
+const POLL_INTERVAL_MS = 3000;
 
 const byId = (id) => document.getElementById(id);
 const number = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
@@ -40,12 +40,12 @@ function clock(ms) {
 
 
 
-// Shows the health that the server has computed. The page judges nothing itself, so it agrees with `quorate status`.
+// Shows the health as computed by the server, so that the page always agrees with `quorate status`.
 function showVerdict({ health: { fault_tolerance, problems }, summary }) {
   const grade = fault_tolerance === null ? "bad" : problems.length > 0 ? "fair" : "good";
-  const text = `${{ good: "All is well. ", fair: "Something needs attention. ", bad: "" }[grade]}${summary}.`;
+  const text = `${{ good: "Healthy. ", fair: "Needs attention. ", bad: "" }[grade]}${summary}.`;
   byId("verdict").className = grade;
-  // Screen readers repeat the text whenever it is set, so set it only if it has changed.
+  // Screen readers announce the text each time it is set, so set it only when it changes.
   if (byId("verdict-text").textContent !== text) byId("verdict-text").textContent = text;
   byId("problems").replaceChildren(...problems.map((line) => element("li", {}, line)));
   document.title = `${{ good: "", fair: "▲ ", bad: "■ " }[grade]}Quorate`;
@@ -61,13 +61,13 @@ function table(id, headings, rows) {
 
 function showServers(view) {
   const members = view.servers[view.leader]?.main.members ?? [];
-  const headings = [["Server"], ["Role"], ["Behind", "number"], ["Committed", "number"], ["Applied", "number"], ["Log", "number"], ["Free disk", "number"], ["Runs for", "number"]];
+  const headings = [["Server"], ["Role"], ["Behind", "number"], ["Committed", "number"], ["Applied", "number"], ["Log", "number"], ["Free disk", "number"], ["Uptime", "number"]];
   const cell = (column, text, note) =>
     element("td", { className: "number", label: headings[column][0] }, text, note ? element("span", { className: "faint" }, note) : null);
   const rows = Object.entries(view.addresses).map(([id, address]) => {
     const server = view.servers[id];
     const title = element("th", { scope: "row" }, name(id), element("span", { className: "faint" }, address || "no address"));
-    const badge = element("span", { className: `badge ${server?.main.role ?? "down"}` }, server?.main.role ?? "does not answer");
+    const badge = element("span", { className: `badge ${server?.main.role ?? "down"}` }, server?.main.role ?? "not responding");
     const note = server ? element("span", { className: "faint" }, `term ${server.main.term}`) : null;
     const state = element("td", { label: "Role" }, badge, note);
     if (!server) return [title, state];
@@ -78,7 +78,7 @@ function showServers(view) {
       cell(2, number.format(view.health.behind[id]), { probe: "probing", snapshot: "receiving a snapshot" }[progress]),
       cell(3, number.format(server.main.committed)),
       cell(4, number.format(server.main.applied)),
-      cell(5, bytes(server.log_bytes), `in ${bytes(server.allocated_bytes)} of files`),
+      cell(5, bytes(server.log_bytes), `${bytes(server.allocated_bytes)} allocated`),
       cell(6, server.free_bytes === null ? "unknown" : bytes(server.free_bytes)),
       cell(7, duration(server.uptime_ms), `version ${server.library_version}`),
     ];
@@ -92,11 +92,11 @@ function showGroups(view) {
   byId("groups-title").textContent = `Groups: ${number.format(view.group_count)}`;
   const rows = view.groups.map((group) => [
     element("th", { scope: "row" }, group.name),
-    element("td", { label: "Leader" }, group.leader ? name(group.leader) : group.applied === null ? "not known here" : "none", group.is_moving ? element("span", { className: "badge warning" }, "moving") : null),
+    element("td", { label: "Leader" }, group.leader ? name(group.leader) : group.applied === null ? "unknown" : "none", group.is_moving ? element("span", { className: "badge warning" }, "moving") : null),
     element("td", { label: "Replicas on" }, group.servers.map(name).join(", ")),
     element("td", { label: "Entries applied", className: "number" }, group.applied === null ? "–" : number.format(group.applied)),
   ]);
-  if (rest > 0) rows.push([element("td", { colSpan: 4, className: "faint" }, `and ${number.format(rest)} more, which are less busy`)]);
+  if (rest > 0) rows.push([element("td", { colSpan: 4, className: "faint" }, `and ${number.format(rest)} more with less activity`)]);
   table("groups", [["Group"], ["Leader"], ["Replicas on"], ["Entries applied", "number"]], rows);
 }
 
@@ -106,7 +106,7 @@ const FILTERS = {
   change: (event) => ["election", "follow", "membership", "start"].includes(event.kind),
 };
 
-// The number of events that are shown at first.
+// The number of events shown initially.
 let eventsMax = 20;
 
 function showEvents(view) {
@@ -118,13 +118,13 @@ function showEvents(view) {
       element("span", { className: "text" }, event.text),
       element("span", { className: "faint" }, event.servers.sort().map(name).join(" ")),
     ));
-  byId("events").replaceChildren(...(items.length > 0 ? items : [element("li", {}, "Nothing yet.")]));
+  byId("events").replaceChildren(...(items.length > 0 ? items : [element("li", {}, "No events yet.")]));
   byId("older").hidden = events.length <= eventsMax;
   byId("older").textContent = `Show ${events.length - eventsMax} older`;
 }
 
 let view = null;
-let heard = Date.now();
+let lastResponseAt = Date.now();
 
 function show() {
   const own = view.servers[view.own];
@@ -138,17 +138,17 @@ function show() {
 
 async function update() {
   try {
-    const answer = await fetch("/view.json", { signal: AbortSignal.timeout(2 * ROUND) });
-    if (!answer.ok) throw new Error(answer.statusText);
-    view = await answer.json();
-    heard = Date.now();
-    byId("updated").textContent = `as of ${clock(heard)}`;
+    const response = await fetch("/view.json", { signal: AbortSignal.timeout(2 * POLL_INTERVAL_MS) });
+    if (!response.ok) throw new Error(response.statusText);
+    view = await response.json();
+    lastResponseAt = Date.now();
+    byId("updated").textContent = `as of ${clock(lastResponseAt)}`;
     show();
   } catch {
     byId("verdict").className = "bad";
-    byId("verdict-text").textContent = `The server of this page has not answered for ${duration(Date.now() - heard)}. Look at the page of another server.`;
+    byId("verdict-text").textContent = `This server has not responded for ${duration(Date.now() - lastResponseAt)}. Try another server's dashboard.`;
   }
-  setTimeout(update, ROUND);
+  setTimeout(update, POLL_INTERVAL_MS);
 }
 
 byId("filter").addEventListener("change", () => view && showEvents(view));

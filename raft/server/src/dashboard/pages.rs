@@ -1,4 +1,4 @@
-//! Selects the page for a request, and checks who may read it.
+//! Request routing and access checks.
 
 use std::{
     collections::BTreeSet,
@@ -25,14 +25,13 @@ use crate::{
 
 const JSON: &str = "application/json; charset=utf-8";
 
-/// The page with its styles and its script. It loads only `view.json`.
+/// The page template. Styles and script are inlined, so the page fetches only `view.json`.
 const PAGE: &str = include_str!("page.html");
 const STYLES: &str = include_str!("page.css");
 const SCRIPT: &str = concat!(include_str!("plots.js"), include_str!("page.js"));
 
-/// How long the contents of the page are reused. So they are not computed more often if several browsers show
-/// the page.
-const FRESH: Duration = Duration::from_millis(900);
+/// How long `view.json` is cached, so that additional browsers do not cause additional work.
+const CACHE_TTL: Duration = Duration::from_millis(900);
 
 /// Serves all pages.
 pub(crate) struct Pages {
@@ -40,7 +39,7 @@ pub(crate) struct Pages {
     metadata: Arc<MetadataStore>,
     metrics: Metrics,
     history: History,
-    /// The last contents of the page, and when they were computed.
+    /// The cached `view.json` and when it was computed.
     view_json: Option<(Instant, Bytes)>,
 }
 
@@ -57,14 +56,15 @@ impl Pages {
     }
 
     pub(super) fn answer(&mut self, request: &Request) -> Response {
-        // Programs can add their own metrics, and that code may panic.
+        // Applications can register their own metrics, and that code may panic.
         catch_unwind(AssertUnwindSafe(|| self.select(request))).unwrap_or_else(|_| {
-            Response::text("500 Internal Server Error", "An internal error has occurred (panic).\n")
+            Response::text("500 Internal Server Error", "An internal error occurred (panic).\n")
         })
     }
 
     fn select(&mut self, request: &Request) -> Response {
-        // Load balancers use any host name, and the names of conditions give nothing away.
+        // Probes skip the host check: load balancers send arbitrary host names, and condition names are not
+        // sensitive.
         match request.path.as_str() {
             "/livez" => return probe(self.reporter.server_status().liveness_failures()),
             "/readyz" => return probe(self.reporter.server_status().readiness_failures()),
@@ -73,8 +73,9 @@ impl Pages {
         if !self.is_own_name(&request.host) {
             return Response::text(
                 "421 Misdirected Request",
-                "Open this page with an IP address, with `localhost`, or with the host name of one of the cluster's servers. Other host \
-                 names are refused, because a malicious website could use them to read the page.\n",
+                "Open this page using an IP address, `localhost`, or the host name of one of the cluster's \
+                 servers. Other host names are rejected, because a malicious website could use them to \
+                 read the page.\n",
             );
         }
         match request.path.as_str() {
@@ -89,13 +90,13 @@ impl Pages {
             },
             _ => Response::text(
                 "404 Not Found",
-                "There is no such page. The pages are /, /metrics, /status.json, /livez and /readyz.\n",
+                "Page not found. Available pages: /, /metrics, /status.json, /livez and /readyz.\n",
             ),
         }
     }
 
     fn view_json(&mut self) -> Bytes {
-        self.view_json.take_if(|(since, _)| since.elapsed() >= FRESH);
+        self.view_json.take_if(|(since, _)| since.elapsed() >= CACHE_TTL);
         let (_, view_json) = self.view_json.get_or_insert_with(|| {
             let json =
                 serde_json::to_vec(&View::of(self.metadata.server.node_id(), &self.reporter, &self.history))
@@ -105,11 +106,11 @@ impl Pages {
         view_json.clone()
     }
 
-    /// Returns whether it is safe to show the page under this host name.
+    /// Returns whether it is safe to serve the page under this host name.
     ///
-    /// An attacker's website can make its own host name resolve to this server's address (DNS rebinding). The
-    /// browser then considers both as the same website, and lets the attacker's scripts read this page. This
-    /// is not possible with an IP address, or with a name that the attacker does not own.
+    /// An attacker can make their own host name resolve to this server's address (DNS rebinding). The browser
+    /// then treats both sites as the same origin and lets the attacker's scripts read this page. The attack
+    /// does not work with an IP address, or with a name that the attacker does not control.
     fn is_own_name(&self, host: &str) -> bool {
         let name = name_of(host);
         let is_address = name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
@@ -126,7 +127,7 @@ fn name_of(host: &str) -> &str {
     if host.ends_with(']') { host } else { host.rsplit_once(':').map_or(host, |(name, _)| name) }
 }
 
-/// Answers a probe with `ok`, or with the names of the conditions because of which it fails.
+/// Responds to a health probe with `ok`, or with the names of the failing conditions.
 fn probe<'a>(failures: impl Iterator<Item = &'a Condition>) -> Response {
     let names: BTreeSet<_> = failures.map(|condition| format!("{}\n", condition.kind)).collect();
     if names.is_empty() {
@@ -141,8 +142,8 @@ fn json(body: Bytes) -> Response {
 }
 
 fn page() -> Response {
-    // The browser runs only scripts and styles that have this random number. So a script in a log message,
-    // for example, is shown as text.
+    // The browser runs only scripts and styles that carry this nonce, so a script injected through a log
+    // message, for example, is never executed.
     let number = random_u64();
     let nonce = format!("{number:016x}");
     let page = PAGE.replace("{nonce}", &nonce).replace("{styles}", STYLES).replace("{script}", SCRIPT);

@@ -1,14 +1,14 @@
-// The two plots of the last hour. Each shows two lines, and markers for events.
+// The two plots for the last hour, each with two lines and event markers.
 
 const PLOTS = [
   { id: "rates", title: "Throughput", lines: [["commands", 0], ["reads", 1]], scale: linear, format: (value) => `${number.format(value)}/s` },
-  { id: "times", title: "Latency of commands", lines: [["median", 2], ["99th percentile", 3]], scale: logarithmic, format: milliseconds },
+  { id: "times", title: "Command latency", lines: [["median", 2], ["99th percentile", 3]], scale: logarithmic, format: milliseconds },
 ];
 const MARKED = ["election", "membership", "warning", "error"];
 const MARGIN = { left: 52, right: 10, top: 14, bottom: 22 };
 
 // The selected point, counted from the last one, or null for the latest values.
-let looked = null;
+let selected = null;
 
 function milliseconds(value) {
   if (value >= 1000) return `${+(value / 1000).toPrecision(2)} s`;
@@ -32,7 +32,7 @@ function logarithmic(values) {
   return { place: (value) => (Math.log10(Math.max(value, 10 ** from)) - from) / (to - from), ticks };
 }
 
-function drawn(tag, attributes, ...children) {
+function svgElement(tag, attributes, ...children) {
   const made = document.createElementNS("http://www.w3.org/2000/svg", tag);
   for (const [name, value] of Object.entries(attributes)) made.setAttribute(name, value);
   made.append(...children);
@@ -55,60 +55,61 @@ function showPlot(plot, { history, events }) {
   const x = (time) => MARGIN.left + ((time - start) / (end - start)) * (width - MARGIN.left - MARGIN.right);
   const y = (value) => height - MARGIN.bottom - scale.place(value) * (height - MARGIN.top - MARGIN.bottom);
 
-  const position = looked === null ? history.length - 1 : Math.max(history.length - 1 - looked, 0);
+  const position = selected === null ? history.length - 1 : Math.max(history.length - 1 - selected, 0);
   const [time, values] = history[position];
   const parts = [...grid(plot, scale, start, end, x, y, width), ...marks(events, start, end, x, height)];
   plot.lines.forEach(([, index], order) =>
-    parts.push(drawn("path", { class: order ? "second" : "first", d: path(history, index, x, y), "stroke-dasharray": order ? "5 3" : "none" })));
-  if (looked !== null) parts.push(drawn("line", { class: "cursor", x1: x(time), x2: x(time), y1: MARGIN.top, y2: height - MARGIN.bottom }));
+    parts.push(svgElement("path", { class: order ? "second" : "first", d: path(history, index, x, y), "stroke-dasharray": order ? "5 3" : "none" })));
+  if (selected !== null) parts.push(svgElement("line", { class: "cursor", x1: x(time), x2: x(time), y1: MARGIN.top, y2: height - MARGIN.bottom }));
   svg.replaceChildren(...parts);
 
-  const told = plot.lines.map(([label, index]) => `${label} ${values[index] === null ? "–" : plot.format(values[index])}`);
-  figure.querySelectorAll(".value").forEach((value, order) => (value.textContent = told[order]));
-  const moment = looked === null ? "now" : clock(time);
+  const labels = plot.lines.map(([label, index]) => `${label} ${values[index] === null ? "–" : plot.format(values[index])}`);
+  figure.querySelectorAll(".value").forEach((value, order) => (value.textContent = labels[order]));
+  const moment = selected === null ? "now" : clock(time);
   figure.querySelector(".moment").textContent = moment;
-  svg.setAttribute("aria-label", `${plot.title} in the last hour. ${moment}: ${told.join(", ")}. Arrow keys choose another time.`);
+  svg.setAttribute("aria-label", `${plot.title} in the last hour. ${moment}: ${labels.join(", ")}. Use the arrow keys to select another time.`);
 }
 
 function prepare(plot, figure) {
   const values = plot.lines.map((_, order) => element("span", { className: `value ${order ? "second" : "first"}` }));
-  const svg = drawn("svg", { role: "img", tabindex: "0" });
+  const svg = svgElement("svg", { role: "img", tabindex: "0" });
   figure.append(element("figcaption", {}, element("strong", {}, plot.title), element("span", { className: "moment faint" }), element("span", { className: "legend" }, ...values)), svg);
-  const look = (position) => {
+  const select = (position) => {
     const last = view.history.length - 1;
-    looked = position === null || position >= last ? null : last - Math.max(position, 0);
+    selected = position === null || position >= last ? null : last - Math.max(position, 0);
     showPlots(view);
   };
   svg.addEventListener("pointermove", (event) => {
     const [start, end] = [Math.min(view.history[0][0], view.history.at(-1)[0] - 300000), view.history.at(-1)[0]];
     const part = (event.offsetX - MARGIN.left) / (svg.clientWidth - MARGIN.left - MARGIN.right);
     const time = start + part * (end - start);
-    look(view.history.findLastIndex(([clock_ms]) => clock_ms <= time));
+    select(view.history.findLastIndex(([clock_ms]) => clock_ms <= time));
   });
-  svg.addEventListener("pointerleave", () => look(null));
+  svg.addEventListener("pointerleave", () => select(null));
   svg.addEventListener("keydown", (event) => {
     const steps = { ArrowLeft: -1, ArrowRight: 1, PageUp: -60, PageDown: 60, Home: -Infinity, End: Infinity, Escape: Infinity }[event.key];
     if (steps === undefined) return;
     event.preventDefault();
-    look(view.history.length - 1 - (looked ?? 0) + steps);
+    select(view.history.length - 1 - (selected ?? 0) + steps);
   });
 }
 
 function grid(plot, scale, start, end, x, y, width) {
   const lines = scale.ticks.flatMap((value) => [
-    drawn("line", { class: "grid", x1: MARGIN.left, x2: width - MARGIN.right, y1: y(value), y2: y(value) }),
-    drawn("text", { x: MARGIN.left - 8, y: y(value) + 4, "text-anchor": "end" }, plot.format(value)),
+    svgElement("line", { class: "grid", x1: MARGIN.left, x2: width - MARGIN.right, y1: y(value), y2: y(value) }),
+    svgElement("text", { x: MARGIN.left - 8, y: y(value) + 4, "text-anchor": "end" }, plot.format(value)),
   ]);
   const step = [1, 2, 5, 10, 20].map((minutes) => minutes * 60000).find((size) => (end - start) / size <= width / 90) ?? 1800000;
   for (let time = Math.ceil(start / step) * step; time <= end; time += step) {
     const label = new Date(time).toLocaleTimeString("en", { hour12: false, hour: "2-digit", minute: "2-digit" });
     const place = Math.min(Math.max(x(time), MARGIN.left + 16), width - MARGIN.right - 16);
-    lines.push(drawn("text", { x: place, y: y(scale.ticks[0]) + 16, "text-anchor": "middle" }, label));
+    lines.push(svgElement("text", { x: place, y: y(scale.ticks[0]) + 16, "text-anchor": "middle" }, label));
   }
   return lines;
 }
 
-// Draws a dashed line for each event, with a flag in the colour of its kind. Of events that are close together, only the most severe is shown.
+// Draws a dashed line for each event, with a flag colored by kind. If events are close together, only the most severe
+// is shown.
 function marks(events, start, end, x, height) {
   const places = new Map();
   for (const event of events.filter((event) => MARKED.includes(event.kind) && event.clock_ms >= start && event.clock_ms <= end)) {
@@ -117,10 +118,10 @@ function marks(events, start, end, x, height) {
     if (!before || MARKED.indexOf(event.kind) > MARKED.indexOf(before.kind)) places.set(place, event);
   }
   return [...places].map(([place, event]) =>
-    drawn("g", { class: event.kind },
-      drawn("title", {}, `${clock(event.clock_ms)} ${event.text}`),
-      drawn("line", { class: "mark", x1: place, x2: place, y1: 8, y2: height - MARGIN.bottom }),
-      drawn("path", { class: "flag", d: `M${place - 4} 2h8l-4 7z` })));
+    svgElement("g", { class: event.kind },
+      svgElement("title", {}, `${clock(event.clock_ms)} ${event.text}`),
+      svgElement("line", { class: "mark", x1: place, x2: place, y1: 8, y2: height - MARGIN.bottom }),
+      svgElement("path", { class: "flag", d: `M${place - 4} 2h8l-4 7z` })));
 }
 
 // Draws a line through all points that have a value. Missing values leave a gap.

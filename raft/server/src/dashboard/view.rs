@@ -1,4 +1,4 @@
-//! The data of the page: the last status of the cluster, its events and groups, and the history.
+//! The dashboard's data: the latest cluster status, events, groups and history.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -26,25 +26,25 @@ const GROUPS_MAX: usize = 100;
 /// If several servers report the same event within this time, it is shown once.
 const SAME_EVENT_MS: u64 = 10_000;
 
-/// All data of the page.
+/// The contents of `view.json`.
 #[derive(Serialize)]
 pub(super) struct View<'a> {
-    /// The time on the clock of this server, in milliseconds since 1970.
+    /// This server's wall-clock time, in milliseconds since the Unix epoch.
     clock_ms: u64,
     own: NodeId,
-    /// The health as one sentence.
+    /// A one-sentence health summary.
     summary: String,
     #[serde(flatten)]
     status: ClusterStatus,
-    /// Each event with the servers that have logged it.
+    /// Each event, with the servers that logged it.
     events: Vec<(Event, Vec<NodeId>)>,
     groups: Vec<GroupStatus>,
-    /// The number of all groups, including those that are not shown.
+    /// The total number of groups, including those not shown.
     group_count: usize,
     history: &'a VecDeque<Point>,
 }
 
-/// Returns the last status of the cluster. In the first seconds, that has only this server.
+/// Returns the latest cluster status, which covers only this server for the first few seconds after startup.
 pub(super) fn status(reporter: &Reporter) -> ClusterStatus {
     let alone = || {
         let own = reporter.server_status();
@@ -69,8 +69,7 @@ impl<'a> View<'a> {
     }
 }
 
-/// Removes the events from the statuses, and returns the latest ones. The same event from several servers is
-/// returned once.
+/// Drains the events from the statuses and returns the most recent ones, deduplicated across servers.
 fn take_events<'a>(servers: impl Iterator<Item = &'a mut ServerStatus>) -> Vec<(Event, Vec<NodeId>)> {
     let mut all: Vec<_> = servers
         .flat_map(|ServerStatus { events, id, .. }| events.drain(..).map(|event| (event, *id)))

@@ -1,21 +1,21 @@
-//! The file `applying`: what the replicas have done before the server was started.
+//! The `applying` file, which records the replicas' apply progress across restarts.
 //!
-//! A replica that is stopped records how far it has applied its log. A state in memory forgets that, and if
-//! the next program fails at one of those commands, it must not be skipped.
+//! A stopping replica records its applied index, which an in-memory state machine would otherwise lose. If
+//! the next build of the application fails on a command that was already applied, that command must not be
+//! skipped.
 //!
-//! With this file, a server also finds the call to a state that ends the process again and again, for example
-//! by a stack overflow, or by a panic with `panic = "abort"`.
+//! The file also lets a server identify a state machine call that keeps crashing the process, for example
+//! with a stack overflow or a panic under `panic = "abort"`.
 //!
-//! Such a call belongs to an entry that is in the log, so it is repeated while a replica applies the entries
-//! that it had at its start. Only during that time does a replica write its [`Marker`] into the file. It does
-//! not sync a marker, because the operating system keeps what a process has written. After a start that finds
-//! any marker, the markers name single calls.
+//! A crashing call belongs to an entry that is already in the log, so it recurs during log replay at startup.
+//! A replica writes its [`Marker`] only during that replay. Markers are not fsynced, because the page cache
+//! survives a process crash. Once a startup finds any marker, markers identify individual calls.
 //!
-//! A call during which the process has ended is a **suspect** until it returns. One end is not enough to
-//! blame it, because the process may have been killed, or ended by a call of another group. After the second,
-//! the call is refused.
+//! A call that was in progress during a crash is a **suspect** until it returns. One crash is not enough to
+//! blame it, because the process may have been killed, or crashed by another group's call. After the second
+//! crash, the call is rejected.
 //!
-//! The file only helps. So errors and damaged records are ignored.
+//! The file is best-effort, so errors and corrupt records are ignored.
 
 use std::{
     collections::BTreeMap,
@@ -45,44 +45,44 @@ const RECORD_BYTES: usize = 128;
 /// How many suspects fit into a record.
 const MAX_SUSPECTS: usize = 8;
 
-/// The call of a method for the entry at `index` of the log.
+/// A state machine method call for the log entry at `index`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Call {
     pub(crate) index: u64,
     pub(crate) method: Method,
 }
 
-/// What a replica is doing. If a start finds a marker, the process has ended during that.
+/// A replica's current activity. A marker found at startup means that the process died during that activity.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 enum Marker {
-    /// It applies a batch. This costs two writes for each batch.
+    /// Applying a batch. Costs two writes per batch.
     Batch,
-    /// It makes this call. This costs a write for each call.
+    /// Executing this call. Costs one write per call.
     Call(Call),
 }
 
-/// What the file says about one group.
+/// One group's record in the file.
 #[derive(Clone, Default)]
 struct Record {
-    /// The number of the record in the file.
+    /// The record's slot number in the file.
     position: u64,
     /// The last entry that the replica had applied when it was stopped.
     applied: u64,
     marker: Option<Marker>,
-    /// The suspects, each as often as the process has ended during it.
+    /// Suspect calls, each listed once per crash.
     suspects: Vec<Call>,
 }
 
-/// The file `applying`.
+/// The `applying` file.
 pub(crate) struct ApplyingFile {
     files: Arc<dyn FileSystem>,
     path: PathBuf,
     records: Mutex<BTreeMap<GroupId, Record>>,
-    /// The positions of records whose groups were removed. They are used again before the file grows.
+    /// Record slots of removed groups, which are reused before the file grows.
     free: Mutex<Vec<u64>>,
     /// The position after the last record.
     end: AtomicU64,
-    /// Whether the last run has ended while a replica had a marker.
+    /// Whether the previous process died while a marker was set.
     was_aborted: bool,
 }
 
@@ -90,11 +90,11 @@ pub(crate) struct ApplyingFile {
 pub(crate) struct CrashLoopDetector {
     applying: Arc<ApplyingFile>,
     group: GroupId,
-    /// The last entry that the log had at the start.
+    /// The last log index when the replica started.
     pub(crate) until: u64,
-    /// The suspects at the start.
+    /// The suspect calls when the replica started.
     suspects: Vec<Call>,
-    /// What the file says now.
+    /// The marker currently in the file.
     written: Option<Marker>,
 }
 
@@ -103,20 +103,19 @@ impl Record {
         if let Some(Marker::Call(call)) = self.marker.take() {
             self.suspects.insert(0, call);
         }
-        // The program may have been corrected, so a refused call gets another try. After an abort it must not
-        // get one, or the calls of two groups would take turns at ending the process.
+        // The application may have been fixed, so a rejected call gets another try. Not after a crash,
+        // though, or calls in two groups could take turns crashing the process.
         self.suspects.truncate(if was_aborted { MAX_SUSPECTS } else { 1 });
     }
 }
 
 impl ApplyingFile {
-    /// Reads what the replicas have done before this start.
+    /// Reads the records left by the previous run.
     pub(crate) fn open(files: Arc<dyn FileSystem>, path: PathBuf) -> Result<Self, ServerError> {
         let bytes = match atomic_file::read(&*files, &path) {
             Ok(bytes) => bytes,
             Err(error) if is_corruption(&error) => {
-                // A page that cannot be read cannot be written in parts either, so only a new file can hold
-                // markers.
+                // An unreadable page cannot be partially overwritten either, so the markers need a new file.
                 let _removed = files.remove(&path);
                 Vec::new()
             }
@@ -152,23 +151,23 @@ impl ApplyingFile {
         self.records.lock().get(&group).map_or(0, |record| record.applied)
     }
 
-    /// Records that a replica stops, and has applied its log up to `applied`.
+    /// Records the applied index of a stopping replica.
     pub(crate) fn on_stopped(&self, group: GroupId, applied: u64) {
         if applied > self.applied_before(group) {
             let _written = self.write(group, false, |record| record.applied = applied);
         }
     }
 
-    /// Frees the records of the groups that were removed. Their bytes can stay in the file until they are
-    /// overwritten, because the id of a group is never used again.
+    /// Frees the records of removed groups. Their bytes can stay in the file until overwritten, because group
+    /// IDs are never reused.
     pub(crate) fn forget(&self, was_removed: impl Fn(GroupId) -> bool) {
         let mut records = self.records.lock();
         let removed: Vec<_> = records.keys().copied().filter(|group| was_removed(*group)).collect();
         self.free.lock().extend(removed.iter().filter_map(|group| Some(records.remove(group)?.position)));
     }
 
-    /// Changes the record of a group. Only its replica calls this, so the writes of one record do not
-    /// overtake each other.
+    /// Updates a group's record. Only the group's replica calls this, so writes to a record cannot be
+    /// reordered.
     fn write(&self, group: GroupId, syncs: bool, change: impl FnOnce(&mut Record)) -> io::Result<()> {
         let Record { position, applied, marker, suspects } = {
             let position =
@@ -182,7 +181,7 @@ impl ApplyingFile {
         let mut value = codec::encode(&(group, applied, marker, suspects)).to_vec();
         value.insert(0, u8::try_from(value.len()).unwrap_or_default());
         value.resize(RECORD_BYTES - size_of::<u32>(), 0);
-        // Another replica may create the file at the same moment.
+        // Another replica may create the file concurrently.
         let open = |mode| self.files.open(&self.path, mode);
         let file = open(OpenMode::ReadWrite)
             .or_else(|_| open(OpenMode::CreateNew))
@@ -193,7 +192,8 @@ impl ApplyingFile {
 }
 
 impl CrashLoopDetector {
-    /// Records that `call` begins. Returns `false` instead if the process has ended during this call twice.
+    /// Records the start of `call`. Returns `false` instead if the process has crashed during this call
+    /// twice.
     pub(crate) fn begin(&mut self, call: Call) -> bool {
         let is_allowed = self.suspects.iter().filter(|it| **it == call).count() < 2;
         let names_calls = self.applying.was_aborted || !self.suspects.is_empty();
@@ -211,7 +211,7 @@ impl CrashLoopDetector {
         if before == marker {
             return;
         }
-        // Without a sync, a power failure could bring back the marker of a call that has returned long ago.
+        // Without an fsync, a power failure could resurrect the marker of a call that returned long ago.
         let syncs = marker.is_none() && matches!(before, Some(Marker::Call(_)));
         let _written = self.applying.write(self.group, syncs, |record| {
             if let Some(Marker::Call(returned)) = mem::replace(&mut record.marker, marker) {
@@ -228,8 +228,8 @@ mod tests {
     use super::*;
     use crate::env;
 
-    /// Starts a server with two groups, and applies ten entries in each. The process ends at the entry
-    /// `ends_at` of the second group. Returns the entry that was refused, if any.
+    /// Simulates a server run that applies ten entries in each of two groups, crashing at entry `ends_at` of
+    /// the second. Returns the rejected entry, if any.
     fn run(directory: &Path, ends_at: Option<u64>) -> Option<u64> {
         let applying = Arc::new(ApplyingFile::open(env::file_system(), directory.join("applying")).unwrap());
         for group in [GroupId::MAIN, GroupId(u32::MAX)] {
@@ -249,9 +249,9 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_cannot_be_read_is_replaced() {
+    fn unreadable_applying_file_is_replaced() {
         let directory = tempfile::tempdir().unwrap();
-        // A link to a directory can be opened, but neither read nor written.
+        // A symlink to a directory can be opened, but neither read nor written.
         std::os::unix::fs::symlink(".", directory.path().join("applying")).unwrap();
         assert_eq!([Some(7); 4].map(|ends_at| run(directory.path(), ends_at))[3], Some(7));
     }
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn lack_of_memory_is_not_taken_for_an_empty_file() {
+    fn out_of_memory_is_not_treated_as_empty_file() {
         let directory = tempfile::tempdir().unwrap();
         run(directory.path(), Some(7));
         let files = observed_files::Observed::default();
@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_a_marked_call_is_synced_also_in_a_group_without_suspects() {
+    fn cleared_call_marker_is_fsynced_without_suspects() {
         let directory = tempfile::tempdir().unwrap();
         run(directory.path(), Some(7));
         let files = observed_files::Observed::default();
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn the_applied_index_only_grows() {
+    fn applied_index_never_decreases() {
         let directory = tempfile::tempdir().unwrap();
         let open = || ApplyingFile::open(env::file_system(), directory.path().join("applying")).unwrap();
         [9, 4].into_iter().for_each(|applied| open().on_stopped(GroupId::MAIN, applied));
@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn the_file_does_not_grow_while_groups_come_and_go() {
+    fn records_of_removed_groups_are_reused() {
         let directory = tempfile::tempdir().unwrap();
         let open = || ApplyingFile::open(env::file_system(), directory.path().join("applying")).unwrap();
         open().on_stopped(GroupId::MAIN, 7);

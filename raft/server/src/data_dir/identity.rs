@@ -1,4 +1,4 @@
-//! The file `identity`: which server of which cluster a directory belongs to.
+//! The `identity` file, which records the server and cluster that a directory belongs to.
 
 use std::collections::BTreeSet;
 
@@ -9,34 +9,34 @@ use crate::{
     metadata::{InitialMembers, MemberInfo},
 };
 
-/// The content of the file `identity`.
+/// Contents of the `identity` file.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct IdentityFile {
-    /// A random number that was chosen when the directory was first used. If a server has another number than
-    /// before, it has lost its data.
+    /// A random ID chosen when the directory was first used. If a server's directory ID changes, it has lost
+    /// its data.
     pub(crate) dir_id: u64,
     /// When the directory was first used, in milliseconds since 1970.
     pub(crate) created_ms: u64,
     pub(crate) stage: Stage,
-    /// The clusters from which this directory was restored, directly or in several steps. The metadata list them
-    /// too, but the first start needs them before it opens the log.
+    /// The clusters from which this directory was restored, directly or transitively. The metadata lists them
+    /// too, but the first startup needs them before opening the log.
     pub(crate) restored_from: BTreeSet<u64>,
 }
 
-/// The stages in the life of a server.
+/// A server's lifecycle stage.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum Stage {
-    /// It does not belong to a cluster, and has not committed itself to one.
+    /// The server neither belongs to a cluster nor is prepared to create one.
     New,
-    /// It has committed itself to create this cluster, and no other.
+    /// The server has promised to create this cluster and no other.
     Prepared(InitialMembers),
-    /// It belongs to a cluster.
+    /// The server belongs to a cluster.
     Member {
         info: MemberInfo,
-        /// The id of its log. `None` until the log was created.
+        /// The log's ID, or `None` until the log is created.
         log: Option<u64>,
     },
-    /// It was removed from its cluster.
+    /// The server was removed from its cluster.
     Removed,
 }
 

@@ -1,9 +1,9 @@
-//! The small files of a data directory.
+//! Storage for the small bookkeeping files in a data directory.
 //!
-//! Each consists of two equal halves of whole pages, so that one damaged page loses nothing. A half contains
-//! a CRC-32 of its rest and the length of the value (4 bytes each, little-endian), an [encoded](codec) value,
-//! and zeros. The file is always replaced as a whole, so that after a crash it is either the old or the new
-//! one.
+//! Each file consists of two identical, page-aligned halves, so it survives one corrupt page. A half contains
+//! a CRC-32 of its remaining bytes and the value's length (4 bytes each, little-endian), the [encoded](codec)
+//! value, and zero padding. The file is replaced atomically, so a crash leaves either the old or the new
+//! version.
 
 use std::{
     io,
@@ -43,12 +43,12 @@ impl MetaFile {
         let value = match copies(&*self.files, path) {
             Ok([first, second]) => first
                 .or(second)
-                .ok_or_else(|| ServerError::Corrupt { path: path.clone(), problem: "is damaged" })?,
+                .ok_or_else(|| ServerError::Corrupt { path: path.clone(), problem: "is corrupt" })?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(cause) => return Err(ServerError::Directory { path: directory(), cause }),
         };
         *self.stored.lock() = Some(value.clone());
-        // The checksum is right, so another release has written these bytes.
+        // The checksum is valid, so a decode failure means that a different release wrote the file.
         codec::decode(&value).map(Some).map_err(|_| ServerError::UnknownFormat(directory()))
     }
 
@@ -61,8 +61,8 @@ impl MetaFile {
         Ok(())
     }
 
-    /// Restores the file if it is not what was last read or written. Describes the problem if a start would
-    /// still not find that value.
+    /// Rewrites the file if it differs from the value last read or written. Returns a message if a restart
+    /// would still be unable to read that value.
     pub(crate) fn repair(&self, logger: &Logger) -> Option<String> {
         let stored = self.stored.lock();
         let intact_halves = match copies(&*self.files, &self.path) {
@@ -79,21 +79,21 @@ impl MetaFile {
         let path = self.path.display();
         if let Err(error) = repaired {
             return (intact_halves == 0)
-                .then(|| format!("{path} is damaged, and cannot be repaired: {error}"));
+                .then(|| format!("{path} is corrupt and cannot be repaired: {error}"));
         }
-        warn!(logger, "{path} was damaged, and is repaired; if this happens again, replace the disk");
+        warn!(logger, "{path} was corrupt and has been repaired; if this happens again, replace the disk");
         None
     }
 }
 
-/// Returns the bytes of a file with this encoded value.
+/// Returns the file contents for an encoded value.
 pub(super) fn contents(value: &[u8]) -> Vec<u8> {
     let mut rest = [&u32::try_from(value.len()).unwrap_or(u32::MAX).to_le_bytes(), value].concat();
     rest.resize((rest.len() + 4).next_multiple_of(PAGE) - 4, 0);
     atomic_file::with_checksum(&rest).repeat(2)
 }
 
-/// Returns the encoded value in each half that is intact. Fails if neither can be read.
+/// Returns the encoded value from each intact half. Fails if neither can be read.
 fn copies(files: &dyn FileSystem, path: &Path) -> io::Result<[Option<Vec<u8>>; 2]> {
     let file = files.open(path, OpenMode::Read)?;
     let half = file.size()? / 2;

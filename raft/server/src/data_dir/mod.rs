@@ -1,14 +1,14 @@
-//! The data directory of a server. `docs/disk-format.md` describes the bytes.
+//! A server's data directory. `docs/disk-format.md` specifies the file formats.
 //!
 //! ```text
 //! lock            held by the process that runs the server
 //! identity        which server of which cluster this is
-//! skips           which commands are skipped, and which such decisions the server awaits
-//! applying        how far the replicas had applied their logs, and in which call the process has ended
+//! skips           skipped commands, and promises to wait for a skip decision
+//! applying        each replica's applied index, and the call in progress at a crash
 //! restoring       exists until a restore or a recovery has finished this directory
-//! incarnations    the directory ids of the other servers
+//! incarnations    the directory IDs of the other servers
 //! arriving/       snapshots that are being received
-//! states/         states that are durable by themselves
+//! states/         on-disk state machines
 //! log/            the log of all groups
 //! ```
 
@@ -38,11 +38,13 @@ pub(crate) use self::{
 };
 use crate::{env::sync_directories_above, error::ServerError, log::FileSystem};
 
-/// What a directory may contain and still count as empty. A server leaves these alone. `mkfs` creates the
-/// first in the root of a new volume, and tools such as Git need the others to keep an empty directory.
+/// Entries that a directory may contain and still count as empty. The server leaves them alone. `mkfs`
+/// creates `lost+found` in the root of a new volume, and tools such as Git need the others to track an empty
+/// directory.
 const IGNORED: [&str; 3] = ["lost+found", ".keep", ".gitkeep"];
 
-/// What a directory may contain before it has an identity. An earlier start or restore may have crashed.
+/// Entries allowed in a directory without an `identity` file. A crashed startup or restore may leave them
+/// behind.
 const BEFORE_IDENTITY: [&str; 4] = ["arriving", "lock", "identity.new", restored::MARKER];
 
 /// Creates a data directory if it does not exist. Returns whether it is empty.
@@ -50,7 +52,7 @@ fn create(files: &dyn FileSystem, path: &Path) -> io::Result<bool> {
     files.create_directories(path)?;
     let is_empty = files.list(path)?.iter().all(|name| IGNORED.iter().any(|ignored| name.ends_with(ignored)));
     if is_empty {
-        // This fails if the directory belongs to another user, as a volume often does. Everything in it is
+        // This fails if another user owns the directory, as is common for mounted volumes. Its contents are
         // still private.
         let _changed = files.make_private(path);
     }
@@ -76,7 +78,7 @@ impl DataDir {
         let has_identity = names.contains(&PathBuf::from("identity"));
         if !has_identity && names.contains(&PathBuf::from("log")) {
             let problem =
-                "holds a log, but no file `identity`: check the path, and restore that file if you can";
+                "contains a log but no `identity` file (the path is wrong, or the file must be restored)";
             return Err(ServerError::Corrupt { path, problem });
         }
         let foreign = names
@@ -102,12 +104,12 @@ impl DataDir {
                 identity
             }
         };
-        // A restore that has not finished may have left this behind. Another one would take it for a
+        // An interrupted restore may have left the marker behind. A later restore would treat it as
         // permission to delete the log.
         let _absent = files.remove(&path.join(restored::MARKER));
         if identity.stage == Stage::New {
-            // Sync the parent directories before the server makes any promise to the others. Otherwise the
-            // whole directory could disappear after a power failure.
+            // Fsync the parent directories before the server makes any promise to its peers. Otherwise, the
+            // whole directory could vanish after a power failure.
             sync_directories_above(&*files, &path)
                 .map_err(|(path, cause)| ServerError::Directory { path, cause })?;
         }
@@ -122,21 +124,21 @@ impl DataDir {
         Arc::clone(&self.files)
     }
 
-    /// Creates a file without a name on the directory's disk.
+    /// Creates an unlinked file on the directory's file system.
     pub(crate) fn scratch_file(&self) -> io::Result<Box<dyn crate::env::File>> {
         let path = self.path.join("arriving").join("scratch");
-        // A crash may have left the name behind.
+        // A crash may have left the file behind.
         let _absent = self.files.remove(&path);
         let file = self.files.open(&path, crate::env::OpenMode::CreateNew)?;
         self.files.remove(&path).map(|()| file)
     }
 
-    /// Returns the path of a file or folder in the directory.
+    /// Returns the path of a file or subdirectory.
     pub(crate) fn join(&self, name: &str) -> PathBuf {
         self.path.join(name)
     }
 
-    /// Stores the next stage. It is durable when this returns.
+    /// Persists a new lifecycle stage. It is durable when this returns.
     pub(crate) fn set_stage(&mut self, stage: Stage) -> Result<(), ServerError> {
         let identity = IdentityFile { stage, ..self.identity.clone() };
         let failed = |cause| ServerError::Directory { path: self.path.clone(), cause };
@@ -145,14 +147,14 @@ impl DataDir {
         Ok(())
     }
 
-    /// Checks that the opened log is the one that the server had before, or stores its id if the log is new.
+    /// Checks that the opened log is the one this server used before, or persists its ID if the log is new.
     pub(crate) fn check_log(&mut self, opened: u64) -> Result<(), ServerError> {
         let Stage::Member { info, log } = self.identity.stage.clone() else { return Ok(()) };
         match log {
             None => self.set_stage(Stage::Member { info, log: Some(opened) }),
             Some(log) if log != opened => Err(ServerError::Corrupt {
                 path: self.join("log"),
-                problem: "is not the log that this server had: its data are lost",
+                problem: "is not the log that this server used before, so its data is lost",
             }),
             Some(_) => Ok(()),
         }
@@ -168,7 +170,7 @@ mod tests {
 
     /// An earlier process may have created the directory, and crashed before it was durable.
     #[test]
-    fn each_start_of_a_new_server_syncs_all_directories_above_its_own() {
+    fn new_server_fsyncs_parent_directories_on_every_start() {
         let (directory, files) = (tempfile::tempdir().unwrap(), Observed::default());
         let path = directory.path().join("data/1");
         for _ in 0..2 {

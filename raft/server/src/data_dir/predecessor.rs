@@ -1,5 +1,5 @@
-//! Reads the metadata of a cluster from the data of their group, without running it. A [restored
-//! cluster](super::RestoredCluster) continues with these data.
+//! Reads a cluster's metadata offline, from the metadata group's snapshot and log. A [restored
+//! cluster](super::RestoredCluster) starts from this data.
 
 use std::{collections::BTreeSet, io::Read};
 
@@ -11,15 +11,15 @@ use crate::{
     util::codec,
 };
 
-/// What a restored cluster must know about the old one.
+/// Information that a restored cluster needs about the old cluster.
 #[derive(Clone, Debug)]
 pub(crate) struct Predecessor {
-    /// The id of the old cluster.
+    /// The old cluster's ID.
     pub(crate) cluster: u64,
     /// The predecessors of the old cluster.
     pub(crate) ancestors: BTreeSet<u64>,
-    /// A node id above all in the restored metadata. A server that joined the old cluster after a backup may
-    /// have had it.
+    /// A node ID greater than any in the restored metadata. A server that joined the old cluster after the
+    /// backup may have used it.
     pub(crate) free_node: u64,
 }
 
@@ -31,7 +31,7 @@ pub(crate) fn read_metadata(snapshot: &mut dyn Read) -> Result<ClusterMetadata, 
     Ok(codec::decode(&bytes)?)
 }
 
-/// Returns the command in an entry of the metadata's log, if it has one.
+/// Returns the command in a metadata log entry, if any.
 pub(crate) fn metadata_command(entry: &Entry) -> Option<MetadataCommand> {
     if entry.kind() != EntryKind::Normal {
         return None;
@@ -40,15 +40,16 @@ pub(crate) fn metadata_command(entry: &Entry) -> Option<MetadataCommand> {
     codec::decode(command.payload()?).ok()
 }
 
-/// Returns the membership after `entry`, if that changes it. A node ignores a change that is not valid, and
-/// so does this.
+/// Returns the new membership if `entry` is a membership change. Invalid changes are ignored, as they are by
+/// a running node.
 pub(crate) fn changed_membership(before: &Membership, entry: &Entry) -> Option<Membership> {
     let entry = Some(entry).filter(|entry| entry.kind() == EntryKind::ConfChange)?;
     before.after(&ConfChange::from_data(entry.data())?).ok()
 }
 
-/// Returns a snapshot of a group that has applied nothing. Without `metadata`, it begins with the initial
-/// state of the program. If entries follow, `system` must be the one with which they were first applied.
+/// Returns a snapshot of a group that has applied nothing. Without `metadata`, the group starts from the
+/// application's initial state. If entries follow, `system` must be the system state on which they were
+/// originally applied.
 pub(crate) fn initial_snapshot(system: SystemState, metadata: Option<&ClusterMetadata>) -> WriteSnapshotFn {
     let state = metadata.map(codec::encode).unwrap_or_default();
     Box::new(move |output| {
@@ -57,7 +58,7 @@ pub(crate) fn initial_snapshot(system: SystemState, metadata: Option<&ClusterMet
     })
 }
 
-/// Returns a cluster with this number of servers, and with one group that has replicas on all of them.
+/// Returns a test cluster with `servers` servers and one group that is replicated on all of them.
 #[cfg(test)]
 pub(crate) fn example(servers: u64, group: &str) -> (crate::metadata::InitialMembers, ClusterMetadata) {
     use crate::metadata::{GroupChange, InitialMember};

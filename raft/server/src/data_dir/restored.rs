@@ -1,22 +1,21 @@
-//! Creates a **restored cluster**, which continues with the state of an earlier cluster, its **predecessor**.
-//! This is used to restore a backup, and to recover a cluster that has lost its majority.
+//! Creates a **restored cluster**, which starts from the state of an earlier cluster, its **predecessor**.
+//! Used to restore a backup, and to recover a cluster that has lost its majority.
 //!
-//! A restored cluster begins with one server, and the others join it with empty directories. This module
-//! creates the directory of that first server, without running it. Each group begins with a snapshot, which
-//! entries may follow, and has one replica. The last entries are commands that turn the replicated state of
-//! the predecessor into that of the restored cluster ([`ForceNewCluster`]).
+//! A restored cluster starts with one server, and the others join it with empty directories. This module
+//! creates the first server's directory offline. Each group has a single replica, consisting of a snapshot
+//! and any subsequent entries. The final entries are commands that convert the predecessor's replicated state
+//! for the restored cluster ([`ForceNewCluster`]).
 //!
-//! **The two clusters never mix.** The restored cluster has a new id. Its first server has a node id that the
-//! restored metadata have never used, so that its replicas cannot be mistaken for earlier ones. It stores the
-//! ids of its predecessors. If one of their servers connects, that server is told why it is refused.
+//! **The two clusters never mix.** The restored cluster has a new ID. Its first server gets a node ID that
+//! the restored metadata has never used, so its replicas cannot be mistaken for earlier ones. The cluster
+//! stores its predecessors' IDs, so that it can tell their servers why their connections are refused.
 //!
-//! **No id of a group is used twice.** The predecessor may have created groups in entries that are lost, and
-//! clients may still use them. So the ids of new groups begin after a large gap, and so do the epochs of
-//! fencing tokens.
+//! **Group IDs are never reused.** The predecessor may have created groups in entries that were lost, and
+//! clients may still use them. New group IDs therefore start after a large gap, as do fencing token epochs.
 //!
-//! **After a crash, an incomplete directory cannot be started.** A server does not start on a log without the
-//! file `identity`, and that file is written last. The file `restoring` marks such a directory, so that the
-//! next attempt may clear it.
+//! **A directory left incomplete by a crash cannot be used.** A server does not start on a log without an
+//! `identity` file, and that file is written last. The `restoring` file marks the directory as incomplete,
+//! which allows the next attempt to clear it.
 
 mod error;
 
@@ -62,11 +61,11 @@ struct NewReplica {
 }
 
 impl RestoredCluster {
-    /// Begins to create a restored cluster in the directory `path`, which must not exist, be empty, or be
-    /// left from an attempt that has not finished.
+    /// Starts creating a restored cluster in `path`, which must be missing, empty, or left over from an
+    /// unfinished attempt.
     pub(crate) fn begin(path: &Path, predecessor: Predecessor) -> Result<Self, RecoveryError> {
-        // Most of the data are in snapshots, so small files suffice. When the server is started, it creates
-        // further files with the configured size.
+        // Most of the data is in snapshots, so small segments suffice. Once started, the server creates new
+        // segments with the configured size.
         let options = DiskOptions { segment_bytes: 16 << 20, ..DiskOptions::default() };
         let lock = claim(&*file_system(), path).map_err(RecoveryError::io("write to", path))?;
         let lock = lock.ok_or_else(|| RecoveryError::NotEmpty(path.to_owned()))?;
@@ -74,15 +73,14 @@ impl RestoredCluster {
         Ok(Self { path: path.to_owned(), predecessor, log, groups: BTreeMap::new(), _lock: lock })
     }
 
-    /// Adds the only replica of a group, which begins with a snapshot. `write` writes the content of the
-    /// snapshot.
+    /// Adds a group's only replica, starting from the snapshot that `write` produces.
     pub(crate) fn add_group(
         &mut self,
         group: GroupId,
         last: EntryId,
         write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
     ) -> Result<(), RecoveryError> {
-        // The first replica of a group on a server has the id of the server.
+        // A group's first replica on a server has the server's ID.
         let replica = NodeId(self.predecessor.free_node);
         let membership = Membership::of_voters([replica]);
         let mut storage = self.log.group(group, replica, membership.clone())?;
@@ -92,8 +90,8 @@ impl RestoredCluster {
         Ok(())
     }
 
-    /// Adds entries that follow the snapshot. Replaces changes of the membership with no-op entries, so that
-    /// the group keeps its only replica. The commands at the `skipped` indexes are replaced too.
+    /// Appends entries after the snapshot. Membership changes become no-op entries, so that the group keeps
+    /// its single replica. Commands at the `skipped` indexes are replaced too.
     pub(crate) fn add_entries<'a>(
         &mut self,
         group: GroupId,
@@ -103,7 +101,7 @@ impl RestoredCluster {
         let Some(replica) = self.groups.get_mut(&group) else { return Ok(()) };
         let keep = |entry: &Entry| match entry.kind() {
             EntryKind::Normal if skipped.contains(&entry.id.index.0) => {
-                // The session and the time stay.
+                // Preserve the session header and timestamp.
                 let payload =
                     SessionCommand::decode(entry.data()).ok().and_then(|it| it.payload().map(Bytes::len));
                 let head = &entry.data()[..entry.data().len() - payload.unwrap_or_default()];
@@ -115,14 +113,15 @@ impl RestoredCluster {
         replica.append(entries.into_iter().map(keep).collect())
     }
 
-    /// Copies the state of a replica that stores it outside the log. `from` is its directory.
+    /// Copies an on-disk state machine from the directory `from`.
     pub(crate) fn copy_state(&self, group: GroupId, from: &Path) -> Result<(), RecoveryError> {
         let to = self.path.join("states").join(format!("{}-{}", group.0, self.predecessor.free_node));
         copy(&*file_system(), from, &to).map_err(RecoveryError::io("write to", &to))
     }
 
-    /// Appends the commands to each group that turn its state into that of the new cluster, and writes the
-    /// file `identity`. Groups that were not added are removed, except that the main group begins again.
+    /// Appends to each group the command that converts its state for the new cluster, then writes the
+    /// `identity` file. Groups that were not added are removed, except for the main group, which restarts
+    /// from its initial state.
     pub(crate) fn finish(mut self) -> Result<MemberInfo, RecoveryError> {
         let IdentityFile { dir_id, created_ms: clock_ms, .. } = IdentityFile::new();
         let Predecessor { cluster: predecessor, free_node, .. } = self.predecessor;
@@ -147,7 +146,7 @@ impl RestoredCluster {
         let stage = Stage::Member { info: info.clone(), log: Some(self.log.incarnation()) };
         let files = &*file_system();
         let failed = RecoveryError::io("write to", &self.path);
-        // The states outside the log must be durable before the file that makes the directory usable.
+        // On-disk state machines must be durable before the `identity` file makes the directory usable.
         let states = self.path.join("states");
         if files.list(&self.path).map_err(&failed)?.contains(&PathBuf::from("states")) {
             files.sync_directory(&states).map_err(RecoveryError::io("write to", &states))?;
@@ -173,8 +172,8 @@ impl NewReplica {
     }
 }
 
-/// Locks and marks the directory, and deletes what an earlier attempt has written. Returns `None` if it has
-/// other data, or is in use.
+/// Locks and marks the directory, and deletes leftovers from an earlier attempt. Returns `None` if it
+/// contains other data or is in use.
 fn claim(files: &dyn FileSystem, path: &Path) -> io::Result<Option<Box<dyn Send + Sync>>> {
     if super::create(files, path)? {
         files.open(&path.join(MARKER), OpenMode::CreateNew)?;
@@ -188,7 +187,7 @@ fn claim(files: &dyn FileSystem, path: &Path) -> io::Result<Option<Box<dyn Send 
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(None),
         lock => lock?,
     };
-    // Only with the lock is it certain that no other process finishes the directory now.
+    // Check under the lock, so that no other process can complete the directory concurrently.
     if has("identity")? {
         return Ok(None);
     }
@@ -200,8 +199,8 @@ fn claim(files: &dyn FileSystem, path: &Path) -> io::Result<Option<Box<dyn Send 
     Ok(Some(lock))
 }
 
-/// Copies a file, or a directory with its content. The data are durable when this returns, but not the name
-/// of the copy.
+/// Copies a file or directory recursively. On return, the data is durable, but the copy's directory entry is
+/// not.
 fn copy(files: &dyn FileSystem, from: &Path, to: &Path) -> io::Result<()> {
     const PIECE_BYTES: usize = 1 << 20;
     if let Ok(names) = files.list(from) {
@@ -217,7 +216,7 @@ fn copy(files: &dyn FileSystem, from: &Path, to: &Path) -> io::Result<()> {
     copy.sync_all()
 }
 
-/// Returns a write after which the log ends at `last`. Everything is committed, because the only replica is a
+/// Returns a `Ready` for a log that ends at `last`. All entries are committed, because a single replica is a
 /// majority.
 fn ready_at(last: EntryId) -> Ready {
     let hard_state = HardState { term: last.term, commit: last.index, ..HardState::default() };

@@ -1,4 +1,4 @@
-//! The file `skips`: which commands are skipped, and which such decisions this server has promised to await.
+//! The `skips` file, which records skipped commands and this server's promises to wait for a skip decision.
 //! [`failure`](crate::replica::failure) explains both.
 
 use std::{
@@ -16,22 +16,22 @@ use serde::{Deserialize, Serialize};
 use super::MetaFile;
 use crate::{env::sync::Mutex, error::ServerError, group::GroupId, log::FileSystem};
 
-/// What a server knows about the skipped commands of one group.
+/// One group's skip decisions and promises on this server.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub(crate) struct GroupSkips {
-    /// The indexes of the commands that are skipped.
+    /// Indexes of skipped commands.
     pub(crate) skipped: BTreeSet<u64>,
-    /// The indexes of the commands that the replica does not apply, each until the end of a round.
+    /// Maps a command's index to the skip round that must end before the replica may apply it.
     pub(crate) promises: BTreeMap<u64, u64>,
 }
 
-/// The file `skips` and its content.
+/// The `skips` file and its contents.
 pub(crate) struct Skips {
     file: MetaFile,
     groups: Mutex<BTreeMap<GroupId, GroupSkips>>,
-    /// Whether `groups` has any entry, so that the usual command needs no lock.
+    /// Whether `groups` is non-empty, so that the common case needs no lock.
     is_used: AtomicBool,
-    /// Held during a write, so that an older content cannot replace a newer one.
+    /// Serializes writes, so that older contents cannot overwrite newer ones.
     writing: Mutex<()>,
 }
 
@@ -43,7 +43,7 @@ impl Skips {
         Ok(Self { file, groups: Mutex::new(groups), is_used, writing: Mutex::new(()) })
     }
 
-    /// Rewrites the file if it is corrupt. Returns a problem that remains.
+    /// Rewrites the file if it is corrupt. Returns a message if it remains corrupt.
     pub(crate) fn repair(&self, logger: &slog::Logger) -> Option<String> {
         self.file.repair(logger)
     }
@@ -65,19 +65,19 @@ impl Skips {
         }
     }
 
-    /// Promises not to apply the command at `index` before this round has ended. The promise is durable when
-    /// this returns.
+    /// Promises not to apply the command at `index` until `round` ends. The promise is durable when this
+    /// returns.
     pub(crate) fn promise(&self, group: GroupId, index: u64, round: u64) -> io::Result<()> {
         self.change(group, |known| {
-            // A request of an earlier round may arrive late.
+            // A request from an earlier round may arrive late.
             let promised = known.promises.entry(index).or_default();
             *promised = round.max(*promised);
         })
     }
 
-    /// Records that all rounds before this one have ended, and which commands they have skipped.
+    /// Records that all rounds before `round` have ended, and which commands they skipped.
     ///
-    /// A write that fails is not repeated. The file then still has the promises, and the metadata have the
+    /// A failed write is not retried: the file still holds the promises, and the metadata holds the
     /// decisions.
     pub(crate) fn learn(&self, group: GroupId, round: u64, skipped: &BTreeSet<u64>) {
         let known = self.of(group);

@@ -25,26 +25,26 @@ pub struct RawClient {
     writing: WriteHalf,
 }
 
-/// What a server has done with a request.
+/// How a server handled a request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Verdict {
-    /// It has refused the request, because that needs this role.
+    /// The server rejected the request because it requires this role.
     Forbidden(Role),
-    /// It cannot decode the request, or accepts it from nobody.
+    /// The server cannot decode the request, or does not accept it from any role.
     NotUnderstood,
-    /// It has passed the request on. This is the `Debug` form of the response, which may be a refusal for
-    /// another reason.
+    /// The server dispatched the request. Holds the `Debug` form of the response, which may still be a
+    /// rejection for another reason.
     Served(String),
 }
 
-/// The kinds of requests with which a client can put load on a group.
+/// The request types that a client can use to put load on a group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Load {
     /// A command without a session.
     Command,
     /// A linearizable query.
     Query,
-    /// A watch whose reply has changed already.
+    /// A watch whose answer has already changed.
     Watch,
     /// A read of the whole state, which ignores the command.
     State,
@@ -54,7 +54,7 @@ impl RawClient {
     /// Connects with the secret or the certificate in `options`. Later reads and writes fail after `timeout`.
     ///
     /// # Errors
-    /// Fails if the handshake does.
+    /// Fails if the handshake fails.
     pub fn connect(address: &str, options: &TcpOptions, timeout: Duration) -> io::Result<Self> {
         #[cfg(feature = "tls")]
         let options =
@@ -67,7 +67,7 @@ impl RawClient {
         })
     }
 
-    /// Sends a frame with this id, and with `request` in the place of an encoded request.
+    /// Sends a request frame with the given ID and `request` as its raw payload.
     ///
     /// # Errors
     /// Fails if the connection is broken.
@@ -75,7 +75,7 @@ impl RawClient {
         self.writing.send_frame(Kind::Request, &[&id.to_be_bytes(), request].concat())
     }
 
-    /// Sends the same request `count` times. `command` is an encoded command of the user's state.
+    /// Sends the same request `count` times. `command` is an encoded application command.
     ///
     /// # Errors
     /// Fails if the connection is broken.
@@ -97,18 +97,17 @@ impl RawClient {
         self.send_unframed(&frame.repeat(count))
     }
 
-    /// Waits for the next response, and returns whether it is that of a command that was applied or of a read
-    /// that has run.
+    /// Waits for the next response, and returns whether it reports an applied command or a completed read.
     ///
     /// # Errors
-    /// The same as [`receive`](Self::receive).
+    /// See [`receive`](Self::receive).
     pub fn receive_load(&mut self) -> io::Result<bool> {
         let (_, response) = self.next_response()?;
         Ok(matches!(&response, Response::Applied(replies) if replies.iter().all(Option::is_some))
             || matches!(response, Response::Read { .. }))
     }
 
-    /// Sends bytes that need not be a frame.
+    /// Sends raw bytes, which need not form a valid frame.
     ///
     /// # Errors
     /// Fails if the connection is broken.
@@ -116,7 +115,7 @@ impl RawClient {
         self.writing.send(bytes)
     }
 
-    /// Waits for the next response, and returns it with the id of its request.
+    /// Waits for the next response, and returns it with its request ID.
     ///
     /// # Errors
     /// Fails if the connection is broken, or if the response cannot be decoded.

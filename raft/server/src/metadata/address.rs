@@ -1,9 +1,9 @@
-//! The address of a server that may have none.
+//! An optional server address.
 
 use serde::{Deserialize, Serialize};
 
-/// The address at which other servers reach a server, if it has one. Files and messages have an empty text for
-/// none, and the conversions from texts read that.
+/// The address at which peers reach a server, if any. In files, messages and string conversions, an empty
+/// string means no address.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(from = "String", into = "String")]
 pub(crate) struct OptionalAddress(pub(crate) Option<String>);

@@ -1,4 +1,4 @@
-//! The state of the group [`GroupId::METADATA`], and the commands that change it.
+//! The state of the [`GroupId::METADATA`] group, and the commands that change it.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +22,7 @@ use crate::{
 pub(crate) struct ClusterMetadata {
     pub(crate) members: MemberTable,
     pub(crate) groups: PlacementTable,
-    /// The ids of the clusters from which this one was restored, directly or in several steps.
+    /// IDs of the clusters from which this one was restored, directly or transitively.
     pub(crate) predecessors: BTreeSet<u64>,
 }
 
@@ -34,19 +34,18 @@ pub(crate) enum MetadataCommand {
     ForceNewCluster(ForceNewCluster),
 }
 
-/// Turns the metadata of a cluster into those of the cluster that is restored from it.
+/// Converts a cluster's metadata for a new cluster that is restored from it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct ForceNewCluster {
-    /// The id of the old cluster.
+    /// The old cluster's ID.
     pub(crate) predecessor: u64,
-    /// The node id of the first server.
+    /// The first server's node ID.
     pub(crate) node: ServerId,
-    /// The random number that identifies its data directory.
+    /// The first server's directory ID.
     pub(crate) dir_id: u64,
-    /// The time of the command in milliseconds since 1970. The epochs of new groups begin with it.
+    /// Command timestamp in milliseconds since 1970. The epochs of new groups start from it.
     pub(crate) clock_ms: u64,
-    /// The groups that continue, as ranges of ids, each with its first and its last id. All other groups are
-    /// removed.
+    /// The groups to keep, as inclusive ID ranges. All other groups are removed.
     pub(crate) groups: Vec<(GroupId, GroupId)>,
 }
 
@@ -59,21 +58,21 @@ pub(crate) enum MetadataReply {
 }
 
 impl MetadataCommand {
-    /// Encodes the command for the log. It needs no session, because it is safe to repeat.
+    /// Encodes the command for the log. It needs no session, because it is idempotent.
     pub(crate) fn encode(&self) -> Bytes {
         SessionCommand::Plain(codec::encode(self)).encode()
     }
 }
 
 impl ClusterMetadata {
-    /// Returns the metadata with which a cluster begins.
+    /// Returns the initial metadata of a new cluster.
     pub(crate) fn new(initial: &InitialMembers) -> Self {
         let members = MemberTable::new(initial);
         let groups = PlacementTable::new(&members.servers(), initial.epoch());
         Self { members, groups, predecessors: BTreeSet::new() }
     }
 
-    /// Returns the name by which reports know a group, or its id if there is no such group.
+    /// Returns a group's name for reports, or its ID if the group does not exist.
     pub(crate) fn name_of(&self, group: GroupId) -> String {
         match self.groups.group(group) {
             Some(placement) => placement.name.clone(),

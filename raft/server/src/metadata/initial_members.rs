@@ -1,4 +1,4 @@
-//! The servers with which a cluster began, and what a server must know to start as a member.
+//! A cluster's initial members, and the information a server needs to start as a member.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,25 +8,25 @@ use serde::{Deserialize, Serialize};
 use super::{OptionalAddress, ServerId};
 use crate::{consensus::Membership, util::codec};
 
-/// One of the servers with which a cluster begins.
+/// One of the servers that bootstrap a cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct InitialMember {
-    /// The address at which the others reach it.
+    /// The address at which peers reach the server.
     pub(crate) address: String,
-    /// The random number that was chosen when its directory was first used.
+    /// The random ID chosen when the server's directory was first used.
     #[serde(rename = "store")]
     pub(crate) dir_id: u64,
     /// When the directory was first used, in milliseconds since 1970.
     pub(crate) created_ms: u64,
 }
 
-/// All servers with which a cluster begins. They determine the id of the cluster.
+/// All servers that bootstrap a cluster. They determine the cluster ID.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct InitialMembers {
-    /// The node id of the first member. It is 1, except in a restored cluster, whose server must not be
-    /// mistaken for one of the old cluster.
+    /// The first member's node ID. This is 1, except in a restored cluster, whose server must not be mistaken
+    /// for a server of the old cluster.
     first_node: u64,
-    /// Sorted by their addresses.
+    /// Sorted by address.
     members: Vec<InitialMember>,
 }
 
@@ -39,12 +39,12 @@ impl InitialMembers {
         (are_different && !members.is_empty()).then_some(Self { first_node: 1, members })
     }
 
-    /// Returns the only member of a restored cluster, which has the id `node`.
+    /// Returns the single-server member set of a restored cluster, with ID `node`.
     pub(crate) fn single(node: ServerId, member: InitialMember) -> Self {
         Self { first_node: node.0, members: vec![member] }
     }
 
-    /// Returns the id of the cluster.
+    /// Returns the cluster ID.
     pub(crate) fn cluster(&self) -> u64 {
         let hash: [u8; 32] = Blake2s256::digest(codec::encode(self)).into();
         let first = hash.iter().take(8).fold(0, |sum, byte| sum << 8 | u64::from(*byte));
@@ -52,12 +52,12 @@ impl InitialMembers {
         first.max(1)
     }
 
-    /// Returns the lowest id that a server of this cluster can have.
+    /// Returns the lowest possible server ID in this cluster.
     pub(crate) const fn first_node(&self) -> ServerId {
         ServerId(self.first_node)
     }
 
-    /// Returns the members with their node ids.
+    /// Returns the members with their node IDs.
     pub(crate) fn nodes(&self) -> impl Iterator<Item = (ServerId, &InitialMember)> {
         (0..).map(|offset| ServerId(self.first_node.saturating_add(offset))).zip(&self.members)
     }
@@ -67,18 +67,17 @@ impl InitialMembers {
         self.members.iter().map(|member| &member.address)
     }
 
-    /// Returns the membership with which the metadata and the main group begin.
+    /// Returns the initial membership of the metadata and main groups.
     pub(crate) fn membership(&self) -> Membership {
         Membership::of_voters(self.nodes().map(|(node, _)| node.node_id()))
     }
 
-    /// Returns the epoch with which the main group's fencing tokens begin: the time at which the cluster was
-    /// created.
+    /// Returns the initial epoch of the main group's fencing tokens, which is the cluster's creation time.
     pub(crate) fn epoch(&self) -> u64 {
         self.members.iter().map(|member| member.created_ms).max().unwrap_or_default()
     }
 
-    /// Returns the node id of the server with this directory id.
+    /// Returns the node ID of the server with this directory ID.
     pub(crate) fn node_of(&self, dir_id: u64) -> Option<ServerId> {
         self.nodes().find(|(_, member)| member.dir_id == dir_id).map(|(node, _)| node)
     }
@@ -89,20 +88,20 @@ impl InitialMembers {
     }
 }
 
-/// The information with which a server starts as a member of a cluster.
+/// The information a server needs to start as a cluster member.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct MemberInfo {
     pub(crate) node: ServerId,
     pub(crate) initial_members: InitialMembers,
-    /// The current addresses of the servers, by their node ids.
+    /// Current server addresses, keyed by node ID.
     pub(crate) addresses: BTreeMap<ServerId, OptionalAddress>,
-    /// The commands of the main group that were skipped before this server joined. Its replica starts before
-    /// it has the metadata.
+    /// Main group commands that were skipped before this server joined. Needed because its main replica
+    /// starts before the metadata arrives.
     pub(crate) skipped: BTreeSet<u64>,
 }
 
 impl MemberInfo {
-    /// Returns the information for the initial member with this directory id.
+    /// Returns the startup information for the initial member with this directory ID.
     pub(crate) fn of_initial_member(initial_members: InitialMembers, dir_id: u64) -> Self {
         let addresses = initial_members.nodes().map(|(node, member)| (node, member.address.as_str().into()));
         let node = initial_members.node_of(dir_id).unwrap_or_default();

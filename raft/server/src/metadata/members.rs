@@ -1,5 +1,5 @@
-//! The table of a cluster's servers. It gives each server a node id that is never used again, and contains
-//! its address and its role: a server is a voter, or a learner that only serves reads.
+//! The member table. It assigns each server a node ID that is never reused, and records its address and role:
+//! either a voter, or a learner that only serves reads.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,92 +14,90 @@ use super::{
 /// All servers of a cluster.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub(crate) struct MemberTable {
-    /// The node id of the next new server. Ids are never used again.
+    /// The node ID for the next new server. IDs are never reused.
     next: u64,
-    /// The servers by their node ids.
     members: BTreeMap<ServerId, Member>,
-    /// The node ids of the removed servers by their directory ids. If such a server returns, the others
-    /// answer that it was removed.
+    /// Node IDs of removed servers, keyed by directory ID, so that a returning server can be told that it was
+    /// removed.
     removed: BTreeMap<u64, ServerId>,
 }
 
-/// A server in the table.
+/// A server's entry in the member table.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Member {
-    /// The address that it has registered last. It has none if it does not listen, or if another server has
-    /// registered it since.
+    /// The server's last registered address. Unset if it does not listen, or if another server has since
+    /// registered that address.
     pub(crate) address: OptionalAddress,
-    /// The directory id: the random number that identifies its data directory.
+    /// The random ID of the server's data directory.
     pub(crate) dir_id: u64,
     pub(crate) state: MemberState,
-    /// Its desired role: whether it is a read replica, which has no vote in any group.
+    /// The desired role: true for a read replica, which does not vote in any group.
     pub(crate) is_learner: bool,
-    /// Counts the changes of the desired role. A leader that reports an earlier generation completes nothing.
+    /// Incremented whenever the desired role changes. A leader's report for an earlier generation is ignored.
     pub(crate) generation: u64,
-    /// Whether its data are lost, and a new server has taken its place.
+    /// Whether the server lost its data and a new server has taken its place.
     pub(crate) is_lost: bool,
-    /// The server that leaves when this one has joined.
+    /// The server to remove once this one has joined.
     pub(crate) replaces: Option<ServerId>,
-    /// The latest versions that its program has reported to support, by the names of the states' types.
-    /// Version 1 is left out.
+    /// The latest version that the server's application supports, by state machine type name. Version 1 is
+    /// omitted.
     pub(crate) versions: BTreeMap<String, u32>,
-    /// Its [priority](crate::ServerBuilder::leader_priority) as a leader.
+    /// The server's [leader priority](crate::ServerBuilder::leader_priority).
     pub(crate) priority: u32,
 }
 
-/// The relation of a server to the cluster.
+/// A server's membership state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) enum MemberState {
-    /// It is new, and gets its role when it has caught up.
+    /// The server is new, and gets its role once it has caught up.
     #[default]
     Joining,
-    /// It is being promoted or demoted, and the group of the metadata may still have it in the other role.
+    /// The server is being promoted or demoted, and may still have its old role in the metadata group.
     Changing,
-    /// It has its role in the group of the metadata. Each other group follows by itself.
+    /// The server has its desired role in the metadata group. The other groups converge independently.
     Active,
-    /// It is being removed.
+    /// The server is being removed.
     Leaving,
 }
 
-/// A server that asks to be added to the table.
+/// A server's request to be added to the member table.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct NewMember {
     pub(crate) address: OptionalAddress,
     pub(crate) dir_id: u64,
-    /// If another server is listed at the address, its data are lost, and it is to be removed.
+    /// Whether to treat any other server listed at this address as having lost its data, and remove it.
     pub(crate) takes_over: bool,
-    /// Whether it joins as a learner. A server that takes the place of another one gets the role of that one
-    /// instead.
+    /// Whether the server joins as a learner. A replacement server inherits the old server's role instead.
     pub(crate) is_learner: bool,
 }
 
-/// A command that changes the table. Repeating a command has no effect.
+/// A command that changes the member table. All commands are idempotent.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum MemberChange {
-    /// Adds a server with a new node id. If its directory id is already listed, updates its address, since
-    /// the server may have moved.
+    /// Adds a server with a new node ID. If its directory ID is already listed, only updates its address,
+    /// since the server may have moved.
     Register(NewMember),
-    /// Notes that this node has the role of this [generation](Member::generation), and begins to remove the
-    /// one that it replaces.
+    /// Records that the node has the role of this [generation](Member::generation), and starts removing the
+    /// node it replaces.
     MarkConverged { node: ServerId, generation: u64 },
-    /// Begins to remove this node from the cluster, if these are still the `voters`. They were checked to be
-    /// able to continue without the node, and another removal may have been committed since. Its replicas
-    /// avoid the servers that are `down`.
+    /// Starts removing the node, provided that the voters still equal `voters`. That set was verified to work
+    /// without the node, but another removal may have committed since. Servers that are `down` are avoided
+    /// when moving its replicas.
     Decommission { node: ServerId, voters: BTreeSet<ServerId>, down: BTreeSet<ServerId> },
-    /// Deletes this node from the table, after it was removed from Raft's membership.
+    /// Deletes the node from the table after its removal from the Raft membership.
     Remove(ServerId),
-    /// Begins to remove this node, unless it has joined meanwhile.
+    /// Starts removing the node, unless its join has completed in the meantime.
     CancelJoin(ServerId),
-    /// Lets the node `new`, if it is still joining, receive the replicas of `old`, and take its place and its
-    /// role when it has caught up.
+    /// If `new` is still joining, makes it receive the replicas of `old`, and take over its place and role
+    /// once caught up.
     Replace { old: ServerId, new: ServerId },
-    /// Begins to make this learner a voter, if it still has the role of this generation. So a copy of the
-    /// command that arrives late does not undo a later change.
+    /// Starts promoting a learner, provided that its generation still matches. This keeps a delayed duplicate
+    /// from undoing a later change.
     Promote { node: ServerId, generation: u64 },
-    /// Like [`Promote`](Self::Promote), but makes a voter a learner. The other fields are those of
-    /// [`Decommission`](Self::Decommission).
+    /// Like [`Promote`](Self::Promote), but demotes a voter. See [`Decommission`](Self::Decommission) for
+    /// `voters` and `down`.
     Demote { node: ServerId, generation: u64, voters: BTreeSet<ServerId>, down: BTreeSet<ServerId> },
-    /// Records the [versions](Member::versions) that the program of this node supports, and its priority.
+    /// Records the node's supported [versions](Member::versions) and its leader priority.
     ReportProgram { node: ServerId, versions: BTreeMap<String, u32>, priority: u32 },
 }
 
@@ -108,22 +106,22 @@ pub(crate) enum MemberChange {
 pub(crate) enum MemberReply {
     /// The change has been made, by this command or by an earlier one.
     Done,
-    /// The server is listed with this node id.
+    /// The server is registered under this node ID.
     Registered { node: ServerId },
-    /// The server with this node id is listed at the address.
+    /// The address belongs to the server `by`.
     AddressTaken { by: ServerId },
-    /// The server with this directory id was removed from the cluster.
+    /// The server with this directory ID was removed from the cluster.
     WasRemoved { node: ServerId },
-    /// No server has this node id. For a change of its role, the server may also be joining or leaving.
+    /// No server has this node ID. Also returned for a role change if the server is joining or leaving.
     NotListed,
     /// The server cannot be removed or demoted, because it is the last voter.
     LastVoter,
-    /// The voters are not the expected ones.
+    /// The current voters differ from those in the command.
     VotersChanged,
 }
 
 impl NewMember {
-    /// Returns a server that joins as a voter, and takes no other one's place.
+    /// Returns a request to join as a voter without replacing another server.
     pub(crate) fn new(address: impl Into<OptionalAddress>, dir_id: u64) -> Self {
         Self { address: address.into(), dir_id, takes_over: false, is_learner: false }
     }
@@ -134,12 +132,12 @@ impl Member {
         Self { address, dir_id, state, ..Self::default() }
     }
 
-    /// Returns whether it is a voter that is not being removed or demoted.
+    /// Returns whether the server is a voter that is not being removed or demoted.
     pub(crate) fn is_voter(&self) -> bool {
         self.state == MemberState::Active && !self.is_learner
     }
 
-    /// Returns whether it becomes a voter when it has caught up.
+    /// Returns whether the server will become a voter once it has caught up.
     pub(crate) const fn awaits_vote(&self) -> bool {
         matches!(self.state, MemberState::Joining | MemberState::Changing) && !self.is_learner
     }
@@ -156,7 +154,7 @@ impl Member {
 }
 
 impl MemberTable {
-    /// Returns the table with which a cluster begins.
+    /// Returns the initial member table of a new cluster.
     pub(crate) fn new(initial: &InitialMembers) -> Self {
         let voter = |(node, member): (ServerId, &InitialMember)| {
             (node, Member::new(member.address.as_str().into(), member.dir_id, MemberState::Active))
@@ -166,12 +164,11 @@ impl MemberTable {
         Self { next, members, removed: BTreeMap::new() }
     }
 
-    /// Returns all servers in the order of their node ids.
+    /// Returns all servers, sorted by node ID.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (ServerId, &Member)> {
         self.members.iter().map(|(node, member)| (*node, member))
     }
 
-    /// Returns the server with this node id.
     pub(crate) fn get(&self, node: ServerId) -> Option<&Member> {
         self.members.get(&node)
     }
@@ -182,7 +179,7 @@ impl MemberTable {
         found.map(|(node, _)| node)
     }
 
-    /// Returns the server whose directory has this id.
+    /// Returns the server with this directory ID.
     pub(crate) fn node_of(&self, dir_id: u64) -> Option<ServerId> {
         self.matching(move |member| member.dir_id == dir_id).next()
     }
@@ -192,26 +189,25 @@ impl MemberTable {
         self.iter().filter(move |(_, member)| condition(member)).map(|(node, _)| node)
     }
 
-    /// Returns the servers that are in this state.
     pub(crate) fn in_state(&self, state: MemberState) -> impl Iterator<Item = ServerId> {
         self.matching(move |member| member.state == state)
     }
 
-    /// Returns the node ids of the voters that are not being removed or demoted.
+    /// Returns the voters that are not being removed or demoted.
     pub(crate) fn voters(&self) -> BTreeSet<ServerId> {
         self.matching(Member::is_voter).collect()
     }
 
-    /// Returns the servers that should be learners for good, including those that are joining or being
-    /// demoted.
+    /// Returns the permanent learners, including those that are joining or being demoted.
     pub(crate) fn learners(&self) -> impl Iterator<Item = ServerId> {
         self.matching(|member| member.is_learner && member.state != MemberState::Leaving)
     }
 
-    /// Returns the servers that can have replicas.
+    /// Returns the servers that can host replicas.
     pub(super) fn servers(&self) -> PlacementTargets {
         let joining = self.members.iter().filter(|(_, member)| member.awaits_vote());
-        // A learner keeps all its replicas until its promotion is complete, because that may be cancelled.
+        // A learner keeps all its replicas until its promotion completes, because the promotion may be
+        // canceled.
         let learners = self.learners().chain(self.in_state(MemberState::Changing));
         PlacementTargets {
             voters: self.voters(),
@@ -220,17 +216,14 @@ impl MemberTable {
         }
     }
 
-    /// Returns the nodes that were removed.
     pub(crate) fn removed(&self) -> impl Iterator<Item = ServerId> {
         self.removed.values().copied()
     }
 
-    /// Returns whether the node was removed.
     pub(crate) fn was_removed(&self, node: ServerId) -> bool {
         self.removed().any(|removed| removed == node)
     }
 
-    /// Applies a command.
     pub(crate) fn apply(&mut self, change: MemberChange) -> MemberReply {
         match change {
             MemberChange::Register(new_member) => self.register(new_member),
@@ -273,18 +266,18 @@ impl MemberTable {
         }
     }
 
-    /// Prepares the table for a restored cluster, whose only server has this node id and this directory id.
-    /// Marks the servers of the old cluster as removed.
+    /// Resets the table for a restored cluster whose only server is `node`. Marks the old cluster's servers
+    /// as removed.
     pub(super) fn force_new_cluster(&mut self, node: ServerId, dir_id: u64) {
         let gone = std::mem::take(&mut self.members);
         self.removed.extend(gone.into_iter().map(|(node, member)| (member.dir_id, node)));
-        // The server gets its address when it is started.
+        // The server registers its address when it starts.
         let member = Member::new(OptionalAddress::NONE, dir_id, MemberState::Active);
         self.members.insert(node, member);
         self.next = self.next.max(node.0.saturating_add(1));
     }
 
-    /// Returns the next free node id. No server ever had this id or a greater one.
+    /// Returns the next free node ID. No server ever had this ID or a greater one.
     pub(crate) fn free_node(&self) -> u64 {
         self.next
     }
@@ -294,7 +287,7 @@ impl MemberTable {
         if let Some(&node) = self.removed.get(&dir_id) {
             return MemberReply::WasRemoved { node };
         }
-        // A server that is already listed has its own data, so it replaces no other one.
+        // An already registered server still has its own data, so it does not replace another server.
         let known = self.node_of(dir_id);
         if let Some(by) = address.get().and_then(|address| self.node_at(address))
             && known.is_none()
@@ -309,8 +302,8 @@ impl MemberTable {
             is_learner = old.is_learner;
             old.address = OptionalAddress::NONE;
         }
-        // A server that is listed at the address has moved too, and will register its new one. If this were
-        // refused, servers that swap their addresses would wait for each other.
+        // Any server listed at this address must have moved too, and will register its new one. Rejecting the
+        // request would deadlock two servers that swap addresses.
         for other in self.members.values_mut().filter(|other| other.address == address) {
             other.address = OptionalAddress::NONE;
         }

@@ -1,10 +1,10 @@
-//! The library's own replicated data: the members of the cluster, and the placement of its groups. They are
-//! the state of a group of their own, so that no failure of a user's state can block them. Nothing here does
+//! The library's own replicated data: the cluster's members and the placement of its groups. It lives in a
+//! dedicated Raft group, so that a failed application state machine cannot block it. This module performs no
 //! I/O.
 //!
-//! Both tables contain the **desired** state. An operation such as `remove` only changes a table. The leader
-//! of each group then changes the group's Raft membership step by step, and records in the table when it has
-//! finished. If the leader fails in between, the next one continues.
+//! Both tables hold the **desired** state. An operation such as `remove` only changes a table. Each group's
+//! leader then changes its Raft membership step by step, and records completion in the table. If the leader
+//! fails partway through, the next one continues.
 
 mod address;
 mod cluster;

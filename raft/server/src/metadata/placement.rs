@@ -1,20 +1,18 @@
-//! The placement table: which groups exist, and which servers have their replicas.
+//! The placement table: which groups exist, and which servers host their replicas.
 //!
-//! Each group gets an id that is never used again, even if a group is removed and created again with the same
-//! name. So a server that was down meanwhile cannot mistake the data of the old group for those of the new
-//! one.
+//! Group IDs are never reused, even if a group is removed and recreated under the same name, so a server that
+//! was down in between cannot mistake the old group's data for the new group's.
 //!
 //! Moving a replica only changes the desired members. Until the group's leader reports that it has
 //! [finished](GroupChange::MarkConverged), the replicas that are being removed stay in the table
 //! ([`Placement::leaving`]), because the group may still need them. A server deletes its replica when the
 //! table no longer lists it.
 //!
-//! When a server joins or leaves the cluster, [`PlacementTable::adapt`] moves all replicas away from servers
-//! that leave, and gives new replicas to groups that have too few. While a server is joining, these replicas
-//! are learners. After that, each group gives its replica a vote when that has caught up, independently of
-//! the other groups.
+//! When a server joins or leaves the cluster, [`PlacementTable::adapt`] moves all replicas off departing
+//! servers and adds replicas to under-replicated groups. Replicas on a joining server are learners. After the
+//! join, each group independently promotes its replica once it has caught up.
 //!
-//! A server that is a read replica has a learner of every group, and never a voter.
+//! A read replica hosts a learner of every group, and never a voter.
 
 mod group;
 #[cfg(test)]
@@ -32,18 +30,18 @@ use crate::{
     group::{GroupId, replica_on},
 };
 
-/// All groups of a cluster except that of the metadata.
+/// All groups of a cluster except the metadata group.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 #[serde(from = "StoredTable")]
 pub(crate) struct PlacementTable {
-    /// The id of the group that was created last. Ids are never used again.
+    /// ID of the most recently created group. IDs are never reused.
     last: u32,
-    /// The epoch of that group's fencing tokens. Each new group gets a greater epoch than all groups before
-    /// it.
+    /// Fencing token epoch of the most recently created group. Each new group gets a greater epoch than all
+    /// earlier ones.
     epoch: u64,
-    /// The maps that grow with the groups are persistent, so that a copy of the table is cheap.
+    /// Maps that grow with the number of groups use structural sharing, so that cloning the table is cheap.
     groups: RedBlackTreeMapSync<GroupId, Placement>,
-    /// The ids of the groups, by their names.
+    /// Group IDs by name.
     #[serde(skip)]
     names: RedBlackTreeMapSync<String, GroupId>,
     /// The groups that do not have their desired members yet.
@@ -54,7 +52,7 @@ pub(crate) struct PlacementTable {
     loads: BTreeMap<ServerId, usize>,
 }
 
-/// The part of the table that snapshots contain. The other fields are computed from it.
+/// The part of the table that is stored in snapshots. The other fields are derived from it.
 #[derive(Deserialize)]
 struct StoredTable {
     last: u32,
@@ -62,22 +60,21 @@ struct StoredTable {
     groups: BTreeMap<GroupId, Placement>,
 }
 
-/// A command that changes the placement table. Repeating a command has no effect. Servers are given by their
-/// node ids.
+/// A command that changes the placement table. All commands are idempotent. Servers are identified by node
+/// ID.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum GroupChange {
     /// Creates a group, unless one with this name exists. If `servers` is empty, the placement table chooses
-    /// the servers. The group begins with the latest version of `state_type` that all its servers have
-    /// reported.
+    /// them. The group starts at the latest version of `state_type` that all its servers have reported.
     Create { name: String, servers: Vec<ServerId>, clock_ms: u64, state_type: String },
-    /// Removes the group with this id.
+    /// Removes the group with this ID.
     Remove(GroupId),
     /// Moves a replica from `old` to `new`.
     Replace { group: GroupId, old: ServerId, new: ServerId },
-    /// Reports that the group has the desired members of this [generation](Placement::generation). Its leader
-    /// sends this.
+    /// Sent by a group's leader to report that the group has the desired members of this
+    /// [generation](Placement::generation).
     MarkConverged { group: GroupId, generation: u64 },
-    /// Skips a command, unless the round or the members of the group have changed.
+    /// Skips a command, unless the skip round or the group's members have changed.
     Skip(Skip),
     /// Ends this [round](Placement::skip_round) without a skip, unless it has ended already.
     EndSkipRound { group: GroupId, round: u64 },
@@ -88,8 +85,8 @@ pub(crate) enum GroupChange {
 pub(crate) struct Skip {
     pub(crate) group: GroupId,
     pub(crate) index: u64,
-    /// The round in which all replicas of this [generation](Placement::generation) have promised, except
-    /// those that have `left`.
+    /// The round for which all replicas of this [generation](Placement::generation) gave their promise,
+    /// except those in `left`.
     pub(crate) round: u64,
     pub(crate) generation: u64,
     /// Replicas that were being removed, and are no longer members.
@@ -101,28 +98,28 @@ pub(crate) struct Skip {
 pub(crate) enum GroupReply {
     /// The change has been made, by this command or by an earlier one.
     Done,
-    /// The group with this name has this id.
+    /// The ID of the group with the requested name.
     Is(GroupId),
     /// There is no such group. It may have been removed.
     NoGroup,
-    /// No voter of the cluster has this node id.
+    /// No voter in the cluster has this node ID.
     NoServer(ServerId),
     /// The group has no voter on this server.
     NoReplica(ServerId),
     /// The group already has a replica on this server.
     HasReplica(ServerId),
-    /// No id is left.
+    /// Group IDs are exhausted.
     Full,
 }
 
-/// The node ids of the servers among which replicas are placed.
+/// The servers on which replicas can be placed.
 #[derive(PartialEq, Eq, Default)]
 pub(crate) struct PlacementTargets {
-    /// The voters that are not being removed. Only these get voters of groups.
+    /// Voting servers that are not being removed. Only these can host voting replicas.
     pub(crate) voters: BTreeSet<ServerId>,
-    /// The servers that will be voters when they have caught up, each with the one that it replaces.
+    /// Servers that will become voters once caught up, each with the server it replaces, if any.
     pub(crate) joining: BTreeMap<ServerId, Option<ServerId>>,
-    /// The servers that have a learner of every group.
+    /// Servers that host a learner of every group.
     pub(crate) learners: BTreeSet<ServerId>,
 }
 
@@ -136,8 +133,8 @@ const fn replicas_for(servers: usize) -> usize {
     }
 }
 
-/// The number of ids that are skipped when a restored cluster continues with this state. It must be greater
-/// than the number of groups that were created after this state, because clients may still know their ids.
+/// Number of group IDs to skip when restoring a cluster. It must exceed the number of groups created after
+/// the restored state, because clients may still hold their IDs.
 const RESTORE_GAP: u32 = 1 << 20;
 
 impl PlacementTable {
@@ -148,62 +145,59 @@ impl PlacementTable {
         table
     }
 
-    /// Returns all groups but the main group, in the order of their ids.
+    /// Returns all groups except the main group, sorted by ID.
     pub(crate) fn named(&self) -> impl Iterator<Item = (GroupId, &Placement)> {
         self.groups().filter(|(group, _)| *group != GroupId::MAIN)
     }
 
-    /// Returns all groups in the order of their ids.
+    /// Returns all groups, sorted by ID.
     pub(crate) fn groups(&self) -> impl Iterator<Item = (GroupId, &Placement)> {
         self.groups.iter().map(|(group, placement)| (*group, placement))
     }
 
-    /// Returns the group with this id.
     pub(crate) fn group(&self, group: GroupId) -> Option<&Placement> {
         self.groups.get(&group)
     }
 
-    /// Returns the id of the group with this name.
+    /// Looks up a group ID by name.
     pub(crate) fn find(&self, name: &str) -> Option<GroupId> {
         self.names.get(name).copied()
     }
 
-    /// Returns whether the group was created and removed again. Returns `false` for a group that this server
-    /// does not know yet.
+    /// Returns whether the group existed and was removed. Returns `false` for a group that this server has
+    /// not seen yet.
     pub(crate) fn was_removed(&self, group: GroupId) -> bool {
         (1..=self.last).contains(&group.0) && !self.groups.contains_key(&group)
     }
 
-    /// Returns the latest replica of the group that has left this server. `None` if there was none.
+    /// Returns the group's most recent replica to have left `server`, if any.
     pub(crate) fn last_replica_on(&self, group: GroupId, server: ServerId) -> Option<NodeId> {
         match self.group(group) {
             Some(placement) => placement.last_departed(server),
-            // After a group was removed, none of its replicas may start again.
+            // No replica of a removed group may start again.
             None => self.was_removed(group).then(|| replica_on(server.node_id(), u32::MAX)),
         }
     }
 
-    /// The groups that do not have their desired members yet.
+    /// Returns the groups that do not have their desired members yet.
     pub(crate) fn converging(&self) -> impl Iterator<Item = (GroupId, &Placement)> {
         self.converging.iter().filter_map(|group| Some((*group, self.groups.get(group)?)))
     }
 
-    /// Returns whether a group has a replica on the server, or needs one there until its members have
-    /// changed.
+    /// Returns whether any group has a replica on `server`, including replicas that are still being removed.
     pub(crate) fn has_replicas_on(&self, server: ServerId) -> bool {
         self.loads.contains_key(&server)
     }
 
-    /// Describes the groups that have replicas on the server, or need them until their members have changed.
-    /// `None` if there are none.
+    /// Describes the replicas that block the removal of `server`, or returns `None` if there are none.
     pub(crate) fn removal_blocker(&self, server: ServerId) -> Option<String> {
         let count = self.loads.get(&server)?;
         let (_, first) = self.groups().find(|(_, placement)| placement.replica_on(server).is_some())?;
-        Some(format!("{server} still has replicas ({count}). {}", first.describe_move()))
+        Some(format!("{server} still has replicas ({count}): {}", first.describe_move()))
     }
 
-    /// Applies a command. Returns the reply, and the group that has changed. `version_on` returns what a
-    /// server has reported for a type of state.
+    /// Applies a command. Returns the reply and the group that changed. `version_on` returns the version that
+    /// a server has reported for a state machine type.
     pub(crate) fn apply(
         &mut self,
         change: GroupChange,
@@ -281,7 +275,7 @@ impl PlacementTable {
     ) -> GroupReply {
         let Some(placement) = self.groups.get(&group) else { return GroupReply::NoGroup };
         match (placement.has_voter_on(old), placement.has_voter_on(new)) {
-            // An earlier command has already done it.
+            // An earlier command already moved the replica.
             (false, true) if placement.has_had_replica_on(old) => return GroupReply::Done,
             (false, _) => return GroupReply::NoReplica(old),
             (true, true) => return GroupReply::HasReplica(new),
@@ -295,9 +289,9 @@ impl PlacementTable {
         reply
     }
 
-    /// Adapts the groups to a change of the cluster's members. Moves voters away from all servers that are
-    /// not voters, and adds replicas to groups that have too few. Servers that are `down` get a replica only
-    /// if there is no other choice. Returns the groups that have changed.
+    /// Updates all placements after the cluster's members change. Moves voters off non-voting servers, and
+    /// adds replicas to under-replicated groups. Servers that are `down` get a replica only as a last resort.
+    /// Returns the groups that changed.
     pub(crate) fn adapt(&mut self, servers: &PlacementTargets, down: &BTreeSet<ServerId>) -> Vec<GroupId> {
         let PlacementTargets { voters, joining, learners } = servers;
         let mut changed = Vec::new();
@@ -325,8 +319,8 @@ impl PlacementTable {
         changed
     }
 
-    /// Prepares the state for a restored cluster. The groups in `command` continue with one
-    /// replica each, and the others are removed. Returns all groups that existed before.
+    /// Resets the table for a restored cluster. The groups in `command` keep one replica each, and the others
+    /// are removed. Returns all groups that existed before.
     pub(super) fn force_new_cluster(&mut self, command: &ForceNewCluster) -> Vec<GroupId> {
         let ForceNewCluster { node, clock_ms, groups, .. } = command;
         let before: Vec<_> = self.groups.keys().copied().collect();
@@ -341,7 +335,7 @@ impl PlacementTable {
             }
         }
         self.epoch = self.epoch.saturating_add(1).max(*clock_ms);
-        // Clients may know the ids of groups whose creation is lost.
+        // Clients may hold the IDs of groups that were created in lost entries.
         self.last = self.last.saturating_add(RESTORE_GAP);
         before
     }
@@ -360,18 +354,17 @@ impl PlacementTable {
         }
     }
 
-    /// Removes a placement so that it can be changed, and updates the fields that are computed from the
-    /// placements.
+    /// Takes a placement out of the table for modification, and updates the derived fields.
     fn take(&mut self, group: GroupId) -> Option<Placement> {
         let placement = self.groups.get(&group)?.clone();
         self.groups.remove_mut(&group);
         self.names.remove_mut(&placement.name);
         let was_converging = self.converging.remove_mut(&group);
-        debug_assert_ne!(was_converging, placement.is_converged, "the index of converging groups is wrong");
+        debug_assert_ne!(was_converging, placement.is_converged, "the set of converging groups is inconsistent");
         for node in placement.replicas() {
             let server = ServerId::of(node);
             let load = self.loads.remove(&server).unwrap_or_default();
-            debug_assert!(load > 0, "each replica is counted in the load of its server");
+            debug_assert!(load > 0, "every replica must be counted in its server's load");
             if load > 1 {
                 self.loads.insert(server, load - 1);
             }
@@ -387,7 +380,7 @@ impl PlacementTable {
         for node in placement.replicas() {
             *self.loads.entry(ServerId::of(node)).or_default() += 1;
         }
-        debug_assert!(!self.groups.contains_key(&group), "a placement is taken out before it is changed");
+        debug_assert!(!self.groups.contains_key(&group), "a placement must be taken out before it is changed");
         self.groups.insert_mut(group, placement);
     }
 }

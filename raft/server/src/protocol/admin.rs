@@ -1,44 +1,43 @@
-//! The requests of operators.
+//! Admin requests.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{group::GroupId, metadata::ServerId};
 
-/// A request that needs the role of an admin. `admin/rpc.rs` has the types of the replies.
+/// A request that requires the admin role. The reply types are in `admin/rpc.rs`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum AdminRequest {
     /// Returns the `ServerStatus`.
     ServerStatus,
     /// Returns the `ReplicaStatus` of the group's replica on the server.
     ReplicaStatus(GroupId),
-    /// Returns a `GroupStatus` for each group with a greater id than `after`, at most a thousand.
+    /// Returns a `GroupStatus` for up to 1,000 groups with IDs greater than `after`.
     Groups { after: GroupId },
-    /// Returns the `ServerId` of the server with this address or this id, such as `n3`.
+    /// Resolves an address or an ID string, such as `n3`, to a `ServerId`.
     FindServer(String),
-    /// Has the replica add an entry to the log at which all replicas compute their digests. Returns its
-    /// index.
+    /// Asks the replica to append a log entry at which all replicas compute their digests. Returns the
+    /// entry's index.
     Digest(GroupId),
-    /// Begins a backup of the whole cluster. Answered by [`Chunk`](super::Response::Chunk)s.
+    /// Starts a backup of the whole cluster. The response is a stream of [`Chunk`](super::Response::Chunk)s.
     Backup,
-    /// Begins an operation, or asks for its progress. Answered by [`Done`](super::Response::Done) or
-    /// [`InProgress`](super::Response::InProgress). The caller chooses a random `id` for each operation, so
-    /// that the server can distinguish it from an earlier one of the same kind.
+    /// Starts an operation or polls its progress. The response is [`Done`](super::Response::Done) or
+    /// [`InProgress`](super::Response::InProgress). The caller picks a random `id` per operation, so that the
+    /// server can distinguish it from an earlier one of the same kind.
     Execute { id: u64, command: AdminCommand },
 }
 
-/// An operation on the cluster. It is safe to repeat each of them.
+/// A cluster operation. All operations are safe to retry.
 ///
-/// Servers and groups are given by their ids, because another one could get the same address or name before a
-/// repetition.
+/// Servers and groups are specified by ID, because an address or name could be reassigned before a retry.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum AdminCommand {
     RemoveServer(ServerId),
-    /// Lets the server `new` take the place of `old`, and removes that one.
+    /// Replaces server `old` with `new`, and removes `old`.
     ReplaceServer {
         old: ServerId,
         new: ServerId,
     },
-    /// Transfers the leadership of a group to its replica on this server.
+    /// Transfers a group's leadership to its replica on server `to`.
     TransferLeader {
         group: GroupId,
         to: ServerId,
@@ -53,37 +52,37 @@ pub(crate) enum AdminCommand {
     RemoveGroup(GroupId),
     /// Transfers the leadership of groups until all servers lead about the same number.
     BalanceLeaders,
-    /// Replaces the state of a group's replica on `server` with that of the replica on the server `from`.
+    /// Replaces the state of the group's replica on `server` with a copy from the replica on `from`.
     Rebuild {
         group: GroupId,
         server: ServerId,
         from: ServerId,
     },
-    /// Skips the command at which a group's state has failed.
+    /// Skips the command on which a group's state machine failed.
     Skip {
         group: GroupId,
         index: u64,
     },
-    /// Makes this learner a voter.
+    /// Promotes a learner to a voter.
     Promote(ServerId),
-    /// Makes this voter a learner.
+    /// Demotes a voter to a learner.
     Demote(ServerId),
 }
 
-/// What a replica has made of the `Digest` entry at `index`.
+/// A replica's result for the `Digest` entry at `index`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct ReplicaDigest {
     pub(crate) index: u64,
-    /// The hash, or why there is none. `None` while it is being computed.
+    /// The hash, or the reason it is unavailable. `None` while it is being computed.
     pub(crate) result: Option<Result<StateHash, String>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct StateHash {
     pub(crate) value: u64,
-    /// Identifies the executable and the type of the state.
+    /// Identifies the executable and the state machine type.
     pub(crate) program: u64,
-    /// The latest version of the state that the program supports.
+    /// The latest state machine version that the executable supports.
     pub(crate) version: u32,
     /// A hash of the names and types of the state's fields.
     pub(crate) layout: u64,

@@ -1,4 +1,4 @@
-//! The commands or the reads that a client sends in one request.
+//! Batches of commands or reads that a client sends in one request.
 
 use std::{fmt, marker::PhantomData};
 
@@ -10,25 +10,25 @@ use serde::{
 /// The maximum number of commands or reads in one request.
 pub(crate) const BATCH_MAX: usize = 64;
 
-/// The size of a batch in bytes, and of the replies in one response, unless the first one is larger.
+/// The byte limit for a batch, and for the replies in one response. The first item may exceed it.
 pub(crate) const BATCH_BYTES: usize = 64 << 10;
 
 /// At least one and at most [`BATCH_MAX`] commands or reads.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub(crate) struct Batch<T>(pub(crate) Vec<T>);
 
-/// Returns whether a client sends the requests that are `waiting` now, or waits for more of them or for the
-/// next response. `bytes` is the size of the first one.
+/// Returns whether a client should send its `waiting` requests now, rather than wait for more requests or for
+/// the next response. `bytes` is the size of the first waiting request.
 ///
-/// They are sent when they add a quarter to those `in_flight`. So a lone request never waits, and batches
-/// grow with the load, without a timer or a further thread. This is like Nagle's algorithm (RFC 896), which
-/// keeps only one packet in flight.
+/// A batch is due once `waiting` reaches a quarter of `in_flight`. A lone request therefore never waits, and
+/// batches grow with load without a timer or an extra thread. This resembles Nagle's algorithm (RFC 896),
+/// which keeps only one packet in flight.
 pub(crate) const fn is_batch_due(waiting: usize, bytes: usize, in_flight: usize) -> bool {
     4 * waiting >= in_flight || waiting >= BATCH_MAX || waiting * bytes >= BATCH_BYTES
 }
 
-/// Returns how many of the first items with these sizes form a batch of at most `max_bytes`. The first one
-/// always does.
+/// Returns how many leading items fit in a batch of `max_bytes`, given their `sizes`. The first item is
+/// always included.
 pub(crate) fn batch_len(sizes: impl Iterator<Item = usize>, max_bytes: usize) -> usize {
     let mut total = 0;
     let fits = |(position, size): &(usize, usize)| {
@@ -38,8 +38,8 @@ pub(crate) fn batch_len(sizes: impl Iterator<Item = usize>, max_bytes: usize) ->
     sizes.take(BATCH_MAX).enumerate().take_while(fits).count()
 }
 
-/// A `Vec` would decode a message of empty commands first, for which it needs 32 times the size of the
-/// message.
+/// Checks the length before decoding. Decoding into a plain `Vec` would allocate 32 times the message size
+/// for a message full of empty commands.
 impl<'de, T: Deserialize<'de>> Deserialize<'de> for Batch<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         deserializer.deserialize_seq(BatchVisitor(PhantomData))
@@ -74,7 +74,7 @@ mod tests {
     use crate::util::codec;
 
     #[test]
-    fn an_empty_batch_and_one_that_is_too_long_are_not_decoded() {
+    fn decode_rejects_empty_and_oversized_batches() {
         let is_decoded = |count| codec::decode::<Batch<u8>>(&codec::encode(&vec![0_u8; count])).is_ok();
         assert_eq!([0, 1, BATCH_MAX, BATCH_MAX + 1].map(is_decoded), [false, true, true, false]);
     }

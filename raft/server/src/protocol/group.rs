@@ -1,4 +1,4 @@
-//! The requests that every group serves, and the parts of their responses.
+//! The requests that every group serves, and the types used in their responses.
 
 use std::time::Duration;
 
@@ -11,16 +11,16 @@ use crate::{group::GroupId, node::Consistency, sessions::SessionResponse};
 /// A request to a group.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum GroupRequest {
-    /// Proposes [`SessionCommand`](crate::sessions::SessionCommand)s, each as its own entry of the log.
-    /// Answered by [`Applied`](super::Response::Applied).
+    /// Proposes [`SessionCommand`](crate::sessions::SessionCommand)s, each as a separate log entry. The
+    /// response is [`Applied`](super::Response::Applied).
     Propose(Batch<Bytes>),
-    /// Reads the state. Answered by [`Read`](super::Response::Read). See
+    /// Reads the state. The response is [`Read`](super::Response::Read). See
     /// [`Group::with_background_reads`](crate::Group::with_background_reads) for `in_background`.
     Read { reads: Batch<Read>, consistency: Consistency, in_background: bool },
-    /// Asks where the group runs. Every member of the cluster responds at once, with a [`Topology`].
+    /// Asks where the group runs. Any cluster member responds immediately with a [`Topology`].
     Topology,
-    /// Like `Topology`, but a replica responds only when a quorum has confirmed or elected a leader, or after
-    /// two seconds. So during an election, the client learns the result as soon as there is one.
+    /// Like `Topology`, but a replica waits up to two seconds for a quorum to confirm or elect a leader
+    /// before responding. This lets a client learn an election's result as soon as it is decided.
     AwaitLeader,
 }
 
@@ -29,8 +29,8 @@ pub(crate) enum GroupRequest {
 pub(crate) enum Read {
     /// Returns the answer to a query.
     Query(Bytes),
-    /// Like `Query`, but waits until the reply differs from `seen`, at most for [`Read::WATCH_TIMEOUT`]. In a
-    /// batch with other reads, it does not wait.
+    /// Like `Query`, but waits up to [`Read::WATCH_TIMEOUT`] for the reply to differ from `seen`. Does not
+    /// wait if batched with other reads.
     Watch { query: Bytes, seen: Bytes },
     /// Returns the whole state.
     State,
@@ -41,30 +41,30 @@ pub(crate) enum Read {
 pub(crate) enum ReadResult {
     /// The encoded reply or state.
     Value(Bytes),
-    /// The reply is still the one that the client has seen.
+    /// The reply has not changed since the client last saw it.
     Unchanged,
-    /// The server's application does not know the query.
+    /// The application on the server does not recognize the query.
     UnknownQuery,
-    /// Repeating the read does not help. The text says what to do.
+    /// The read failed and is not retryable. The message says what to do.
     Failed(String),
 }
 
-/// The responses to the commands of a batch, in their order. The outcome of a command is unknown if it has
-/// `None`, or if the list ends before it.
+/// The responses to a batch of commands, in order. A command's outcome is unknown if its item is `None` or
+/// missing from the end of the list.
 pub(crate) type Replies = Vec<Option<SessionResponse>>;
 
-/// Returns the bytes of the user's data in a response.
+/// Returns the size of the application data in a response, in bytes.
 pub(crate) fn reply_size(response: Option<&SessionResponse>) -> usize {
     if let Some(SessionResponse::Applied(reply)) = response { reply.size() } else { 0 }
 }
 
-/// What a server knows about where a group runs.
+/// A server's view of where a group runs.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Topology {
-    /// The addresses of all servers of the cluster.
+    /// The addresses of all servers in the cluster.
     pub(crate) members: Vec<String>,
-    /// Whether `members` is at least as new as the start of the responding server. Otherwise it is what that
-    /// server knew when it was stopped.
+    /// Whether the responding server has brought `members` up to date since it started. If not, the list
+    /// dates from its last shutdown.
     pub(crate) has_synced: bool,
     /// The addresses of the servers with a replica of the group.
     pub(crate) replicas: Vec<String>,
@@ -72,28 +72,29 @@ pub(crate) struct Topology {
     pub(crate) leader: Option<String>,
     /// Whether the responding server runs a replica.
     pub(crate) has_replica: bool,
-    /// Whether that replica leads. A client that uses a proxy cannot tell this from the addresses.
+    /// Whether the responding server's replica is the leader. A client behind a proxy cannot tell this from
+    /// the addresses.
     pub(crate) leads: bool,
 }
 
 impl GroupRequest {
-    /// Returns whether the server may hold the response back until the state changes.
+    /// Returns whether the server may delay the response until the state changes.
     pub(crate) fn is_watch(&self) -> bool {
         matches!(self, Self::Read { reads, .. } if matches!(reads.0[..], [Read::Watch { .. }]))
     }
 
-    /// Returns the request to a server that passes this one to `group`.
+    /// Wraps this request in a server request addressed to `group`.
     pub(crate) fn to(self, group: GroupId) -> Request {
         Request::Group { group, request: self }
     }
 }
 
 impl Read {
-    /// How long a watch waits for a change. After that the client asks again, so that a leader confirms that
-    /// the server is not cut off from the others.
+    /// How long a watch waits for a change. The client then reissues it, so that a leader confirms that the
+    /// server is not partitioned.
     pub(crate) const WATCH_TIMEOUT: Duration = Duration::from_secs(2);
 
-    /// Returns the bytes of the user's data.
+    /// Returns the size of the application data, in bytes.
     pub(crate) fn size(&self) -> usize {
         match self {
             Self::Query(query) => query.len(),
@@ -104,7 +105,7 @@ impl Read {
 }
 
 impl ReadResult {
-    /// Returns the bytes of the user's data, or of the text.
+    /// Returns the size of the application data or error message, in bytes.
     pub(crate) fn size(&self) -> usize {
         match self {
             Self::Value(value) => value.len(),

@@ -1,7 +1,7 @@
 //! The requests that clients and other servers send to a server, and its responses: see
 //! `docs/wire-format.md`.
 //!
-//! This module contains only data, and the table of [permissions]. The values are [encoded](codec) with
+//! This module contains only data types and the [permissions] table. Values are [encoded](codec) with
 //! postcard, so add new variants at the end.
 
 mod admin;
@@ -27,16 +27,17 @@ pub(crate) use self::{
 pub(crate) use crate::sessions::Reply;
 use crate::{group::GroupId, metadata::ServerId, node::RejectionReason, tcp::Role, util::codec};
 
-/// The interval at which a server that owes a response sends pongs, and at which its client checks for them. Both
-/// count intervals and not time, so that a pause of their own process does not count.
+/// The interval at which a server sends pongs while a response is pending, and at which the client checks for
+/// them. Both sides count intervals rather than elapsed time, so that a local process pause does not cause a
+/// timeout.
 pub(crate) const PONG_INTERVAL: Duration = Duration::from_millis(250);
 
-/// A server that is alive counts as stalled if it serves nothing for this time. It then rejects the reads that have
-/// not started, and clients take their reads elsewhere. After a shorter overload they stay, so that the reads of a
-/// read replica do not move to a voter.
+/// A live server is considered stalled if it serves no request for this long. It then rejects reads that have
+/// not started, and clients send their reads to another server. Clients wait out shorter overloads, so that a
+/// read replica's load does not shift to a voter.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A request to a server. The first two are those of clients.
+/// A request to a server. The first two variants are client requests.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
     /// A request to a group, which may be the main group. A server without a replica forwards commands and
@@ -45,11 +46,11 @@ pub(crate) enum Request {
         group: GroupId,
         request: GroupRequest,
     },
-    /// Looks up the group with this name. Answered by [`Response::Group`].
+    /// Looks up a group by name. The response is [`Response::Group`].
     ///
-    /// If there is none, the response is [`Response::NoGroup`], and the caller asks another server or waits
-    /// until the group is created. With `must_exist`, only a server with a leader responds, and the request
-    /// fails in that case.
+    /// If there is no such group, the response is [`Response::NoGroup`], and the caller tries another server
+    /// or waits for the group to be created. With `must_exist`, only a server that knows a leader responds,
+    /// and a missing group fails the request.
     FindGroup {
         name: String,
         must_exist: bool,
@@ -58,26 +59,28 @@ pub(crate) enum Request {
     Peer(PeerRequest),
 }
 
-/// The response of a server.
+/// A server's response.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum Response {
-    /// The responses to a batch of commands, after those in [`Partial`](Self::Partial) responses.
+    /// The responses to a batch of commands, excluding any already sent in [`Partial`](Self::Partial)
+    /// responses.
     Applied(Replies),
-    /// The results of the first reads of a batch, at least one. The client sends the others again. The state
-    /// contained no command after `index`.
+    /// The results for a non-empty prefix of a batch of reads. The client retries the rest. The results
+    /// reflect no command after `index`.
     Read {
         results: Vec<ReadResult>,
         index: u64,
     },
     Topology(Topology),
-    /// The request was certainly not executed. `redirect` is the address of a server that may be able to.
+    /// The request was definitely not executed. `redirect` is the address of a server that may be able to
+    /// execute it.
     Rejected {
         reason: RejectionReason,
         redirect: Option<String>,
     },
-    /// It is unknown whether the request was executed, or will still be.
+    /// The outcome is unknown: the request may have been executed, or may be executed later.
     Unknown,
-    /// The request has failed, and repeating it does not help. The text says what to do.
+    /// The request failed and is not retryable. The message says what to do.
     Failed(String),
     /// The server cannot decode the request.
     NotUnderstood,
@@ -86,61 +89,63 @@ pub(crate) enum Response {
     /// No group with this name exists, as far as the server knows.
     NoGroup,
     Done,
-    /// The result is not ready yet. The caller must repeat the request. The text says what the server waits
-    /// for, or is empty.
+    /// The result is not ready yet, and the caller must retry. The string describes what the server is
+    /// waiting for, and may be empty.
     InProgress(String),
     Group(GroupId),
-    /// The addresses of the servers have changed to these. A server sends this by itself, with the id
-    /// [`NOTICE_ID`], on each connection on which it has received a [request to a group](Request::Group).
+    /// The updated list of server addresses. A server pushes this with the ID [`NOTICE_ID`] on every
+    /// connection that has sent it a [group request](Request::Group).
     Members(Vec<String>),
-    /// The next responses to a batch of commands, if all of them are too large for one message. More follow
-    /// with the same id.
+    /// Some of the responses to a batch of commands, when they do not all fit in one message. The rest follow
+    /// with the same ID.
     Partial(Replies),
     /// The server runs no replica of the group, and cannot forward the request to one.
     NoReplica,
     GroupRemoved,
-    /// The request needs this role, and the caller has a weaker one.
+    /// The request requires this role, but the caller has a less privileged one.
     Forbidden(Role),
-    /// The value that an [`AdminRequest`] or a [`PeerRequest`] returns, as JSON. Releases ignore each other's
-    /// unknown fields.
+    /// The JSON-encoded result of an [`AdminRequest`] or a [`PeerRequest`]. Unknown fields are ignored for
+    /// compatibility across releases.
     Value(Bytes),
-    /// The next part of a download. More responses follow with the same id, up to [`Done`](Self::Done) or
-    /// [`Failed`](Self::Failed).
+    /// The next chunk of a download. More responses follow with the same ID, ending with [`Done`](Self::Done)
+    /// or [`Failed`](Self::Failed).
     Chunk(Bytes),
     /// Consecutive entries, each encoded by [`wire::encode_entry`](crate::consensus::wire::encode_entry).
     Entries(Vec<Bytes>),
-    /// The server that has sent the request was removed from the cluster.
+    /// The requesting server has been removed from the cluster.
     Removed,
-    /// This member is listed at the address of the server that wants to join.
+    /// The joining server's address is already registered to the given member.
     AddressTaken(ServerId),
-    /// The request of an operator is refused. The text says what to do.
+    /// An admin request was rejected. The message says what to do.
     OperationRejected(RejectionCause, String),
 }
 
-/// Why an `Admin`'s request was [refused](crate::admin::AdminError::Rejected).
+/// The reason an `Admin` request was [rejected](crate::admin::AdminError::Rejected).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum RejectionCause {
-    /// It is not possible in this cluster, such as the removal of the last voter. This is also the cause of
-    /// all failures that have no other one.
+    /// The operation is not possible in this cluster, for example removing the last voter. Also used for
+    /// failures without a more specific cause.
     NotPossible,
-    /// No such server belongs to the cluster, or it is being removed, or cannot have replicas.
+    /// The server is not a cluster member, is being removed, or cannot host replicas.
     UnknownServer,
     /// There is no such group, or it was removed.
     UnknownGroup,
-    /// The role of this program's secret or certificate does not allow it.
+    /// The role granted by the caller's secret or certificate does not permit the request.
     Forbidden,
-    /// It relies on a server that is down, behind or damaged. Try again when that is healthy.
+    /// The operation depends on a server that is down, lagging or has corrupt data. Retry once that server is
+    /// healthy.
     Unhealthy,
-    /// Another operation has changed the same server or replica meanwhile.
+    /// A concurrent operation changed the same server or replica.
     Conflict,
-    /// The server has stopped waiting for it, but the cluster continues it. Repeat it to wait again.
+    /// The server stopped waiting for the operation, but the cluster is still executing it. Retry to resume
+    /// waiting.
     TooSlow,
     /// The backup could not be copied or written.
     BackupFailed,
 }
 
-/// Why a server does not return what was requested. Each variant becomes the [`Response`] of the same name.
+/// A server's error result for a request. Each variant converts to the [`Response`] variant of the same name.
 pub(crate) enum ErrorResponse {
     Rejected { reason: RejectionReason, redirect: Option<String> },
     Unknown,
@@ -175,34 +180,35 @@ impl From<ErrorResponse> for Response {
     }
 }
 
-/// The id of a response that belongs to no request.
+/// The request ID for unsolicited messages from the server.
 pub(crate) const NOTICE_ID: u64 = u64::MAX;
 
-/// The number of bytes of the id with which each request and its response begin. The client chooses the ids,
-/// and the server may respond in any order.
+/// The size of the ID that prefixes each request and its response. The client chooses the IDs, and the server
+/// may respond in any order.
 pub(crate) const ID_BYTES: usize = 8;
 
-/// Returns the body of a frame with a request or a response.
+/// Encodes a request or response as a frame body.
 pub(crate) fn encode(id: u64, message: &impl Serialize) -> Vec<u8> {
     let mut body = Vec::new();
     append(id, message, &mut body);
     body
 }
 
-/// Appends such a body to `out`.
+/// Like [`encode`], but appends the frame body to `out`.
 pub(crate) fn append(id: u64, message: &impl Serialize, out: &mut Vec<u8>) {
     out.extend_from_slice(&id.to_be_bytes());
     codec::append(message, out);
 }
 
-/// Returns the id in the body of a frame, and the message if it can be decoded. `None` if the body has no id.
+/// Decodes a frame body into its ID and, if decodable, its message. Returns `None` if the body is too short
+/// to hold an ID.
 pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> Option<(u64, Option<T>)> {
     let (id, message) = body.split_first_chunk::<ID_BYTES>()?;
     Some((u64::from_be_bytes(*id), codec::decode(message).ok()))
 }
 
 impl Request {
-    /// Returns the request to a group that this one contains.
+    /// Returns the enclosed group request, if any.
     pub(crate) const fn for_group(&self) -> Option<&GroupRequest> {
         if let Self::Group { request, .. } | Self::Peer(PeerRequest::Forwarded { request, .. }) = self {
             Some(request)
@@ -225,12 +231,12 @@ impl From<PeerRequest> for Request {
 }
 
 impl Response {
-    /// Returns a [value](Self::Value). JSON can hold all types that answer requests.
+    /// Wraps `value` in [`Value`](Self::Value). All reply types are serializable as JSON.
     pub(crate) fn of(value: &impl Serialize) -> Self {
         Self::Value(serde_json::to_vec(value).unwrap_or_default().into())
     }
 
-    /// Returns a refusal that does not name another server.
+    /// Returns a rejection without a redirect.
     pub(crate) const fn rejected(reason: RejectionReason) -> Self {
         Self::Rejected { reason, redirect: None }
     }
@@ -242,7 +248,7 @@ mod tests {
     use crate::{node::Consistency, sessions::SessionResponse};
 
     #[test]
-    fn the_messages_of_clients_have_the_bytes_that_are_documented() {
+    fn client_messages_match_documented_encoding() {
         let read = |read| GroupRequest::Read {
             reads: Batch(vec![read]),
             consistency: Consistency::Linearizable,

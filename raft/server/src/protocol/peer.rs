@@ -1,4 +1,4 @@
-//! The requests that servers send to each other, and the values that answer them.
+//! Server-to-server requests and their reply types.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,99 +12,99 @@ use crate::{
     metadata::{InitialMember, InitialMembers, NewMember, OptionalAddress, ServerId},
 };
 
-/// A request that needs the role of a server. `admin/rpc.rs` has the types of the replies.
+/// A request that requires the server role. The reply types are in `admin/rpc.rs`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum PeerRequest {
-    /// Exchanges the states in the bootstrap of a cluster, and the times of the clocks. `from` is the address
-    /// of the sender. Returns the same two of the receiver.
+    /// Exchanges bootstrap states and wall-clock times. `from` is the sender's address. Returns the
+    /// receiver's state and time.
     Bootstrap { from: String, state: BootstrapState, clock_ms: u64 },
-    /// Registers the sender in the table of members. Returns its `MemberInfo`.
+    /// Registers the sender in the member table. Returns its `MemberInfo`.
     Join { new_member: NewMember, clock_ms: u64 },
-    /// Tells the address of `server`, the sender. Returns [`AnnounceReply`], unless the sender was
+    /// Announces the address of `server`, the sender. Returns an [`AnnounceReply`], unless the sender was
     /// [removed](super::Response::Removed).
     Announce { server: ServerId, address: OptionalAddress },
     /// Returns the [`VersionSupport`] for each of these groups.
     Versions(Vec<GroupId>),
     /// A request from a server that has no replica of the group. It is not forwarded again.
     Forwarded { group: GroupId, request: GroupRequest },
-    /// Has the leader of the group transfer its leadership to this node. It leaves out the checks that the
-    /// operation makes.
+    /// Asks the group's leader to transfer leadership to node `to`, bypassing the admin operation's safety
+    /// checks.
     TransferLeader { group: GroupId, to: NodeId },
-    /// Asks whether the server has certainly not applied the command at `index`. With a `round`, it then
-    /// durably promises not to apply it before that has ended. Returns the members of the group if it has
-    /// failed there, and none if its log is shorter. Otherwise it [fails](super::Response::Failed) if the
-    /// command cannot be skipped, or is [in progress](super::Response::InProgress).
+    /// Asks the server to confirm that it has not applied the command at `index`. If `round` is set, the
+    /// server also durably promises not to apply the command until that round is over. Returns the group's
+    /// members if the replica failed at `index`, or an empty list if its log is shorter. Otherwise the
+    /// response is [`Failed`](super::Response::Failed) if the command cannot be skipped, or
+    /// [`InProgress`](super::Response::InProgress).
     PromiseSkip { group: GroupId, index: u64, round: Option<u64> },
-    /// Returns for each of these groups why the server could not [export](Self::Export) it, if there is a
-    /// reason.
+    /// Returns, for each group, the reason the server cannot [export](Self::Export) it, if any.
     CanExport(Vec<GroupId>),
-    /// Has all replicas of the server hold new commands back for this time, or ends that with a time of zero.
-    /// Returns their commit indexes when the earlier commands are decided.
+    /// Pauses new commands on all of the server's replicas for `millis`, or resumes them if `millis` is 0.
+    /// Returns the replicas' commit indexes once earlier commands are decided.
     Pause { millis: u32 },
-    /// Copies the current states of these groups, which must have replicas on the server. Answered by
-    /// [`Chunk`](super::Response::Chunk)s with the last index in each state (8 bytes, little-endian), and
-    /// then the states.
+    /// Exports the current states of these groups, which must have replicas on the server. The response is a
+    /// stream of [`Chunk`](super::Response::Chunk)s containing each state's last index (8 bytes,
+    /// little-endian), followed by the states.
     Export(Vec<GroupId>),
-    /// Returns what the server has of these groups, as [`LogSummaries`]. This and the next two serve a
-    /// [repair](crate::repair), and are answered whether the replicas are running or not.
+    /// Returns [`LogSummaries`] of the server's data for these groups. Like `Entries` and `State`, this
+    /// request is used for [repair](crate::repair) and is served even if the replicas are not running.
     Summaries(Vec<GroupId>),
-    /// Asks for the entries from `first` to `last`. Answered by [`Entries`](super::Response::Entries), which
-    /// may end earlier.
+    /// Requests the entries from `first` to `last`. The response is [`Entries`](super::Response::Entries),
+    /// which may contain only a prefix.
     Entries { group: GroupId, first: u64, last: u64 },
-    /// Copies a state that contains the entries up to `at_least`. Answered by
-    /// [`Chunk`](super::Response::Chunk)s. If an operator has chosen this state as the right one, the server
-    /// first makes it its own snapshot.
+    /// Downloads a state that covers at least the entries up to `at_least`, as a stream of
+    /// [`Chunk`](super::Response::Chunk)s. If an operator chose this state as authoritative (`is_chosen`),
+    /// the server first saves it as its own snapshot.
     State { group: GroupId, at_least: u64, is_chosen: bool },
     /// Returns the [`ReplicaProgress`] for each of these groups.
     Progress(Vec<GroupId>),
 }
 
-/// How far a replica has got. A replica that does not run has the default values.
+/// A replica's progress. All fields have default values if the replica is not running.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct ReplicaProgress {
     pub(crate) applied: u64,
-    /// Its commit index, if it is a voter whose state has not failed, and does not hang.
+    /// The commit index, if the replica is a voter whose state machine has neither failed nor hung.
     pub(crate) committed: Option<u64>,
-    /// Whether it knows of a leader that hears from a majority.
+    /// Whether the replica knows of a leader that is in contact with a majority.
     pub(crate) has_quorum: bool,
 }
 
-/// The id of a server, and the addresses that it knows of all servers, including its own.
+/// The responding server's ID and all server addresses it knows, including its own.
 pub(crate) type AnnounceReply = (ServerId, BTreeMap<ServerId, OptionalAddress>);
 
-/// The id of a server, what it has of each group (`None` if its replica was removed), and the servers whose
-/// data are lost and whose places new ones have taken.
+/// The responding server's ID, a summary for each group (`None` if its replica was removed), and the servers
+/// that lost their data and have been replaced.
 pub(crate) type LogSummaries = (ServerId, Vec<Option<ReplicaSummary>>, Vec<ServerId>);
 
-/// What a server has of one group.
+/// A summary of a server's data for one group.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct ReplicaSummary {
     pub(crate) log: LogSummary,
-    /// The last entry in the newest state that the server can send, or 0.
+    /// The last index covered by the newest state that the server can send, or 0.
     pub(crate) state: u64,
-    /// The term in which the replica leads, if it does.
+    /// The replica's term, if it is the leader.
     pub(crate) leads_in: Option<u64>,
 }
 
-/// The state of a server in the bootstrap of a cluster. If it `has_given_up`, it starts only if another
-/// server tells it that the cluster exists.
+/// A server's state during cluster bootstrap. A server that `has_given_up` starts only if another server
+/// reports that the cluster exists.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum BootstrapState {
-    /// It wants to create a cluster of the servers at these addresses, which include its own.
+    /// The server proposes a cluster with the servers at `addresses`, including itself.
     Proposed { member: InitialMember, addresses: BTreeSet<String>, has_given_up: bool },
-    /// It has committed itself to create this cluster, and no other.
+    /// The server has promised to create this cluster and no other.
     Prepared { members: InitialMembers, has_given_up: bool },
     /// This cluster exists, and the server belongs to it.
     Created(InitialMembers),
-    /// It is waiting to join an existing cluster.
+    /// The server is waiting to join an existing cluster.
     Joining,
 }
 
-/// The versions of a group's state on one server.
+/// A server's version support for one group's state machine.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct VersionSupport {
-    /// The latest version that its program supports.
+    /// The latest version that the server's binary supports.
     pub(crate) known: u32,
-    /// The version that its program must support.
+    /// The version that the server's binary must support.
     pub(crate) needed: u32,
 }

@@ -1,10 +1,10 @@
-//! Which role may send which request. `docs/guide/security.md` has the same table for users.
+//! Maps each request to the role it requires. `docs/guide/security.md` has the same table for users.
 //!
-//! The kind of a request is the role that it needs. Only a proposal may need more.
+//! The request kind determines the required role, except that a proposal may require a more privileged one.
 //!
-//! A server checks each request before anything else sees it, and before it forwards it. A proposal is
-//! checked down to the command that the replicas would apply, with the same decoders as theirs. What cannot
-//! be decoded is refused, because a server with a later release might take it for a command of the library.
+//! A server authorizes each request before handling or forwarding it. Proposals are inspected down to the
+//! innermost command, using the same decoders as the replicas. Undecodable commands are rejected, because a
+//! server running a newer release might interpret them as system commands.
 
 use bytes::Bytes;
 
@@ -16,7 +16,7 @@ use crate::{
 };
 
 impl Request {
-    /// Returns the response for a caller that must not send this request, or `None` if `role` may send it.
+    /// Returns the error response if `role` may not send this request, or `None` if it may.
     pub(crate) fn rejection_for(&self, role: Role) -> Option<Response> {
         match self.required_role() {
             Some(needs) if role >= needs => None,
@@ -25,7 +25,7 @@ impl Request {
         }
     }
 
-    /// Returns the weakest role that may send this request, or `None` if no caller may.
+    /// Returns the least privileged role that may send this request, or `None` if no caller may.
     fn required_role(&self) -> Option<Role> {
         Some(match self {
             Self::Group { group, request } => of_group_request(*group, request)?,
@@ -41,7 +41,7 @@ impl Request {
 
 fn of_group_request(group: GroupId, request: &GroupRequest) -> Option<Role> {
     Some(match request {
-        // A server changes the metadata only through its own node, after it has checked that this is safe.
+        // A server changes the metadata only through its local node, after checking that the change is safe.
         GroupRequest::Propose(commands) if group == GroupId::METADATA => commands
             .0
             .iter()
@@ -59,8 +59,7 @@ fn of_group_request(group: GroupId, request: &GroupRequest) -> Option<Role> {
 fn of_session_command(command: &Bytes) -> Option<Role> {
     Some(match SessionCommand::decode(command).ok()? {
         SessionCommand::Plain(command) | SessionCommand::Apply { command, .. } => of_payload(&command)?,
-        // A client cannot use the session of another, because the id contains 64 random bits that it cannot
-        // guess.
+        // A client cannot hijack another's session, because session IDs contain 64 unguessable random bits.
         SessionCommand::Open { .. } | SessionCommand::Close(_) => Client,
         SessionCommand::AdvanceTime => Server,
     })
@@ -68,10 +67,10 @@ fn of_session_command(command: &Bytes) -> Option<Role> {
 
 fn of_payload(command: &[u8]) -> Option<Role> {
     match SystemCommand::decode(command).ok()? {
-        // A command for the user's state.
+        // An application command.
         None => Some(Client),
         Some(SystemCommand::BeginEpoch(_)) => Some(Admin),
-        // A server proposes these only to its own node, after it has checked that they are safe.
+        // A server proposes these only to its local node, after checking that they are safe.
         Some(SystemCommand::BeginVersion(_) | SystemCommand::Digest | SystemCommand::Skipped) => None,
     }
 }

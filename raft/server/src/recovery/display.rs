@@ -1,4 +1,4 @@
-//! Describes directories and plans for an operator.
+//! Formats directory reports and recovery plans for operators.
 
 use std::{collections::BTreeSet, fmt};
 
@@ -13,7 +13,7 @@ use crate::{
     log::internals::describe_entries,
 };
 
-/// Prints one line for the server, one for each group, and one for the damage.
+/// Prints one line for the server, one per group, and one for any corruption.
 impl fmt::Display for DataDirReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: ", self.directory.display())?;
@@ -29,7 +29,7 @@ impl fmt::Display for DataDirReport {
             let name = metadata.name_of(group);
             let last = held.last().unwrap_or_default();
             write!(f, "\n  {name}: up to entry {last}, committed up to {}", held.committed())?;
-            // A damaged entry may have changed the voters.
+            // A corrupt entry may have changed the voters.
             let log = MergedLog::of(group, &[(0, held)]).filter(|log| log.last.index.0 == log.end);
             if let Some(membership) = log.and_then(|log| log.membership()) {
                 write!(f, ", voters {}", list(membership.voters.incoming.nodes()))?;
@@ -41,15 +41,15 @@ impl fmt::Display for DataDirReport {
 }
 
 impl DataDirReport {
-    /// Describes the damage in the data of a group.
+    /// Describes any corruption in a group's data.
     fn condition(&self, held: &GroupDataReport) -> String {
-        // A log with many damaged places would fill the screen.
+        // A log with many corrupt ranges would fill the screen.
         const RUNS_SHOWN: usize = 3;
         let runs = held.parts.iter().flat_map(|part| &part.corrupt);
         let mut runs = runs.map(|run| describe_entries(run.first, run.last));
         let mut corruption: Vec<_> = runs.by_ref().take(RUNS_SHOWN).collect();
         corruption
-            .extend(Some(runs.count()).filter(|more| *more > 0).map(|more| format!("{more} more places")));
+            .extend(Some(runs.count()).filter(|more| *more > 0).map(|more| format!("{more} more ranges")));
         let is_snapshot_corrupt = held.parts.last().is_some_and(|part| part.is_snapshot_corrupt);
         if is_snapshot_corrupt {
             corruption.push("the snapshot".to_owned());
@@ -57,14 +57,14 @@ impl DataDirReport {
         corruption.extend(self.corruption.as_ref().map(|_| "see below".to_owned()));
         corruption.extend(held.corruption.clone());
         match (corruption.is_empty(), held.has_lost_entries()) {
-            (false, _) => format!("damaged: {}", corruption.join(", ")),
+            (false, _) => format!("corrupt: {}", corruption.join(", ")),
             (true, true) => "has lost entries".to_owned(),
             (true, false) => "intact".to_owned(),
         }
     }
 }
 
-/// Prints what each directory has, one line for each group, the losses, and advice for the operator.
+/// Prints each directory's contents, one line per group, the data losses, and advice for the operator.
 impl fmt::Display for RecoveryPlan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for report in &self.reports {
@@ -96,22 +96,23 @@ impl fmt::Display for RecoveryPlan {
             let directory = report.directory.display();
             write!(
                 f,
-                "\n  ! {directory} has lost its identity: make sure that it is from this cluster, or leave it out"
+                "\n  ! {directory} has lost its identity; omit it unless you are sure that it belongs to \
+                 this cluster"
             )?;
         }
         let advice = if self.has_majority() {
-            "these servers are a majority: first start them as they are, instead of creating a new cluster. They repair \
-             each other, or log what they are waiting for"
+            "these servers are a majority, so try starting them as they are before creating a new cluster; \
+             they will repair each other or log what they are waiting for"
         } else {
-            "if the missing servers are only cut off, they may still serve clients: make sure that they are \
-             stopped, and that none of them is started again"
+            "if the missing servers are only partitioned, they may still be serving clients; make sure \
+             that they are stopped and never restarted"
         };
         write!(f, "\n  ! {advice}")
     }
 }
 
 impl RecoveryPlan {
-    /// Lists the directories from which the data of a group are taken. The first one has the snapshot.
+    /// Lists the directories that supply a group's data. The first one supplies the snapshot.
     pub(super) fn directories_of(&self, group: &GroupPlan) -> String {
         let first = group.log.snapshot_from;
         let others: BTreeSet<_> = group.sources().filter(|from| *from != first).collect();
@@ -126,14 +127,14 @@ impl RecoveryPlan {
             let group = describe_group(name);
             if let Some(lost) = entries_after(last.index, *end) {
                 let certainty = match entries_after(last.index, *committed) {
-                    Some(_) if committed == end => "all of that was committed".to_owned(),
+                    Some(_) if committed == end => "all lost entries were committed".to_owned(),
                     Some(entries) => format!("at least {entries} had been committed"),
-                    None => "it cannot be known whether any of that was committed".to_owned(),
+                    None => "it is unknown whether any lost entry was committed".to_owned(),
                 };
                 let hole = last.index.next();
                 losses.push(format!(
-                    "{group} loses {lost}, because no directory has an intact entry {hole} that belongs to its log; \
-                     {certainty}"
+                    "{group} loses {lost} because no directory has an intact entry {hole} that matches its \
+                     log; {certainty}"
                 ));
             }
             if !unreadable.is_empty() {

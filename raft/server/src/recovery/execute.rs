@@ -1,4 +1,4 @@
-//! Creates the first server of a new cluster from the data of the surviving servers.
+//! Creates a new cluster's first server from the surviving servers' data.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,23 +21,23 @@ use crate::{
     sessions::SystemState,
 };
 
-/// The number of no-op entries that are written at once.
+/// Number of no-op entries written per batch.
 const PORTION_ENTRIES: usize = 10_000;
 
 impl RecoveryPlan {
-    /// Creates the directory `into` for the first server of a new cluster, which continues with the state of
-    /// the old one. The directory must be empty, or not exist. The directories of the surviving servers are
-    /// not changed.
+    /// Creates the data directory `into` for the first server of a new cluster, which starts from the old
+    /// cluster's state. The directory must be empty or not exist. The surviving servers' directories are not
+    /// modified.
     ///
-    /// Calls `on_progress` with the number of completed groups and the number of all groups.
+    /// Calls `on_progress` with the number of completed groups and the total number of groups.
     ///
     /// Start the first server with the directory `into`, and the others with empty directories and
     /// [`join`](crate::ServerBuilder::join).
     ///
     /// # Errors
-    /// Returns [`RecoveryError::LossNotAccepted`], and creates nothing, if the plan [has a
-    /// loss](Self::has_loss) that was not [accepted](Self::accept_loss). After another [`RecoveryError`], you
-    /// can try again with the same directory.
+    /// Returns [`RecoveryError::LossNotAccepted`] without creating anything if the plan [loses
+    /// data](Self::has_loss) and the loss was not [accepted](Self::accept_loss). After any other
+    /// [`RecoveryError`], you can retry with the same directory.
     pub fn execute(
         &self,
         into: impl AsRef<Path>,
@@ -45,13 +45,13 @@ impl RecoveryPlan {
     ) -> Result<(), RecoveryError> {
         if self.has_loss() && !self.is_loss_accepted {
             let advice =
-                "If no other directory and no backup has more, call `accept_loss` to continue without that";
-            return Err(RecoveryError::LossNotAccepted(format!("{}. {advice}", self.losses().join("; "))));
+                "if no other directory or backup has this data, call `accept_loss` to continue without it";
+            return Err(RecoveryError::LossNotAccepted(format!("{}; {advice}", self.losses().join("; "))));
         }
         let open = |from: usize| Ok((from, Survivor::open(&self.reports[from])?));
         let sources: BTreeSet<_> = self.groups.iter().flat_map(GroupPlan::sources).collect();
         let survivors = sources.into_iter().map(open).collect::<Result<_, RecoveryError>>()?;
-        // Each entry of the metadata that is lost may have added a server.
+        // Each lost metadata entry may have added a server.
         let GroupPlan { last, end, .. } = &self.groups[0];
         let free_node = self.free_node.saturating_add(end.0.saturating_sub(last.index.0));
         let ancestors = self.metadata.predecessors.clone();
@@ -77,7 +77,8 @@ impl RecoveryPlan {
         let group = *group;
         let from = log.snapshot_from;
         let parts = |from| survivors[&from].parts(group, &self.reports[from]);
-        // The state on disk must not have moved on either.
+        // Verify that the directory is unchanged, because its on-disk state machine must not have advanced
+        // either.
         parts(from)?;
         let write: WriteSnapshotFn = if log.snapshot.is_initial {
             self.initial_snapshot(group)
@@ -107,11 +108,11 @@ impl RecoveryPlan {
         Ok(())
     }
 
-    /// Returns the ids of the no-op entries that take the place of the lost ones. `with_state` is the replica
-    /// whose state on disk is copied.
+    /// Returns the IDs of the no-op entries that replace lost entries. `with_state` is the replica whose
+    /// on-disk state machine is copied.
     ///
-    /// A state on disk may already contain lost entries. A server does not start with a state that is ahead
-    /// of its log, or would pass over the commands that end the old cluster.
+    /// An on-disk state machine may already have applied lost entries. If it were ahead of the log, the
+    /// server would either fail to start or skip the commands that retire the old cluster.
     fn padding(plan: &GroupPlan, with_state: Option<&GroupDataReport>) -> impl Iterator<Item = EntryId> {
         let part = with_state.and_then(|held| held.parts.last());
         let EntryId { index, term } = plan.last;
@@ -131,7 +132,7 @@ impl RecoveryPlan {
     }
 }
 
-/// The data of a surviving server, locked so that no server uses it at the same time.
+/// A surviving server's data, locked against concurrent use by a server.
 struct Survivor {
     log: OfflineLog,
     _lock: Option<Box<dyn Send + Sync>>,
@@ -142,8 +143,8 @@ impl Survivor {
         let files = file_system();
         let directory = &report.directory;
         let names = files.list(directory).map_err(RecoveryError::io("read", directory))?;
-        // Do not create the lock file if it is missing, because these directories must not be changed. A
-        // running server has created it.
+        // Do not create a missing lock file, because these directories must not be modified. A running server
+        // would have created it.
         let is_there = names.contains(&PathBuf::from("lock"));
         let lock = match is_there.then(|| files.lock(&directory.join("lock"))).transpose() {
             Ok(lock) => lock,
@@ -159,7 +160,7 @@ impl Survivor {
         Ok(Self { log, _lock: lock })
     }
 
-    /// Returns the parts of a group's log, if they still end as in the report.
+    /// Returns the parts of a group's log. Fails if their last entries no longer match the report.
     fn parts(&self, group: GroupId, report: &DataDirReport) -> Result<Vec<DiskReader>, RecoveryError> {
         let parts = self.log.group(group).parts;
         let now = parts.iter().map(DiskReader::summary).map(|part| (part.last, part.last_term()));

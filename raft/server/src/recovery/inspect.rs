@@ -1,4 +1,4 @@
-//! Examines the directory of a stopped server.
+//! Inspects a stopped server's data directory.
 
 use std::{
     collections::BTreeMap,
@@ -26,30 +26,29 @@ use crate::{
     util::resource_errors::is_corruption,
 };
 
-/// The size of the entries that are read at once, in bytes.
+/// Batch size for reading entries, in bytes.
 pub(super) const PORTION_BYTES: usize = 4 << 20;
 
-/// The damage of a directory whose log has another id than its file `identity` says.
+/// Corruption message for a directory whose log ID does not match its `identity` file.
 const OTHER_LOG: &str = "the log is not the one that this server had before";
 
 /// The contents of a server's directory.
 #[derive(Clone, PartialEq, Debug)]
 pub(super) struct DataDirReport {
     pub(super) directory: PathBuf,
-    /// The identity of the server, or `None` if the file `identity` cannot be read.
+    /// The server's identity, or `None` if the `identity` file cannot be read.
     pub(super) server: Option<ServerIdentity>,
-    /// The id of the log.
+    /// The log's ID.
     pub(super) log: Option<u64>,
     pub(super) groups: BTreeMap<GroupId, GroupDataReport>,
-    /// A description of damage that the server cannot repair, and that affects all groups. The server does
-    /// not start, but a recovery still uses everything that can be read.
+    /// Describes unrepairable corruption that affects all groups. The server cannot start, but recovery still
+    /// uses everything that is readable.
     pub(super) corruption: Option<String>,
 }
 
-/// The identity of the server.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct ServerIdentity {
-    /// The id of the cluster.
+    /// The cluster ID.
     pub(super) cluster: u64,
     pub(super) node: NodeId,
     pub(super) dir_id: u64,
@@ -59,17 +58,18 @@ pub(super) struct ServerIdentity {
 /// The data of one group in a server's directory.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct GroupDataReport {
-    /// The id of the group's replica on this server, unless damage hides it.
+    /// The ID of the group's replica on this server, or `None` if it is unknown due to corruption.
     pub(super) replica: Option<NodeId>,
-    /// A description of damage that the server cannot repair, and that affects only this group.
+    /// Describes unrepairable corruption that affects only this group.
     pub(super) corruption: Option<String>,
-    /// The entries, oldest first. There are several parts if the log has gaps of which nothing is known.
+    /// Contiguous parts of the log, oldest first. There are several if the log has gaps with unknown
+    /// contents.
     pub(super) parts: Vec<LogSummary>,
-    /// Whether the last part has the last entry that the replica has written.
+    /// Whether the last part contains the last entry that the replica wrote.
     pub(super) is_end_known: bool,
-    /// The states with which the group can begin.
+    /// The states from which the group can be recovered.
     pub(super) snapshots: Vec<UsableSnapshot>,
-    /// Whether there is a state on disk that can be used.
+    /// Whether there is a usable on-disk state machine.
     pub(super) has_state: bool,
     /// The entries that change the membership or the metadata.
     pub(super) changes: Vec<Entry>,
@@ -77,41 +77,41 @@ pub(super) struct GroupDataReport {
     pub(super) skips: GroupSkips,
 }
 
-/// An intact snapshot, a checkpoint marker with its state on disk, or the initial state.
+/// An intact snapshot, a checkpoint marker with its on-disk state machine, or the initial state.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct UsableSnapshot {
-    /// Its last entry.
+    /// The last entry that the snapshot covers.
     pub(super) last: EntryId,
-    /// Whether it is the state with which the program starts. It counts as the state after entry 1, because
-    /// the first leader of a group begins with a no-op entry.
+    /// Whether this is the application's initial state. It counts as the state after entry 1, because a
+    /// group's first leader starts with a no-op entry.
     pub(super) is_initial: bool,
-    /// `None` if the log no longer knows it.
+    /// `None` if the log no longer records the membership.
     pub(super) membership: Option<Membership>,
-    /// Only in the group of the metadata, and not in its initial state.
+    /// Set only for the metadata group, and not for its initial state.
     pub(super) metadata: Option<ClusterMetadata>,
 }
 
-/// Returns why a server would not start with this directory although its log can be opened, for example
-/// because its file `identity` is lost. `incarnation` is the [id of that
-/// log](crate::log::LogReport::incarnation), which this does not read.
+/// Describes corruption outside the log that would prevent a server from starting in this directory, such as
+/// a missing `identity` file. `incarnation` is the [log's ID](crate::log::LogReport::incarnation). The log
+/// itself is not read.
 ///
-/// Returns `None` if there is no such damage, or if the directory does not belong to a member of a cluster.
+/// Returns `None` if there is no such corruption, or if the directory does not belong to a cluster member.
 #[must_use]
 pub fn corruption_outside_log(directory: &Path, incarnation: u64) -> Option<String> {
     let (report, _) = DataDirReport::without_log(directory).ok()?;
     if report.expects_other_log(incarnation) { Some(OTHER_LOG.to_owned()) } else { report.corruption }
 }
 
-/// Describes damage without the advice to empty the directory, because a recovery may need it.
+/// Describes corruption without the usual advice to wipe the directory, which recovery may still need.
 fn describe(error: &OpenError) -> String {
     if let OpenError::Corrupt(corruption) = error { corruption.to_string() } else { error.to_string() }
 }
 
 impl DataDirReport {
-    /// Examines the directory of a stopped server, without changing it.
+    /// Inspects a stopped server's directory without modifying it.
     ///
-    /// This reads and verifies all entries and snapshots, and continues after any damage. Damage is not an
-    /// error, but part of the report.
+    /// Reads and verifies all entries and snapshots, continuing past any corruption. Corruption is included
+    /// in the report instead of causing an error.
     pub(super) fn of(directory: &Path) -> Result<Self, RecoveryError> {
         // The path must stay valid if the working directory changes before a plan is executed.
         let directory = fs::canonicalize(directory).map_err(RecoveryError::io("read", directory))?;
@@ -121,7 +121,7 @@ impl DataDirReport {
             listed => listed.unwrap_or_default(),
         };
         match OfflineLog::open(file_system(), &directory.join("log"), report.log) {
-            // It may be from another cluster, whose entries have the same indexes and terms.
+            // The log may come from another cluster whose entries have the same indexes and terms.
             Ok(log) if report.expects_other_log(log.incarnation()) => {
                 report.corruption = Some(OTHER_LOG.to_owned());
             }
@@ -141,7 +141,7 @@ impl DataDirReport {
         Ok(report)
     }
 
-    /// Reads only the files `identity` and `skips`.
+    /// Reads only the `identity` and `skips` files.
     fn without_log(directory: &Path) -> Result<(Self, Option<Skips>), RecoveryError> {
         let files = file_system();
         let names = files.list(directory).map_err(RecoveryError::io("read", directory))?;
@@ -158,7 +158,7 @@ impl DataDirReport {
             }
             Ok(Some(_)) => return Err(RecoveryError::NoMember(directory.to_owned())),
             Ok(None) => {
-                (None, None, Some(format!("the file `identity` in {} is missing", directory.display())))
+                (None, None, Some(format!("the `identity` file in {} is missing", directory.display())))
             }
             Err(ServerError::Corrupt { path, problem }) => {
                 (None, None, Some(format!("{} {problem}", path.display())))
@@ -172,7 +172,7 @@ impl DataDirReport {
             opened => opened.ok(),
         };
         let corruption =
-            corruption.or_else(|| skips.is_none().then(|| "the file `skips` cannot be read".to_owned()));
+            corruption.or_else(|| skips.is_none().then(|| "the `skips` file cannot be read".to_owned()));
         Ok((
             Self { directory: directory.to_owned(), server, log, groups: BTreeMap::new(), corruption },
             skips,
@@ -183,7 +183,7 @@ impl DataDirReport {
         self.log.is_some_and(|expected| expected != incarnation)
     }
 
-    /// Returns the node id of the server.
+    /// Returns the server's node ID.
     pub(super) fn node(&self) -> Option<NodeId> {
         let in_log = || self.groups.get(&GroupId::METADATA)?.replica;
         self.server.as_ref().map(|server| server.node).or_else(in_log)
@@ -191,7 +191,7 @@ impl DataDirReport {
 }
 
 impl GroupDataReport {
-    /// Reads all data of a group on `server`. `states` are the names in the directory for states on disk.
+    /// Reads all of a group's data on `server`. `states` lists the contents of the `states` directory.
     fn of(
         log: &OfflineLog,
         group: GroupId,
@@ -211,8 +211,8 @@ impl GroupDataReport {
         let state = report.state_name(group);
         let is_there = |name: &str| states.iter().any(|found| *found == Path::new(name));
         let is_complete = is_there(&state) && !is_there(&format!("{state}.unfinished"));
-        // Only the user's program can tell which entries a state contains. The end of the log is the only
-        // known limit.
+        // Only the application can tell which entries a state machine has applied. The end of the log is the
+        // only known upper bound.
         report.has_state = is_complete && report.is_end_known;
         let current = report.current_snapshot();
         let intact = log.intact_snapshots(group)?;
@@ -256,7 +256,7 @@ impl GroupDataReport {
             && part.base == 0
         {
             let membership = reader.initial_state()?.membership;
-            // After a snapshot, the log knows only the membership in that.
+            // After a snapshot, the log records only the snapshot's membership.
             let membership = (part.snapshot == 0).then_some(membership);
             self.snapshots.push(UsableSnapshot::initial(term, membership));
         }
@@ -265,19 +265,19 @@ impl GroupDataReport {
         Ok(())
     }
 
-    /// Returns the last entry that is known to be in the log. It may be damaged.
+    /// Returns the last entry known to be in the log. It may be corrupt.
     pub(super) fn last(&self) -> Option<EntryId> {
         let part = self.parts.iter().rfind(|part| part.last > 0)?;
         Some(EntryId::new(part.last_term(), part.last))
     }
 
-    /// Returns the index up to which this server knows the entries to be committed.
+    /// Returns the highest index that this server knows to be committed.
     pub(super) fn committed(&self) -> LogIndex {
         LogIndex(self.parts.iter().map(|part| part.commit).max().unwrap_or_default())
     }
 
-    /// Returns whether the replica has lost entries that it had acknowledged. This is the case after its disk
-    /// was restored from a copy, until the cluster has sent these entries again.
+    /// Returns whether the replica lost entries that it had acknowledged. This is the case after its disk is
+    /// restored from a copy, until the cluster retransmits those entries.
     pub(super) fn has_lost_entries(&self) -> bool {
         self.parts.last().is_some_and(|part| part.has_lost_entries)
     }
@@ -287,7 +287,7 @@ impl GroupDataReport {
         self.parts.iter().map(|part| part.snapshot).rfind(|index| *index > 0).unwrap_or_default()
     }
 
-    /// Returns the name that a state on disk has in the directory `states`.
+    /// Returns the name of the on-disk state machine within the `states` directory.
     pub(super) fn state_name(&self, group: GroupId) -> String {
         format!("{}-{}", group.0, self.replica.map_or(0, |replica| replica.0))
     }

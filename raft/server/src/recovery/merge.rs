@@ -1,5 +1,4 @@
-//! Puts the log of one group together from what all survivors have of it. `docs/design.md` contains the
-//! proof.
+//! Reassembles a group's log from the copies on all survivors. `docs/design.md` contains the proof.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -15,18 +14,17 @@ use crate::{
 /// The replicas of one group, each with the index of its report.
 pub(super) type Replicas<'a> = [(usize, &'a GroupDataReport)];
 
-/// As much of the most up-to-date log as can be read: a snapshot, and the entries that follow it without a
-/// hole.
+/// The readable prefix of the most up-to-date log: a snapshot and the contiguous entries after it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct MergedLog {
     pub(super) snapshot: UsableSnapshot,
-    /// The index of the report with the snapshot.
+    /// Index of the report that supplies the snapshot.
     pub(super) snapshot_from: usize,
     pub(super) entries: Vec<EntryRange>,
     pub(super) last: EntryId,
     /// The highest index that any survivor knows to be committed.
     pub(super) committed: u64,
-    /// The last index of the most up-to-date log, including what cannot be read.
+    /// The last index of the most up-to-date log, including unreadable entries.
     pub(super) end: u64,
     /// The entries after the snapshot that change the membership or the metadata, including those after a
     /// hole.
@@ -36,32 +34,32 @@ pub(super) struct MergedLog {
 /// Consecutive entries that are intact in one part of a survivor's log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct EntryRange {
-    /// The index of the report.
+    /// Index of the survivor's report.
     pub(super) from: usize,
     pub(super) part: usize,
     pub(super) first: u64,
     pub(super) last: EntryId,
 }
 
-/// A part of a survivor's log, or a snapshot. A snapshot counts as a log that has only the id of its last
-/// entry.
+/// A part of a survivor's log, or a snapshot. A snapshot is treated as a log that holds only its last entry's
+/// ID.
 struct Source<'a> {
     from: usize,
     replica: &'a GroupDataReport,
-    /// The index of the part.
+    /// Index into the replica's log parts.
     part: usize,
     snapshot: Option<&'a UsableSnapshot>,
     log: LogSummary,
-    /// The index up to which it is proved to be equal to the chosen log.
+    /// The index up to which this source provably matches the chosen log.
     proved: u64,
 }
 
 impl MergedLog {
-    /// Returns `None` if no survivor has a state with which the log can begin.
+    /// Merges the replicas' logs. Returns `None` if no survivor has a usable state to start from.
     pub(super) fn of(group: GroupId, replicas: &Replicas<'_>) -> Option<Self> {
         let mut sources = Source::all(replicas);
         let (chosen, committed, end) = choose(&mut sources)?;
-        // The data of the chosen server come first, so that few directories are read.
+        // Prefer the chosen server's data, so that few directories are read.
         sources.sort_by_key(|source| source.from != chosen);
         let beginnings = sources.iter().filter_map(|source| {
             let snapshot = source.snapshot.filter(|snapshot| snapshot.last.index.0 <= source.proved)?;
@@ -88,8 +86,8 @@ impl MergedLog {
         })
     }
 
-    /// Returns a log that keeps nothing of these replicas, and has only the initial state. `from` is any
-    /// readable report.
+    /// Returns a log with only the initial state, discarding all data of `replicas`. `from` is any readable
+    /// report.
     pub(super) fn initial(from: usize, replicas: &Replicas<'_>, membership: Membership) -> Self {
         let end =
             replicas.iter().filter_map(|(_, held)| held.last()).map(|last| last.index.0).fold(1, u64::max);
@@ -106,7 +104,7 @@ impl MergedLog {
         }
     }
 
-    /// Returns the membership after the last entry, or `None` if damage hides it.
+    /// Returns the membership as of the last entry, or `None` if it is unknown due to corruption.
     pub(super) fn membership(&self) -> Option<Membership> {
         let mut membership = self.snapshot.membership.clone()?;
         for entry in self.changes_up_to(self.last.index.0) {
@@ -130,10 +128,10 @@ impl MergedLog {
     }
 }
 
-/// Chooses the most up-to-date log, and records in each source how far it is equal to that. Returns the index
-/// of its report, the highest index that is known to be committed, and the last index.
+/// Chooses the most up-to-date log, and records how far each source matches it. Returns the index of its
+/// report, the highest known commit index, and the last index.
 fn choose(sources: &mut [Source<'_>]) -> Option<(usize, u64, u64)> {
-    // Among equals, `max_by_key` returns the last one. Prefer the first.
+    // On a tie, `max_by_key` returns the last element. Reverse the order to prefer the first.
     let all = (0..sources.len()).rev();
     let committed_id = |log: &LogSummary| (log.commit, known_term(log, log.commit));
     let most_committed = all.clone().max_by_key(|at| committed_id(&sources[*at].log))?;
@@ -143,7 +141,7 @@ fn choose(sources: &mut [Source<'_>]) -> Option<(usize, u64, u64)> {
     };
     let candidates = all.filter(|at| may_have_committed(&sources[*at].log));
     let longest = candidates.clone().map(|at| sources[at].log.last).max().unwrap_or(committed);
-    // §5.4.1, as in an election. Damaged entries count, because their indexes and terms are known.
+    // §5.4.1, as in an election. Corrupt entries count, because their indexes and terms are known.
     let last = |at: &usize| EntryId::new(sources[*at].log.last_term(), sources[*at].log.last);
     let chosen = candidates.max_by_key(last).unwrap_or(most_committed);
     let end = sources[chosen].log.last;
@@ -151,13 +149,14 @@ fn choose(sources: &mut [Source<'_>]) -> Option<(usize, u64, u64)> {
     if sources[most_committed].proved >= committed {
         return Some((sources[chosen].from, committed, end));
     }
-    // A gap hides whether that log continues the committed entries. So only these can be kept.
+    // Because of a gap, the chosen log cannot be shown to extend the committed entries, so keep only the
+    // committed ones.
     prove(sources, most_committed, committed);
     Some((sources[most_committed].from, committed, longest))
 }
 
-/// Finds out how far each source is equal to the log `chosen` up to `end`, directly or by way of other
-/// sources.
+/// Determines how far each source matches the `chosen` log up to `end`, directly or transitively through
+/// other sources.
 fn prove(sources: &mut [Source<'_>], chosen: usize, end: u64) {
     for source in sources.iter_mut() {
         source.proved = 0;
@@ -174,7 +173,7 @@ fn prove(sources: &mut [Source<'_>], chosen: usize, end: u64) {
 
 /// Returns an index up to which two logs are equal.
 fn common_prefix(one: &LogSummary, other: &LogSummary) -> u64 {
-    // §5.3: up to their last entries of a term, both are a beginning of the log of that term's leader.
+    // §5.3: up to its last entry of a given term, each log is a prefix of the log of that term's leader.
     let ends: BTreeMap<_, _> = term_ends(one).collect();
     let by_term = term_ends(other).filter_map(|(term, end)| Some(end.min(*ends.get(&term)?)));
     by_term.fold(one.commit.min(other.commit), u64::max)
@@ -186,12 +185,12 @@ fn term_ends(log: &LogSummary) -> impl Iterator<Item = (u64, u64)> {
     log.terms.iter().map(|(_, term)| *term).zip(ends).filter(|(term, _)| *term > 0)
 }
 
-/// Returns the term at `index`. That of the entry before a part may be unknown.
+/// Returns the term at `index`, if known. It may be unknown for the entry just before a log part.
 pub(super) fn known_term(log: &LogSummary, index: u64) -> Option<u64> {
     log.term(index).filter(|term| *term > 0)
 }
 
-/// Returns the entries of the chosen log after `index`, up to the first one that no source has intact.
+/// Returns the chosen log's entries after `index`, stopping at the first one that has no intact copy.
 fn entries_after(mut index: u64, sources: &[Source<'_>]) -> Vec<EntryRange> {
     let mut ranges = Vec::new();
     while let Some(range) = sources.iter().find_map(|source| source.intact_from(index.checked_add(1)?)) {
@@ -220,7 +219,8 @@ impl<'a> Source<'a> {
         sources
     }
 
-    /// Returns the entries from `first` on that are intact here, and that belong to the chosen log.
+    /// Returns the run of entries starting at `first` that are intact in this source and belong to the chosen
+    /// log.
     fn intact_from(&self, first: u64) -> Option<EntryRange> {
         let corrupt = self.log.corrupt.iter().find(|corrupt| corrupt.last >= first);
         let intact = corrupt.map_or(self.log.last, |corrupt| corrupt.first.saturating_sub(1));

@@ -1,4 +1,4 @@
-//! Decides how each group continues, and finds out what is lost.
+//! Plans the recovery of each group and determines what data is lost.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,9 +16,8 @@ use crate::{
     metadata::{ClusterMetadata, ServerId},
 };
 
-/// A plan for recovering a cluster: how far each group can be read, what is lost, and what cannot be known.
-/// The `Display` implementation prints what each directory has, then how each group continues, and then
-/// warnings.
+/// A plan for recovering a cluster: how far each group's log is readable, what is lost, and what is unknown.
+/// The `Display` implementation prints each directory's contents, the plan for each group, and any warnings.
 ///
 /// Creating a plan changes nothing. [`execute`](Self::execute) creates the directory of the new cluster's
 /// first server.
@@ -26,21 +25,21 @@ use crate::{
 pub struct RecoveryPlan {
     pub(super) reports: Vec<DataDirReport>,
     pub(super) server: ServerIdentity,
-    /// The servers and groups after the last entry of the metadata that is kept.
+    /// The servers and groups as of the last recovered metadata entry.
     pub(super) metadata: ClusterMetadata,
-    /// A node id that is greater than all that the survivors know.
+    /// A node ID greater than any known to the survivors.
     pub(super) free_node: u64,
     pub(super) groups: Vec<GroupPlan>,
-    /// The name of each group that cannot be recovered, or its id if the name is lost too, with the reason.
+    /// Each unrecoverable group's name (or its ID, if the name is lost too), with the reason.
     pub(super) lost: Vec<(String, String)>,
     pub(super) is_loss_accepted: bool,
 }
 
-/// How one group continues.
+/// The recovery plan for one group.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct GroupPlan {
-    /// The group.
+    /// The group's ID.
     pub group: GroupId,
     /// The name of the group.
     pub name: String,
@@ -53,10 +52,10 @@ pub struct GroupPlan {
     /// the next entry, and all entries from there on are lost. Those after `committed` may have been
     /// committed too.
     pub end: LogIndex,
-    /// The servers that may have committed entries after `end`, of which the survivors know nothing. It is
-    /// empty if they are no majority.
+    /// The servers that may have committed entries after `end` without the survivors' knowledge. Empty if
+    /// they do not form a majority.
     pub missing: Vec<NodeId>,
-    /// Those of `missing` that have survived, but whose logs cannot be read to the end.
+    /// The servers in `missing` that survived, but whose logs cannot be read to the end.
     pub unreadable: Vec<NodeId>,
     pub(super) log: MergedLog,
     /// The indexes of the commands that an operator has skipped.
@@ -66,14 +65,14 @@ pub struct GroupPlan {
 }
 
 impl RecoveryPlan {
-    /// Creates a plan from the directories of **all** surviving servers of a cluster, including the damaged
-    /// ones. A damaged server may have the only intact copy of an entry. The servers must be stopped.
+    /// Creates a plan from the directories of **all** surviving servers, including corrupt directories, which
+    /// may hold the only intact copy of an entry. The servers must be stopped.
     ///
-    /// This reads and verifies all entries and snapshots, and continues after any damage.
+    /// Reads and verifies all entries and snapshots, continuing past any corruption.
     ///
     /// # Errors
-    /// Returns a [`RecoveryError`] if a directory does not belong to a member of a cluster or may not be
-    /// read, if the directories do not belong together, or if none contains the metadata or the main group.
+    /// Returns a [`RecoveryError`] if a directory is inaccessible or does not belong to a cluster member, if
+    /// the directories are inconsistent with each other, or if none contains the metadata or the main group.
     pub fn of(directories: impl IntoIterator<Item = impl AsRef<Path>>) -> Result<Self, RecoveryError> {
         let reports = directories.into_iter().map(|directory| DataDirReport::of(directory.as_ref()));
         Self::of_reports(reports.collect::<Result<_, _>>()?)
@@ -83,8 +82,8 @@ impl RecoveryPlan {
         let server = check(&reports)?.clone();
         check_histories(&reports)?;
         let own = Survivors::of(GroupId::METADATA, &reports, &ClusterMetadata::default());
-        // The metadata begin with the initial members, which each server knows. So their loss need not cost
-        // the main group.
+        // The initial metadata can be rebuilt from the initial members, which every server knows, so the main
+        // group is recoverable even if the metadata is lost.
         let log = own.merge().or_else(|| {
             let from = reports.iter().position(|report| report.groups.contains_key(&GroupId::MAIN));
             let initial = |from| MergedLog::initial(from, &own.replicas, server.initial_members.membership());
@@ -109,7 +108,7 @@ impl RecoveryPlan {
                 && metadata.groups.group(*group).is_none()
                 && !latest.groups.was_removed(*group)
         });
-        let reason = "the entry of the metadata that has created it is lost";
+        let reason = "the metadata entry that created it is lost";
         lost.extend(later.into_iter().map(|group| (latest.name_of(group), reason.to_owned())));
         let survivors = reports.iter().filter_map(DataDirReport::node);
         let free_node =
@@ -117,34 +116,35 @@ impl RecoveryPlan {
         Ok(Self { reports, server, metadata, free_node, groups, lost, is_loss_accepted: false })
     }
 
-    /// Returns how each group continues. The first one has the metadata.
+    /// Returns the plan for each group, starting with the metadata group.
     ///
-    /// A group that cannot be recovered is not among them. If a program starts a group with the same name,
-    /// that group is empty, and so is a main group that is lost.
+    /// Unrecoverable groups are not included. If the application starts a group with the same name, it starts
+    /// out empty, as does a lost main group.
     #[must_use]
     pub fn groups(&self) -> &[GroupPlan] {
         &self.groups
     }
 
-    /// Returns whether the survivors show that something is lost: a whole group, or [a part of
-    /// one](GroupPlan::has_loss). Such a plan is only executed after [`accept_loss`](Self::accept_loss).
+    /// Returns whether the survivors show evidence of data loss: a whole group, or [part of
+    /// one](GroupPlan::has_loss). Such a plan can be executed only after [`accept_loss`](Self::accept_loss).
     ///
-    /// Even without this, the [missing servers](GroupPlan::missing) may have committed more.
+    /// Even if this returns `false`, the [missing servers](GroupPlan::missing) may have committed more
+    /// entries.
     #[must_use]
     pub fn has_loss(&self) -> bool {
         !self.lost.is_empty() || self.groups.iter().any(GroupPlan::has_loss)
     }
 
-    /// Allows the plan to be executed although it [has a loss](Self::has_loss).
+    /// Allows the plan to be executed even though it [loses data](Self::has_loss).
     #[must_use]
     pub const fn accept_loss(mut self) -> Self {
         self.is_loss_accepted = true;
         self
     }
 
-    /// Returns whether the survivors that can start are a majority of every group. Try to start them as they
-    /// are before a recovery: they repair each other (`docs/guide/recovery.md`) if they can, and the cluster
-    /// stays the same.
+    /// Returns whether the survivors that can start form a majority in every group. If so, try starting them
+    /// as they are before recovering: they repair each other if possible (`docs/guide/recovery.md`), and no
+    /// new cluster is needed.
     #[must_use]
     pub fn has_majority(&self) -> bool {
         self.lost.is_empty() && self.groups.iter().all(|group| group.has_majority)
@@ -152,20 +152,22 @@ impl RecoveryPlan {
 }
 
 impl GroupPlan {
-    /// Returns whether entries are lost that a survivor had: they are damaged wherever they are, or follow
-    /// such an entry, or may have been in the part of a log that is [unreadable](Self::unreadable).
+    /// Returns whether entries that a survivor once had are lost. An entry is lost if all its copies are
+    /// corrupt, if it follows such an entry, or if it may have been in an [unreadable](Self::unreadable) part
+    /// of a log.
     #[must_use]
     pub fn has_loss(&self) -> bool {
         self.end > self.last.index || !self.unreadable.is_empty()
     }
 
-    /// Returns the indexes of the reports whose data are used.
+    /// Returns the indexes of the reports whose data is used.
     pub(super) fn sources(&self) -> impl Iterator<Item = usize> {
         self.log.entries.iter().map(|range| range.from).chain([self.log.snapshot_from])
     }
 }
 
-/// Checks that the reports are of different servers of the same cluster. Returns the identity of one of them.
+/// Checks that the reports come from distinct servers of the same cluster. Returns the identity of one of
+/// them.
 fn check(reports: &[DataDirReport]) -> Result<&ServerIdentity, RecoveryError> {
     let mut dir_ids = BTreeMap::new();
     let mut first: Option<(&DataDirReport, &ServerIdentity)> = None;
@@ -180,7 +182,7 @@ fn check(reports: &[DataDirReport]) -> Result<&ServerIdentity, RecoveryError> {
         }
     }
     let nothing =
-        || RecoveryError::MetadataLost("the identity of the server is missing in all directories".to_owned());
+        || RecoveryError::MetadataLost("no directory has a readable `identity` file".to_owned());
     first.map(|(_, server)| server).ok_or_else(nothing)
 }
 
@@ -204,11 +206,11 @@ fn check_histories(reports: &[DataDirReport]) -> Result<(), RecoveryError> {
     Ok(())
 }
 
-/// What is left of one group.
+/// The surviving replicas of one group.
 struct Survivors<'a> {
     group: GroupId,
     reports: &'a [DataDirReport],
-    /// Each with the index of its report.
+    /// The replicas, each with the index of its report.
     replicas: Vec<(usize, &'a GroupDataReport)>,
 }
 
@@ -226,12 +228,12 @@ impl<'a> Survivors<'a> {
         Self { group, reports, replicas: replicas.collect() }
     }
 
-    /// Returns the log with which the group continues, if there is one.
+    /// Returns the group's recovered log, if there is one.
     fn merge(&self) -> Option<MergedLog> {
         MergedLog::of(self.group, &self.replicas)
     }
 
-    /// Says why there is no such log.
+    /// Explains why the group's log cannot be recovered.
     fn describe_loss(&self) -> String {
         let with_data = self.replicas.iter().filter(|(_, held)| held.last().is_some());
         let places: Vec<_> =
@@ -240,7 +242,7 @@ impl<'a> Survivors<'a> {
             "no directory contains any of its data".to_owned()
         } else {
             let places = places.join(", ");
-            format!("its snapshot or the beginning of its log is damaged in {places}")
+            format!("its snapshot or the start of its log is corrupt in {places}")
         }
     }
 
@@ -251,7 +253,7 @@ impl<'a> Survivors<'a> {
         let committed = LogIndex(log.committed);
         let end = LogIndex(log.end);
         let membership = log.membership();
-        // A replica with damaged entries still shows which entries it has acknowledged.
+        // A replica with corrupt entries still shows which entries it acknowledged.
         let is_known = |node| {
             let mut replicas = self.replicas.iter().map(|(_, held)| held);
             replicas.any(|held| held.replica == Some(node) && held.is_end_known && !held.has_lost_entries())
@@ -278,15 +280,15 @@ impl<'a> Survivors<'a> {
         let unreadable = unknown.iter().copied().filter(is_unreadable).collect();
         let has_majority = membership.is_some_and(|it| it.voters.is_quorum(|node| self.can_start(node)));
         let missing = unknown.into_iter().collect();
-        // The entry of the metadata that has decided a skip may be lost.
+        // Also use the replicas' `skips` files, because the metadata entry that decided a skip may be lost.
         let decided = metadata.groups.group(group).into_iter().flat_map(|placement| &placement.skipped);
         let skipped =
             self.replicas.iter().flat_map(|(_, held)| &held.skips.skipped).chain(decided).copied().collect();
         GroupPlan { group, name, last, committed, end, missing, unreadable, log, skipped, has_majority }
     }
 
-    /// Returns whether this replica has survived with all its promises, and without damage that is beyond
-    /// repair.
+    /// Returns whether this replica survived without losing acknowledged entries and without unrepairable
+    /// corruption.
     fn can_start(&self, replica: NodeId) -> bool {
         self.replicas.iter().any(|(from, held)| {
             let is_corrupt = self.reports[*from].corruption.is_some() || held.corruption.is_some();

@@ -24,7 +24,7 @@ fn snapshot(term: u64, index: u64) -> UsableSnapshot {
     UsableSnapshot { last: EntryId::new(term, index), is_initial: index == 1, membership, metadata }
 }
 
-/// Returns a log from entry 1 on. `terms` contains each term with the index of its last entry.
+/// Returns a log starting at entry 1. `terms` lists each term with the index of its last entry.
 fn log(commit: u64, terms: &[(u64, u64)]) -> GroupDataReport {
     let mut part = LogSummary { commit, terms: vec![(0, 0)], ..LogSummary::default() };
     for &(term, last) in terms {
@@ -69,8 +69,8 @@ impl GroupDataReport {
     }
 }
 
-/// Returns the report of server `node`, with the data of the metadata, of the main group, and then of
-/// "orders".
+/// Returns a report for server `node`. `groups` holds the data of the metadata group, the main group and
+/// "orders", in that order.
 fn report(node: u64, groups: impl IntoIterator<Item = GroupDataReport>) -> DataDirReport {
     let groups = groups.into_iter().map(|held| GroupDataReport { replica: Some(NodeId(node)), ..held });
     let initial_members = example(3, "orders").0;
@@ -88,7 +88,7 @@ fn plan<const N: usize>(logs: [GroupDataReport; N]) -> RecoveryPlan {
     RecoveryPlan::of_reports((1..).zip(logs).map(|(node, log)| report(node, vec![log; 3])).collect()).unwrap()
 }
 
-/// Returns the last entry that is kept, the last one that has existed, and the directories that are used.
+/// Returns the last recovered entry, the last index that existed, and the directories used.
 fn kept<const N: usize>(logs: [GroupDataReport; N]) -> String {
     let plan = plan(logs);
     let choice = &plan.groups()[2];
@@ -102,7 +102,7 @@ fn higher_last_term_wins_over_a_longer_log() {
 }
 
 #[test]
-fn what_any_survivor_knows_to_be_committed_is_kept() {
+fn entries_committed_on_any_survivor_are_kept() {
     // The disk of server 2 was restored from an older copy, and the server has started an election since.
     for last in [3, 9] {
         assert_eq!(kept([log(4, &[(1, 2), (2, 4)]), log(1, &[(1, 2), (5, last)])]), "4@2 of 4 from 1");
@@ -110,7 +110,7 @@ fn what_any_survivor_knows_to_be_committed_is_kept() {
 }
 
 #[test]
-fn a_hole_is_filled_only_with_an_entry_of_the_same_log() {
+fn hole_is_filled_only_from_matching_log() {
     let chosen = || log(2, &[(1, 4), (3, 9)]);
     assert_eq!(kept([chosen().corrupt(4), log(2, &[(1, 20)])]), "9@3 of 9 from 1 2");
     assert_eq!(kept([chosen().corrupt(5), log(2, &[(1, 20)])]), "4@1 of 9 from 1");
@@ -140,7 +140,7 @@ fn recovery_keeps_entries_up_to_the_first_without_an_intact_copy() {
 }
 
 #[test]
-fn the_snapshot_of_another_survivor_replaces_a_corrupt_one_or_covers_a_hole() {
+fn peer_snapshot_covers_corrupt_snapshot_or_hole() {
     let (chosen, other) = (|| log(8, &[(1, 4), (3, 9)]), || log(6, &[(1, 4), (3, 6)]));
     assert_eq!(kept([chosen().corrupt(3), other().compacted(4)]), "9@3 of 9 from 2 1");
     assert_eq!(kept([chosen().compacted(5).without_snapshot(), other().compacted(2)]), "9@3 of 9 from 2 1");
@@ -150,9 +150,9 @@ fn the_snapshot_of_another_survivor_replaces_a_corrupt_one_or_covers_a_hole() {
 }
 
 #[test]
-fn the_main_group_is_recovered_without_the_metadata() {
+fn main_group_is_recovered_without_metadata() {
     let main = || log(9, &[(1, 9)]);
-    // The first leader of the metadata was not elected yet.
+    // The metadata group has not elected its first leader yet.
     let early = RecoveryPlan::of_reports(vec![report(1, [log(0, &[]), main()])]).unwrap();
     assert_eq!((early.groups()[1].last.index.0, early.has_loss()), (9, false));
     let corrupt =
@@ -166,17 +166,17 @@ fn entries_after_a_gap_are_kept_only_if_they_provably_continue_the_log() {
     let late = |commit| log(commit, &[(1, 4), (3, 9)]).after_gap(4);
     assert_eq!(kept([late(4), log(4, &[(1, 4)])]), "9@3 of 9 from 2 1", "both know that 4 is committed");
     assert_eq!(kept([late(2), log(2, &[(1, 4), (3, 5)])]), "9@3 of 9 from 2 1", "both have entry 5");
-    assert_eq!(kept([late(4), log(3, &[(1, 4)])]), "3@1 of 9 from 2", "entry 4 may be another one");
+    assert_eq!(kept([late(4), log(3, &[(1, 4)])]), "3@1 of 9 from 2", "entry 4 may differ");
     assert_eq!(kept([late(2), log(4, &[(1, 4)])]), "4@1 of 9 from 2", "5 may follow another entry");
 }
 
 #[test]
-fn a_loss_is_described_and_needs_consent() {
+fn data_loss_is_described_and_needs_consent() {
     let text = |commit| plan([log(commit, &[(1, 9)]).corrupt(5)]).to_string();
     assert!(text(9).contains("the group orders loses entries 5 to 9"), "{}", text(9));
-    assert!(text(9).contains("all of that was committed"), "{}", text(9));
+    assert!(text(9).contains("all lost entries were committed"), "{}", text(9));
     assert!(text(6).contains("at least entries 5 to 6 had been committed"), "{}", text(6));
-    assert!(text(4).contains("it cannot be known whether"), "{}", text(4));
+    assert!(text(4).contains("it is unknown whether"), "{}", text(4));
 
     for orders in [None, Some(log(0, &[]))] {
         let plan =
@@ -189,12 +189,12 @@ fn a_loss_is_described_and_needs_consent() {
 }
 
 #[test]
-fn the_voters_include_a_change_that_only_another_survivor_can_read() {
+fn membership_change_is_read_from_other_survivor() {
     let change = ConfChange::single(ChangeStep::AddVoter(NodeId(4)));
     let change = Proposal { kind: EntryKind::ConfChange, ..Proposal::command(change.to_data()) };
     let changes = vec![change.into_entry(EntryId::new(1, 3))];
     let plan = plan([log(5, &[(1, 5)]).corrupt(3), GroupDataReport { changes, ..log(3, &[(1, 3)]) }]);
-    assert!(!plan.has_loss() && !plan.has_majority(), "two of four are no majority: {plan}");
+    assert!(!plan.has_loss() && !plan.has_majority(), "two of four are not a majority: {plan}");
 }
 
 #[test]
@@ -204,7 +204,7 @@ fn only_survivors_that_can_start_count_for_a_majority() {
     assert_eq!(plan([whole()]).groups()[0].missing, [NodeId(2), NodeId(3)]);
     let mut forgetful = whole();
     forgetful.parts[0].has_lost_entries = true;
-    assert!(!plan([forgetful, whole()]).has_majority(), "it may have acknowledged more");
+    assert!(!plan([forgetful, whole()]).has_majority(), "n1 may have acknowledged more");
 
     let repairable = plan([whole().corrupt(2), whole().corrupt(3)]);
     assert!(repairable.has_majority() && repairable.groups()[0].missing.is_empty());
@@ -218,7 +218,7 @@ fn survivors_that_have_committed_different_entries_are_not_merged() {
     assert!(matches!(RecoveryPlan::of_reports(reports), Err(RecoveryError::Diverged { index: 32, .. })));
 }
 
-/// The entry of the metadata that has decided the skip may be lost.
+/// The metadata entry that decided the skip may be lost.
 #[test]
 fn skip_recorded_only_in_a_survivors_file_is_kept() {
     let (directory, predecessor) =
@@ -231,6 +231,6 @@ fn skip_recorded_only_in_a_survivors_file_is_kept() {
     skips.learn(GroupId::MAIN, 1, &[2].into());
     skips.promise(GroupId::MAIN, 3, 1).unwrap();
     let plan = RecoveryPlan::of([directory.path()]).unwrap();
-    assert_eq!(plan.groups()[1].skipped, [2].into(), "a promise is no decision");
+    assert_eq!(plan.groups()[1].skipped, [2].into(), "a promise is not a decision");
     assert!(plan.to_string().contains("a skip of entry 3 was promised"), "{plan}");
 }

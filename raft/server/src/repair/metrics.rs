@@ -1,4 +1,4 @@
-//! The metrics of repairs.
+//! Repair metrics.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -17,15 +17,15 @@ pub(crate) struct RepairMetrics {
 
 impl MetricSource for RepairMetrics {
     fn collect(&self, out: &mut Encoder<'_>) {
-        let help = "Replicas on this server with damaged entries or snapshots that are not repaired yet";
+        let help = "Replicas on this server with corrupt entries or snapshots awaiting repair";
         out.gauge("quorate_groups_corrupt", help, self.corrupt_groups.load(Ordering::Relaxed));
-        let help = "Damaged entries that were fetched from another server";
+        let help = "Corrupt entries repaired with a copy from another server";
         out.counter("quorate_entries_repaired", help, self.entries_repaired.get());
-        let help = "Entries that were removed from the end of a log, because one of them could not be read";
+        let help = "Entries truncated from the end of a log because one of them was unreadable";
         out.counter("quorate_entries_discarded", help, self.entries_discarded.get());
-        let help = "Snapshots that were fetched or made again to replace damaged data";
+        let help = "Snapshots fetched or recreated to replace corrupt data";
         out.counter("quorate_snapshots_repaired", help, self.snapshots_repaired.get());
-        let help = "The size of the entries and snapshots that were read to find damage";
+        let help = "Bytes of entries and snapshots read by the scrubber to detect corruption";
         out.counter("quorate_scrubbed_bytes", help, self.scrubbed_bytes.get());
     }
 }

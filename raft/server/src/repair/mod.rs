@@ -1,19 +1,19 @@
-//! Repairs damaged entries and snapshots with the copies on other servers. `docs/design.md` explains why this
-//! is safe.
+//! Repairs corrupt entries and snapshots using the copies on other servers. `docs/design.md` explains why
+//! this is safe.
 //!
-//! The idea is that of "Protocol-Aware Recovery for Consensus-Based Storage" (Alagappan et al., FAST 2018),
-//! but no leader is needed. The [log](crate::log) knows the index and the term of each damaged entry. Any
-//! server with an entry of that index and term has the same entry (§5.3).
+//! The approach follows "Protocol-Aware Recovery for Consensus-Based Storage" (Alagappan et al., FAST 2018),
+//! but needs no leader. The [log](crate::log) knows the index and term of each corrupt entry, and any entry
+//! with the same index and term on another server is identical (§5.3).
 //!
-//! A replica whose log is damaged does not start, so it neither votes nor acknowledges anything. A replica
-//! that is already running goes on, because the indexes and terms of its log are in memory.
+//! A replica with a corrupt log does not start, so it neither votes nor acknowledges anything. A replica that
+//! is already running continues, because its log's indexes and terms are in memory.
 //!
-//! | module | what |
+//! | module | purpose |
 //! |---|---|
-//! | [`plan`] | decides on the next step, from the summaries of all logs. Without I/O |
-//! | [`voters`] | finds out which servers may have committed a damaged entry |
-//! | [`scrubber`] | reads the whole log regularly, so that damage is found while the other copies are good |
-//! | this one | executes the steps. It reaches the other servers only through [`Peers`] |
+//! | [`plan`] | chooses the next step from the summaries of all logs, without I/O |
+//! | [`voters`] | determines which servers may have committed a corrupt entry |
+//! | [`scrubber`] | reads the whole log periodically, to find corruption while other copies are intact |
+//! | this module | executes the steps, reaching other servers only through [`Peers`] |
 
 mod metrics;
 mod plan;
@@ -52,39 +52,39 @@ use crate::{
 
 /// The other servers of the cluster.
 pub(crate) trait Peers {
-    /// Returns the members with which a group began, if this server knows them.
+    /// Returns a group's initial members, if known.
     fn initial_members(&self, group: GroupId) -> Option<Membership>;
 
-    /// Returns whether the data of a server are lost, and a new server has taken its place.
+    /// Returns whether a server lost its data and a new server has taken its place.
     fn is_lost(&self, server: NodeId) -> bool;
 
-    /// Returns what each server that answers has of each of these groups.
+    /// Returns each responding server's replica summary for each of `groups`.
     fn summaries(&self, groups: &[GroupId]) -> BTreeMap<GroupId, Summaries>;
 
-    /// Returns entries from `first` on, up to `last` at most.
+    /// Fetches entries starting at `first` and ending no later than `last`.
     fn entries(&self, server: NodeId, group: GroupId, first: u64, last: u64) -> io::Result<Vec<Entry>>;
 
-    /// Returns a copy of a state that contains at least the entries up to `least`.
+    /// Fetches a snapshot that covers the log at least up to `least`.
     fn snapshot(&self, server: NodeId, group: GroupId, least: u64) -> io::Result<Export>;
 }
 
-/// The replicas of one group on the other servers, by server.
+/// Summaries of one group's remote replicas, keyed by server.
 pub(crate) type Summaries = BTreeMap<NodeId, ReplicaSummary>;
 
-/// The state of a group after a round.
+/// A group's status after a repair round.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum RepairState {
     Repaired,
-    /// The next round will probably go on, and need not wait.
-    Underway,
-    /// Nothing can be done now. The text tells an operator what is missing.
+    /// The next round will probably make progress, so it can start immediately.
+    InProgress,
+    /// The repair is blocked. The string tells the operator what is missing.
     Waiting(String),
-    /// The running node must make a snapshot.
+    /// The running node must take a snapshot.
     NeedsSnapshot {
-        /// The entry that it must contain.
+        /// The entry that the snapshot must cover.
         index: LogIndex,
-        /// Another server, and the last damaged entry that its state contains. A node that cannot apply this
-        /// entry needs a copy of that state.
+        /// A peer, and the last corrupt entry that its state covers. A node that cannot apply this entry
+        /// needs a copy of that state.
         in_other_state: Option<(NodeId, u64)>,
     },
 }
@@ -93,17 +93,17 @@ pub(crate) enum RepairState {
 pub(crate) struct Repairer {
     /// The index and the term of each entry that the last round would have discarded.
     discardable: BTreeMap<GroupId, (u64, u64)>,
-    /// The voters before the first damaged entry, which has this index. Finding them needs all earlier
-    /// entries.
+    /// Caches the first corrupt index and the voters before it, because finding them requires reading all
+    /// earlier entries.
     voter_sets: BTreeMap<GroupId, (u64, VoterSet)>,
-    /// The groups whose last round has ended with an error.
+    /// Groups whose last repair round failed.
     failed: BTreeSet<GroupId>,
     pub(crate) metrics: Arc<RepairMetrics>,
     pub(crate) conditions: Conditions,
     pub(crate) describe: DescribeGroup,
 }
 
-/// Names a group for an operator.
+/// Formats a group's name for operator-facing messages.
 type DescribeGroup = Box<dyn Fn(GroupId) -> String + Send>;
 
 impl Repairer {
@@ -118,7 +118,7 @@ impl Repairer {
         }
     }
 
-    /// Asks the other servers about these groups, and repairs all that their answers allow.
+    /// Queries the peers about `groups`, and repairs as much as their responses allow.
     pub(crate) fn round(
         &mut self,
         log: &DiskLog,
@@ -129,19 +129,20 @@ impl Repairer {
         let mut repair = |group| {
             let others = summaries.remove(&group).unwrap_or_default();
             let progress = self.repair(log, group, others, peers);
-            // A repair that takes two rounds may fail in each second one.
-            if progress.as_ref().is_ok_and(|progress| *progress != RepairState::Underway) {
+            // Keep the flag while a repair is in progress, because a two-round repair may fail in every
+            // second round.
+            if progress.as_ref().is_ok_and(|progress| *progress != RepairState::InProgress) {
                 self.failed.remove(&group);
             }
             let progress = progress.unwrap_or_else(|error| {
-                // At the first failure, the other server has probably changed its log since it answered. That
-                // needs no warning.
+                // Retry the first failure without a warning: the peer's log probably just changed after it
+                // responded.
                 if self.failed.insert(group) {
-                    return RepairState::Underway;
+                    return RepairState::InProgress;
                 }
                 let cause =
                     if let StorageError::Io(cause) = &error { cause.to_string() } else { error.to_string() };
-                RepairState::Waiting(format!("the last attempt to repair them has failed ({cause})"))
+                RepairState::Waiting(format!("the last repair attempt failed ({cause})"))
             });
             if progress == RepairState::Repaired {
                 self.voter_sets.remove(&group);
@@ -185,15 +186,15 @@ impl Repairer {
                     log.compact_entries(&reader, LogIndex(last))?;
                     self.record(
                         group,
-                        "its damaged entries were removed, because its snapshot contains them",
+                        "the affected entries were removed because the snapshot covers them",
                     );
                     continue;
                 }
-                // The first answers only prove that no leader can commit the entry any more. The second ones
-                // prove that none has done so.
+                // The first round of responses only proves that no leader can still commit the entry. The
+                // second proves that none already did.
                 Step::Discard(index, term, _) if discardable != Some((index, term)) => {
                     self.discardable.insert(group, (index, term));
-                    return Ok(RepairState::Underway);
+                    return Ok(RepairState::InProgress);
                 }
                 Step::Discard(index, _, reason) => {
                     log.discard_entries(&reader, LogIndex(index))?;
@@ -215,7 +216,7 @@ impl Repairer {
                 Err(error) if others.len() == 1 => {
                     return Err(io::Error::other(format!("{from}: {error}")).into());
                 }
-                // Another server may have it too.
+                // Another server may also have a copy.
                 Err(_) => drop(others.remove(&from)),
             }
         }
@@ -234,7 +235,7 @@ impl Repairer {
         Ok(&self.voter_sets[&group].1)
     }
 
-    /// Stores those of `entries` that have the index and the term of the ones in this log, from `first` on.
+    /// Stores the prefix of `entries` whose indexes and terms match the local log, starting at `first`.
     fn store_entries(
         &self,
         log: &DiskLog,
@@ -247,14 +248,14 @@ impl Repairer {
             entry.id.index.0 == *index && own.contains(*index, entry.id.term.0)
         };
         entries.truncate((first..).zip(&entries).take_while(is_own).count());
-        let last = entries.last().ok_or_else(|| io::Error::other("it has another entry now"))?.id.index;
+        let last = entries.last().ok_or_else(|| io::Error::other("the peer now has a different entry"))?.id.index;
         log.replace_entries(reader, &entries).map_err(io::Error::other)?;
         self.metrics.entries_repaired.inc_by(entries.len() as u64);
         Ok(format!("{} {}", describe_entries(first, last.0), if first == last.0 { "was" } else { "were" }))
     }
 
-    /// Stores `copy` as the snapshot. If it ends before the log begins, `fetch` returns entries in between,
-    /// from an index on.
+    /// Installs `copy` as the snapshot. If there is a gap between it and the log, `fetch` supplies the
+    /// missing entries starting at a given index.
     fn store_snapshot(
         &self,
         log: &DiskLog,
@@ -265,7 +266,7 @@ impl Repairer {
     ) -> io::Result<String> {
         let Export { last, membership, write, .. } = copy;
         if last.index.0 < least {
-            return Err(io::Error::other("its state is too old"));
+            return Err(io::Error::other("the peer's state is too old"));
         }
         let mut entries = Vec::new();
         let base = reader.summary().base;
@@ -274,7 +275,7 @@ impl Repairer {
         {
             let fetched = fetch(next)?;
             if fetched.is_empty() {
-                return Err(io::Error::other("its log has changed"));
+                return Err(io::Error::other("the peer's log has changed"));
             }
             entries.extend(fetched);
         }
@@ -283,8 +284,8 @@ impl Repairer {
         Ok(format!("a snapshot up to entry {} was", last.index))
     }
 
-    /// Replaces a damaged snapshot with the one before it, or else with the initial state. Returns `false` if
-    /// neither this log nor another one has the entries that follow one of these.
+    /// Replaces a corrupt snapshot with the previous one, or else with the initial state. Returns `false` if
+    /// the entries that follow are available neither locally nor on a peer.
     fn revert_snapshot(
         &self,
         log: &DiskLog,
@@ -298,7 +299,8 @@ impl Repairer {
             return false;
         }
         let fetch = |first| {
-            // A log with the entry before this one's first also has the same earlier entries (§5.3).
+            // A peer that has the entry just before the local log's first also has identical earlier entries
+            // (§5.3).
             let mut sources =
                 others.iter().filter(|(_, other)| other.log.term(own.base) == own.term(own.base));
             let entries = log.compacted_entries(reader, LogIndex(first), LogIndex(own.base));
@@ -310,9 +312,9 @@ impl Repairer {
         let initial =
             |membership| Export { last: EntryId::ZERO, membership, epoch: 0, write: Box::new(|_| Ok(())) };
         if let Some(what) = reader.previous_snapshot().map(export_of).and_then(revert) {
-            self.record(group, &format!("{what} still on its disk"));
+            self.record(group, &format!("{what} restored from the local disk"));
         } else if peers.initial_members(group).map(initial).and_then(revert).is_some() {
-            self.record(group, "its snapshot was removed, because all entries are still there");
+            self.record(group, "the snapshot was removed because all entries are still available");
         } else {
             return false;
         }
@@ -331,13 +333,14 @@ impl Repairer {
         }
     }
 
-    /// Tells the operator of a repair.
+    /// Reports a completed repair to the operator.
     pub(crate) fn record(&self, group: GroupId, what: &str) {
         let group = (self.describe)(group);
         event!(
             self.conditions,
             "data_repaired",
-            "the data of {group} on this server were damaged, and {what}; if this happens again, replace the disk"
+            "the data of {group} on this server was corrupt, and {what}; if this happens again, replace \
+             the disk"
         );
     }
 
@@ -346,8 +349,9 @@ impl Repairer {
             DiscardReason::Replaced(server) => format!("the log of {server} shows that it was never committed"),
             DiscardReason::Minority => "a majority does not have it, so it was never committed".to_owned(),
             DiscardReason::Unconfirmed => {
-                "no voter has it intact, and it was in the last write before a crash on each server that has it. After a \
-                power failure, this is normal. If the disk has damaged it instead, an acknowledged command may be lost"
+                "no voter has an intact copy, and on every server that has it, it was part of the last \
+                 write before a crash; this is normal after a power failure, but if the cause is disk \
+                 corruption, an acknowledged command may be lost"
                     .to_owned()
             }
         };

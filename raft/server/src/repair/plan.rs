@@ -1,4 +1,4 @@
-//! Decides on the next step in the repair of one replica. These are pure functions of what all servers have.
+//! Plans the next step in repairing a replica, as a pure function of all servers' log summaries.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use crate::{
     util::list,
 };
 
-/// What to do next. The numbers are indexes of entries.
+/// The next repair step. The numbers are log indexes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Step {
     Done,
@@ -20,9 +20,9 @@ pub(super) enum Step {
         first: u64,
         last: u64,
     },
-    /// Removes the entries up to here, which the replica's own snapshot contains.
+    /// Compacts the log up to this index, which the replica's own snapshot covers.
     Compact(u64),
-    /// Has the running node make a snapshot that contains this entry.
+    /// Asks the running node to take a snapshot that covers this entry.
     MakeSnapshot(u64),
     FetchSnapshot {
         from: NodeId,
@@ -30,24 +30,24 @@ pub(super) enum Step {
     },
     /// Removes the entry with this index and term, and all later ones.
     Discard(u64, u64, DiscardReason),
-    /// The text says what is missing.
+    /// The repair is blocked. The string describes what is missing.
     Wait(String),
 }
 
 /// Why an entry may be discarded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum DiscardReason {
-    /// This server has the log of a later leader, without the entry.
+    /// The given server has a later leader's log, which lacks the entry.
     Replaced(NodeId),
     /// A majority of the voters does not have the entry.
     Minority,
-    /// It is damaged and unconfirmed on each server that has it. This is no proof: it may have been
+    /// The entry is corrupt and unconfirmed on every server that has it. This is not proof: it may have been
     /// committed.
     Unconfirmed,
 }
 
-/// Returns a step that needs only one other server, or none. Returns `None` if the replica is not running,
-/// and the answers of all voters must decide.
+/// Returns a step that needs at most one peer. Returns `None` if the replica is not running and the decision
+/// requires responses from all voters.
 pub(super) fn copy_step(own: &LogSummary, others: &Summaries, is_running: bool) -> Option<Step> {
     if let Some(fetch) = fetch_entries(own, others) {
         return Some(fetch);
@@ -70,8 +70,8 @@ pub(super) fn copy_step(own: &LogSummary, others: &Summaries, is_running: bool) 
     }
     let index = first.first;
     let term = own.term(first.first)?;
-    // The last entry of that log is from a later leader, so the log is the beginning of that leader's (§5.3).
-    // That leader had every entry which an earlier one commits (§5.4.3), and only earlier ones can count this
+    // The peer's last entry comes from a later leader, so its log is a prefix of that leader's (§5.3). That
+    // leader had every entry committed by an earlier leader (§5.4.3), and only earlier leaders can count this
     // server's copy.
     let has_replaced = |log: &LogSummary| {
         log.last_term() > own.last_term() && index > log.base && !log.contains(index, term)
@@ -82,20 +82,20 @@ pub(super) fn copy_step(own: &LogSummary, others: &Summaries, is_running: bool) 
         .or_else(|| fetch_state(index, others))
 }
 
-/// Returns the server with the newest state, and the last damaged entry that this state contains.
+/// Returns the peer with the newest state, and the last corrupt entry that this state covers.
 pub(super) fn last_in_other_state(own: &LogSummary, others: &Summaries) -> Option<(NodeId, u64)> {
     let (from, ReplicaSummary { state, .. }) = others.iter().max_by_key(|(_, other)| other.state)?;
     own.corrupt.iter().rfind(|run| run.first <= *state).map(|run| (*from, run.last.min(*state)))
 }
 
-/// Returns a step that fetches a state with the entries up to `least`.
+/// Returns a step that fetches a snapshot covering the log up to `least`.
 fn fetch_state(least: u64, others: &Summaries) -> Option<Step> {
     let from = others.iter().find(|(_, other)| other.state >= least);
     from.map(|(from, _)| Step::FetchSnapshot { from: *from, least })
 }
 
-/// Decides on the damaged snapshot of a replica that is not running. Any state helps that reaches the
-/// beginning of the log, by itself or with the entries that follow it on its server.
+/// Plans the replacement of a stopped replica's corrupt snapshot. Any peer's state will do if it reaches the
+/// start of the local log, alone or together with that peer's subsequent entries.
 fn replace_snapshot(own: &LogSummary, others: &Summaries) -> Step {
     let reaches_log = |ReplicaSummary { log, state, .. }: &ReplicaSummary| {
         let is_intact = log.corrupt.iter().all(|run| run.last <= *state || run.first > own.base);
@@ -109,14 +109,15 @@ fn replace_snapshot(own: &LogSummary, others: &Summaries) -> Step {
     } else if let Some((from, other)) = older {
         Step::FetchSnapshot { from: *from, least: other.state }
     } else {
-        let nobody = nobody("its state", others);
+        let nobody = nobody("a usable copy", others);
         Step::Wait(format!(
-            "its snapshot is damaged, and {nobody}. Start the other servers. If they have no copy either, {RECOVER}"
+            "its snapshot is corrupt, and {nobody}; start the other servers (if they have no copy either, \
+             {RECOVER})"
         ))
     }
 }
 
-/// Returns a step that fetches the first of the damaged entries that another server has intact.
+/// Returns a step that fetches the first corrupt entries for which a peer has an intact copy.
 fn fetch_entries(own: &LogSummary, others: &Summaries) -> Option<Step> {
     let mut corrupt =
         own.corrupt.iter().flat_map(|run| (run.first..=run.last).map(|index| (index, run.last)));
@@ -127,8 +128,7 @@ fn fetch_entries(own: &LogSummary, others: &Summaries) -> Option<Step> {
     })
 }
 
-/// Decides on the first damaged entry of a replica that is not running, of which no server that has answered
-/// has a copy.
+/// Decides what to do with a stopped replica's first corrupt entry when no responding server has a copy.
 pub(super) fn quorum_step(
     group: GroupId,
     own: &LogSummary,
@@ -145,7 +145,7 @@ pub(super) fn quorum_step(
     let wait = |rest: String| {
         Step::Wait(format!(
             "{entries} of term {term} cannot be read, and {}{rest}",
-            nobody("it intact", others)
+            nobody("an intact copy", others)
         ))
     };
     let servers = voter_set.nodes.iter().filter(|node| Some(node.0) != own.replica);
@@ -153,21 +153,22 @@ pub(super) fn quorum_step(
     absent.retain(|server| !others.contains_key(server) && !is_lost(*server));
     if !absent.is_empty() {
         return wait(format!(
-            ". Start {}, which may have it. If that is impossible, {RECOVER}",
+            "; start {}, which may have it (if that is impossible, {RECOVER})",
             list(&absent)
         ));
     }
     let knows_commit =
         |log: &LogSummary| log.commit >= index && (index <= log.base || log.contains(index, term));
     if own.commit >= index || others.values().any(|other| knows_commit(&other.log)) {
-        return wait(format!(". It is committed: {RECOVER}"));
+        return wait(format!("; it is committed, so {RECOVER}"));
     }
-    // Such a leader may have this server's acknowledgement, and the entry only in its memory so far.
+    // A leader of this or an earlier term may hold this server's acknowledgment while its own copy of the
+    // entry is still only in memory.
     let may_commit = |other: &ReplicaSummary| other.leads_in.is_some_and(|led| led <= own.last_term());
     if voter_set.nodes.is_empty() || others.values().any(may_commit) {
-        return wait(". It waits for the next leader".to_owned());
+        return wait("; waiting for the next leader".to_owned());
     }
-    // A server that has lost entries, or that has another replica now, does not know what the voter has
+    // A server that lost entries, or that now hosts a different replica, does not know what the voter
     // acknowledged.
     let never_had = |node: NodeId| {
         others.get(&group.server_of(node)).is_some_and(|ReplicaSummary { log, .. }| {
@@ -176,8 +177,8 @@ pub(super) fn quorum_step(
                 && !log.contains(index, term)
         })
     };
-    // A holder that has finished its write may have acknowledged the entry, and no power failure explains its
-    // damage.
+    // A server that completed its write may have acknowledged the entry, and a power failure cannot explain
+    // the corruption.
     let is_torn = |log: &LogSummary| {
         log.corrupt.iter().any(|run| run.is_unconfirmed && (run.first..=run.last).contains(&index))
     };
@@ -187,16 +188,16 @@ pub(super) fn quorum_step(
     } else if is_torn(own) && holders.all(is_torn) {
         Step::Discard(index, term, DiscardReason::Unconfirmed)
     } else {
-        wait(format!(". It may be committed: {RECOVER}"))
+        wait(format!("; it may be committed, so {RECOVER}"))
     }
 }
 
-const RECOVER: &str = "`quorate recover` shows what can be saved, and a backup may have more";
+const RECOVER: &str = "run `quorate recover` to see what can be saved; a backup may have more";
 
-/// Says that the servers which have answered do not have something.
+/// Formats a message that none of the responding servers has `what`.
 fn nobody(what: &str, others: &Summaries) -> String {
     if others.is_empty() {
-        "no other server has answered".to_owned()
+        "no other server has responded".to_owned()
     } else {
         format!("none of {} has {what}", list(others.keys()))
     }

@@ -1,4 +1,4 @@
-//! Reads all segments and snapshots regularly. The log records whatever damage a read finds.
+//! Periodically reads all segments and snapshots. The log records any corruption that a read finds.
 
 use std::{
     io::{self, Read},
@@ -12,40 +12,40 @@ use crate::{
     log::{DiskLog, internals::LogRepair as _, internals::ReaderRepair as _, internals::SegmentCheck},
 };
 
-/// Each read counts as at least this many bytes, because it costs the disk as much.
+/// Each read is charged at least this many bytes, because a smaller read is no cheaper for the disk.
 const READ_BYTES_MIN: u64 = 16 << 10;
 
-/// The size of the data that are read at once, in bytes.
+/// Chunk size for reads, in bytes.
 const PORTION_BYTES: u64 = 256 << 10;
 
-/// Passes over the log in small steps.
+/// Scans the log incrementally.
 pub(crate) struct Scrubber {
     bytes_per_second: u64,
-    /// The pause between two passes.
+    /// Delay between passes.
     interval: Option<Duration>,
-    /// The end of the last step or, between two passes, the end of the last pass.
+    /// When the last step finished or, between passes, when the last pass finished.
     since: Instant,
     pass: Option<Pass>,
 }
 
-/// What is left to read in a pass.
+/// The remaining work in a scrub pass.
 struct Pass {
-    /// The numbers of the segments.
+    /// Sequence numbers of the remaining segments.
     segments: RangeInclusive<u64>,
     segment: Option<SegmentCheck>,
-    /// The groups whose snapshots are left.
+    /// Groups whose snapshots have not been read yet.
     groups: Vec<GroupId>,
     snapshot: Option<Box<dyn Read + Send>>,
 }
 
 impl Scrubber {
-    /// The first pass begins after `interval`, because opening the log has read everything.
+    /// The first pass starts only after `interval`, because opening the log already read everything.
     pub(crate) fn new(interval: Option<Duration>, bytes_per_second: u64) -> Self {
         Self { bytes_per_second, interval, since: Instant::now(), pass: None }
     }
 
-    /// Reads as much as the time since the last step allows, up to a second's worth. Returns the number of
-    /// bytes.
+    /// Reads as much as the rate limit allows since the last step, up to one second's worth. Returns the
+    /// number of bytes read.
     pub(crate) fn step(&mut self, log: &DiskLog) -> u64 {
         let now = Instant::now();
         let mut bytes = 0;
@@ -58,7 +58,7 @@ impl Scrubber {
             }
             return 0;
         }
-        // A read may take `since` into the future, and the next one then waits for that time.
+        // A read may push `since` into the future, which delays the next read until then.
         self.since = self.since.max(now.checked_sub(Duration::from_secs(1)).unwrap_or(self.since));
         while self.since < now
             && let Some(pass) = &mut self.pass
@@ -77,8 +77,8 @@ impl Scrubber {
 }
 
 impl Pass {
-    /// Reads the next part of a segment. Returns its size, or `None` after the last segment. After an error,
-    /// the next pass tries again.
+    /// Reads the next chunk of a segment. Returns its size, or `None` after the last segment. Errors are
+    /// retried in the next pass.
     fn read_segment(&mut self, log: &DiskLog) -> Option<u64> {
         let mut check = self.segment.take().or_else(|| log.begin_check_in(self.segments.clone()).ok()?)?;
         self.segments = check.sequence() + 1..=*self.segments.end();
@@ -91,7 +91,7 @@ impl Pass {
         Some(bytes)
     }
 
-    /// Reads the next part of a snapshot. Returns its size, or `None` after the last snapshot.
+    /// Reads the next chunk of a snapshot. Returns its size, or `None` after the last snapshot.
     fn read_snapshot(&mut self, log: &DiskLog) -> Option<u64> {
         if self.snapshot.is_none() {
             let reader = log.reader(self.groups.pop()?).ok().flatten();

@@ -1,4 +1,4 @@
-//! Finds the voters that a leader may have counted for a damaged entry.
+//! Finds the voters that a leader may have counted to commit a corrupt entry.
 
 use std::collections::BTreeSet;
 
@@ -8,23 +8,22 @@ use crate::{
     log::{DiskReader, internals::LogSummary},
 };
 
-/// The size of the entries that are read at once, in bytes.
+/// Batch size for reading entries, in bytes.
 const PORTION_BYTES: usize = 1 << 20;
 
-/// The voters before an entry.
+/// The voters in effect just before an entry.
 #[derive(Default)]
 pub(super) struct VoterSet {
-    /// The voters after all earlier entries. A leader that has committed the entry has counted these, or
-    /// those before the last change. Each majority of these overlaps with each majority of those (thesis
-    /// §4.1).
+    /// The voters after all earlier entries. A leader that committed the entry counted either this
+    /// configuration or the previous one, and any majorities of the two overlap (thesis §4.1).
     pub(super) voters: JointConfig,
-    /// The nodes that have been voters since the last entry that is known to be committed. Any of them may
-    /// lead.
+    /// All nodes that have been voters since the last entry known to be committed. Any of them may be the
+    /// leader.
     pub(super) nodes: BTreeSet<NodeId>,
 }
 
 impl VoterSet {
-    /// Reads the changes of the membership before the entry at `index`.
+    /// Replays the membership changes that precede `index`.
     pub(super) fn before(index: u64, reader: &DiskReader, own: &LogSummary) -> Result<Self, StorageError> {
         let mut membership = reader.initial_state()?.membership;
         let mut nodes: BTreeSet<_> = membership.voters.nodes().collect();

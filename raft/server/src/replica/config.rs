@@ -1,24 +1,24 @@
-//! The settings of a replica.
+//! Replica settings.
 
 use crate::{consensus::Config, node::Options};
 
-/// The settings of a group's replica. [`GroupBuilder::configure`](crate::server::GroupBuilder::configure)
-/// changes them.
+/// The settings of a group's replica. Use [`GroupBuilder::configure`](crate::server::GroupBuilder::configure)
+/// to change them.
 ///
-/// The defaults are the settings of the server's own state, except that a group keeps less of its log,
-/// because there may be thousands of groups: 64 KiB in memory ([`Config::max_log_bytes_in_memory`]), and 8
-/// MiB on disk until a snapshot replaces it ([`Options::compact_after_bytes`]).
+/// The defaults are the main group's settings, except that a named group retains less of its log, because
+/// there may be thousands of groups: 64 KiB in memory ([`Config::max_log_bytes_in_memory`]), and 8 MiB on
+/// disk before compaction ([`Options::compact_after_bytes`]).
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct GroupConfig {
-    /// The configuration of Raft. The server chooses the node's id and the random seed itself.
+    /// The Raft configuration. The server sets the node ID and the random seed itself.
     pub raft: Config,
-    /// The options of the node's runtime.
+    /// The node's runtime options.
     pub node: Options,
 }
 
 impl GroupConfig {
-    /// Returns the default settings for named groups, on a server whose main group has these settings.
+    /// Derives the default settings for named groups from the main group's settings.
     pub(crate) fn for_named_group(&self) -> Self {
         let Self { mut raft, mut node } = self.clone();
         raft.max_log_bytes_in_memory = raft.max_log_bytes_in_memory.min(64 << 10);

@@ -1,8 +1,8 @@
 //! Computes the digests of the replicas on a server, and decides when their groups are due for a
 //! [comparison](crate::admin::Comparison).
 //!
-//! The thread of a state machine only takes a view of the state, as it does for a snapshot. Another thread
-//! hashes it.
+//! The state machine thread only takes a view of the state, as it does for a snapshot. Another thread hashes
+//! it.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -22,29 +22,28 @@ use crate::{
     util::{blocking_pool::BlockingPool, millis},
 };
 
-/// The maximum number of digests that a server computes at the same time, and that one replica does. Each may
-/// hold a copy of a state, and a replica that catches up may meet many `Digest` entries at once.
+/// Maximum number of concurrent digest computations per server and per replica. Each may hold a copy of the
+/// state, and a replica that is catching up may apply many `Digest` entries at once.
 const COMPUTING_MAX: (usize, usize) = (32, 2);
 
-/// The number of digests that a replica keeps for the others, which may be behind.
+/// Number of recent digests that a replica retains for lagging peers.
 const KEPT: usize = 4;
 
-/// The number of threads that compute digests, unless these take long.
+/// Base number of digest threads. The pool grows if digests are slow.
 const THREADS: usize = 2;
 
-/// After a digest, the server begins no comparison for this many times as long as the digest has taken. So
-/// large states are hashed rarely, and each server that begins comparisons costs a replica at most 0.5 % of
-/// one processor, up to [`PAUSE_MAX`].
+/// After computing a digest, the server waits this multiple of the computation time (up to [`PAUSE_MAX`])
+/// before starting another comparison. Large states are thus hashed rarely: below that cap, each server that
+/// starts comparisons costs a replica at most 0.5% of one CPU.
 const PAUSE_FACTOR: u32 = 200;
 
-/// The pause is no longer than this, so that one digest that has hung does not end all comparisons for days.
+/// Caps the pause between comparisons, so that one hung digest does not suspend them for days.
 const PAUSE_MAX: Duration = Duration::from_secs(3_600);
 
-/// A comparison that has found a difference, or has left this server out, is repeated after this many
-/// intervals.
+/// A comparison that found a divergence or did not cover this server is retried after this many intervals.
 const REPEAT_INTERVALS: u32 = 5;
 
-const NO_DIGEST: &str = "its state supplies no digest";
+const NO_DIGEST: &str = "its state machine supplies no digest";
 
 /// The digests of all replicas on a server.
 pub(crate) struct Digests {
@@ -56,18 +55,19 @@ pub(crate) struct Digests {
     state: Mutex<State>,
 }
 
-/// Times are milliseconds since the start, because there may be tens of thousands of groups.
+/// Times are stored compactly as milliseconds since startup, because there may be tens of thousands of
+/// groups.
 #[derive(Default)]
 struct State {
-    /// The last digests of each replica, the oldest first.
+    /// Each replica's recent digests, oldest first.
     digests: BTreeMap<GroupId, Vec<ReplicaDigest>>,
-    /// The group of each digest that is being computed, and when it has begun.
+    /// The group and start time of each digest computation in progress.
     computing: Vec<(GroupId, u64)>,
     /// The groups with a digest that this server has not compared yet.
     fresh: VecDeque<GroupId>,
-    /// The groups whose states have changed since their last digests, with the times at which they are due.
+    /// Groups whose state changed since their last digest, and when their next comparison is due.
     due: BTreeMap<GroupId, u64>,
-    /// The server begins no comparison before this time.
+    /// The earliest time at which the server may start another comparison.
     pause_end: u64,
     without_digest: BTreeSet<GroupId>,
 }
@@ -94,18 +94,18 @@ impl Digests {
         self.schedule(group, 1);
     }
 
-    /// Records that a replica has got a new state, which its earlier digests do not describe.
+    /// Records that a replica loaded a new state, which invalidates its earlier digests.
     pub(super) fn on_loaded(&self, group: GroupId) {
         self.forget(group);
         self.on_changed(group);
     }
 
-    /// Has a group compared again after a while, even if it does not change.
+    /// Schedules another comparison for a group, even if its state does not change.
     pub(crate) fn retry_later(&self, group: GroupId) {
         self.schedule(group, REPEAT_INTERVALS);
     }
 
-    /// Makes a group due after this many intervals, unless it has a time already.
+    /// Schedules a comparison after this many intervals, unless one is already scheduled.
     fn schedule(&self, group: GroupId, intervals: u32) {
         if let Some(interval) = self.interval
             && group != GroupId::METADATA
@@ -115,15 +115,15 @@ impl Digests {
         }
     }
 
-    /// Takes the group that has been due for longest. A group that this server does not lead waits for one
-    /// more interval, because its leader usually compares it first.
+    /// Takes the most overdue group. Groups that this server does not lead wait one extra interval, because
+    /// their leader usually starts the comparison first.
     pub(crate) fn take_due(&self, leads: impl Fn(GroupId) -> bool) -> Option<GroupId> {
         let interval = self.interval?;
         let now = self.after(Duration::ZERO);
         let is_overdue = |time: u64| now >= time.saturating_add(millis(interval));
         let mut due: Vec<_> = {
             let State { due, without_digest, computing, pause_end, .. } = &mut *self.state.lock();
-            // A digest may never end, so it holds up other groups for one interval at most.
+            // A digest computation may hang, so let it delay other groups for at most one interval.
             if computing.iter().any(|(_, begun)| !is_overdue(*begun)) || now < *pause_end {
                 return None;
             }
@@ -151,7 +151,7 @@ impl Digests {
         self.state.lock().digests.get(&group).cloned().unwrap_or_default()
     }
 
-    /// Forgets a state that is no longer on this server.
+    /// Discards the digests of a state that is no longer on this server.
     pub(crate) fn forget(&self, group: GroupId) {
         let mut state = self.state.lock();
         state.digests.remove(&group);
@@ -159,12 +159,12 @@ impl Digests {
         state.without_digest.remove(&group);
     }
 
-    /// Returns the number of replicas that have turned out to supply no digest.
+    /// Returns the number of replicas known to supply no digest.
     pub(crate) fn without_digest(&self) -> u64 {
         self.state.lock().without_digest.len() as u64
     }
 
-    /// Begins the digest for the `Digest` entry at `index`, which `user` has just applied.
+    /// Starts computing the digest for the `Digest` entry at `index`, which `user` has just applied.
     pub(super) fn begin(
         self: &Arc<Self>,
         group: GroupId,
@@ -192,29 +192,29 @@ impl Digests {
 
         let begin = Instant::now();
         let view =
-            catch_unwind(AssertUnwindSafe(|| user.view())).unwrap_or_else(|_| Err("it has panicked".into()));
+            catch_unwind(AssertUnwindSafe(|| user.view())).unwrap_or_else(|_| Err("the state machine panicked".into()));
         let viewing = begin.elapsed();
         let digests = Arc::clone(self);
         let compute = move || {
             let begin = Instant::now();
             let digest = catch_unwind(AssertUnwindSafe(|| (state_type.digest)(&*view?)));
-            let result = match digest.unwrap_or_else(|_| Err("it has panicked".into())) {
+            let result = match digest.unwrap_or_else(|_| Err("the state machine panicked".into())) {
                 Ok(digest) => Ok(digest.map(|digest| StateHash {
                     value: digest.value(),
                     program: digests.executable ^ u64::from(checksum(0, state_type.name.as_bytes())),
                     version: state_type.version,
                     layout: digest.layout(),
                 })),
-                Err(error) => Err(format!("its digest has failed ({error})")),
+                Err(error) => Err(format!("its digest computation failed ({error})")),
             };
             digests.finish(group, index, result, viewing + begin.elapsed());
         };
         if let Err(error) = self.threads.run(Box::new(compute)) {
-            self.finish(group, index, Err(format!("it cannot start a thread ({error})")), viewing);
+            self.finish(group, index, Err(format!("it cannot spawn a thread ({error})")), viewing);
         }
     }
 
-    /// Records the hash of a state, which is `None` if the state supplies no digest.
+    /// Records a state's hash, which is `None` if the state machine supplies no digest.
     fn finish(
         &self,
         group: GroupId,
@@ -227,7 +227,7 @@ impl Digests {
         if let Some(position) = computing.iter().position(|(other, _)| *other == group) {
             computing.remove(position);
         }
-        // The state may have been replaced meanwhile.
+        // The state may have been replaced in the meantime.
         let Some(digest) =
             digests.get_mut(&group).and_then(|all| all.iter_mut().find(|it| it.index == index.0))
         else {
@@ -253,7 +253,7 @@ mod tests {
     const GROUP: GroupId = GroupId(7);
 
     #[test]
-    fn a_group_is_due_once_after_it_has_changed() {
+    fn changed_group_is_due_once() {
         let digests = Digests::new(Some(Duration::ZERO));
         assert_eq!(digests.take_due(|_| true), None);
         digests.on_changed(GROUP);
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn a_digest_that_takes_long_delays_the_next_comparison() {
+    fn slow_digest_delays_next_comparison() {
         let digests = Digests::new(Some(Duration::ZERO));
         digests.finish(GROUP, LogIndex(1), Ok(Some(StateHash::default())), Duration::from_secs(3));
         digests.on_changed(GROUP);
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_that_catches_up_takes_few_views_and_stays_due() {
+    fn catching_up_replica_limits_views_and_stays_due() {
         let digests = Digests::new(Some(Duration::ZERO));
         digests.state.lock().computing = vec![(GROUP, 0); COMPUTING_MAX.1];
         (1..=9).for_each(|index| digests.begin(GROUP, LogIndex(index), &InMemory(()), StateType::of::<()>()));

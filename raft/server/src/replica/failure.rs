@@ -1,55 +1,55 @@
-//! What a replica does when the user's state fails, and why it is safe to skip the command at which it has
-//! failed.
+//! How a replica handles a failure of the application's state machine, and why it is safe to skip the failing
+//! command.
 //!
-//! # A replica halts
-//! If a [method](Method) of the state panics or returns an error, the state may be half changed. The replica
-//! then **halts**: it no longer applies commands, answers reads, commits its state or makes snapshots. It
-//! still stores the log and votes.
+//! # Halting
+//! If a state machine [method](Method) panics or returns an error, the state may be partially updated. The
+//! replica then **halts**: it no longer applies commands, serves reads, commits its state or takes snapshots.
+//! It still stores the log and votes.
 //!
-//! A halt is not stored. After a restart the replica makes the call again, so a corrected program simply
+//! A halt is not persisted. After a restart, the replica retries the call, so a fixed application simply
 //! continues.
 //!
-//! If the commit of a whole batch fails, any of its commands may be the cause. The replica halts at the first
-//! one and acknowledges none. It is then restarted, and commits these commands one at a time.
+//! If committing a batch fails, any of its commands may be the cause. The replica halts at the first one and
+//! acknowledges none. It is then restarted, and commits these commands one at a time.
 //!
 //! # Skipping a command
-//! The [placement](crate::metadata::Placement) of each group has a list of skipped indexes, and the number of
-//! a **round**.
+//! Each group's [placement](crate::metadata::Placement) has a list of skipped indexes and a **round** number.
 //!
 //! 1. A server asks every replica in the placement for a **promise**: "I have not applied the command at this
-//!    index, and I do not apply it before I know that this round has ended." The promise is durable. A
-//!    replica gives it only if it has failed at that command, or if its log does not reach that far.
-//! 2. The server commits the [skip](crate::metadata::Skip) to the metadata. They accept it only if the round
-//!    and the replicas are still the same, and then the round ends.
-//! 3. Each server that sees the end of the round stores the list, and forgets its promise, in one write. It
-//!    restarts its replica if that is halted at a command that it may now pass.
+//!    index, and will not apply it until I know that this round has ended." The promise is durable. A replica
+//!    gives it only if it failed on that command, or if its log does not reach that far.
+//! 2. The server commits the [skip](crate::metadata::Skip) to the metadata. The skip is accepted only if the
+//!    round and the replicas are unchanged, and it ends the round.
+//! 3. Each server that sees the round end persists the skipped indexes and drops its promise in a single
+//!    write. It restarts its replica if it is halted at a command that no longer blocks it.
 //!
-//! A replica that halts because of its promise, for example after a restart with a corrected program, has the
-//! round ended without a skip. So an interrupted skip blocks nothing.
+//! If a replica halts because of its promise, for example after restarting with a fixed application, it ends
+//! the round without a skip. An interrupted skip therefore blocks nothing.
 //!
 //! # Why no replica applies a skipped command
-//! The metadata order the skip, the end of the round, and all changes of the placement. Take a skip that they
-//! have accepted.
+//! The metadata log orders the skip, the end of the round, and all placement changes. Consider a skip that
+//! was accepted.
 //!
-//! - A replica that was in the placement then has promised. It had not applied the command before. It stores
-//!   the promise first and checks that afterwards, so it has not applied it meanwhile. It keeps the promise
-//!   until it sees a later round, and those metadata contain the skip.
-//! - A replica that is added later starts only when its server has seen the entry that adds it, which follows
-//!   the skip. The replica of the main group starts earlier, so a server gets that list when it joins.
+//! - A replica that was in the placement at that time gave its promise. It had not applied the command
+//!   earlier, and it checks again after persisting the promise, so it did not apply it in between. It keeps
+//!   the promise until it sees a later round, and by then its metadata contains the skip.
+//! - A replica added later starts only after its server has seen the entry that adds it, which follows the
+//!   skip. The main group's replica starts earlier, so a server receives that group's skipped indexes when it
+//!   joins.
 //! - A snapshot comes from another replica, for which the same holds.
 //! - A replica that is being removed need not promise if it is no longer a member of the Raft group. It can
-//!   neither lead nor confirm a read, and the skip takes it out of the placement for good.
+//!   neither lead nor confirm a read, and the skip permanently removes it from the placement.
 //!
 //! # What is not covered
-//! A new program may fail at a command that an earlier one has applied and acknowledged. A replica refuses to
-//! promise then, but a state in memory knows how far it had got only as of its last orderly stop. If all
-//! replicas that had applied the command were killed or removed, it can be skipped. A replica that was
-//! removed may also show the command to local reads until its server learns of that.
+//! A new build of the application may fail on a command that an earlier build applied and acknowledged. A
+//! replica then withholds its promise, but an in-memory state machine only knows its applied index as of its
+//! last clean shutdown. If all replicas that applied the command were killed or removed, it can be skipped. A
+//! removed replica may also expose the command to local reads until its server learns of the removal.
 //!
-//! A database must keep nothing of a commit that returns an error. Otherwise its replica promises although it
-//! has the command, and only a comparison of the digests finds that. The same goes for a directory that is
-//! replaced by a copy from before a skip, and started with a corrected program: its replica of the main group
-//! has neither the promise nor the list.
+//! A database must fully roll back a commit that returns an error. Otherwise, its replica promises even
+//! though it has applied the command, which only a digest comparison detects. The same goes for a directory
+//! that is replaced by a copy from before a skip and started with a fixed application: its main replica has
+//! neither the promise nor the skipped indexes.
 
 use std::{
     any::Any,
@@ -73,41 +73,40 @@ use crate::{
     util::panics::panic_message,
 };
 
-/// A command and a message are cut off after this many bytes in a [`Failure`].
+/// The command and message in a [`Failure`] are truncated to this many bytes.
 pub(super) const TEXT_BYTES: usize = 1_000;
 
-/// What the replicas on a server share to handle failures.
+/// Failure handling state shared by all replicas on a server.
 pub(crate) struct Failures {
-    /// The commands that are skipped on this server, and its promises.
+    /// This server's skipped commands and skip promises.
     skips: Arc<Skips>,
     applying: Arc<ApplyingFile>,
-    /// The replicas that are halted.
     halted: Mutex<BTreeMap<GroupId, Arc<Failure>>>,
-    /// Whether `halted` has any entry, so that the usual request needs no lock.
+    /// Whether `halted` is non-empty, so that the common case needs no lock.
     is_any_halted: AtomicBool,
-    /// The last index of each batch whose commit has failed, until its replica is restarted.
+    /// The last index of each batch that failed to commit, kept until its replica restarts.
     failed_batches: Mutex<BTreeMap<GroupId, u64>>,
     logger: Logger,
 }
 
-/// Makes the calls of one replica to the user's state, and halts the replica if one fails.
+/// Wraps a replica's calls to the application's state machine, and halts the replica if one fails.
 pub(super) struct ApplyGuard {
     failures: Arc<Failures>,
     group: GroupId,
     name: String,
-    /// The entry that is being applied, and the last one that was applied completely.
+    /// The entry being applied. `applied` is the last fully applied one.
     index: u64,
     applied: u64,
-    /// The last method that has changed the state for this entry, unless that is committed.
+    /// The last method that made uncommitted changes for the current entry.
     uncommitted: Option<Method>,
-    /// The first of the earlier entries whose changes are not committed.
+    /// The earliest previous entry with uncommitted changes.
     batch_start: Option<u64>,
-    /// The last index of a batch whose commit has failed before the replica was restarted.
+    /// The last index of a batch that failed to commit before the replica restarted.
     failed_batch_end: Option<u64>,
-    /// The method whose call or commit has begun and not succeeded, and the cause if the call was not even
+    /// The method whose call or commit has started but not succeeded, plus the cause if the call was never
     /// made.
     current: Option<(Method, Option<FailureCause>)>,
-    /// `None` when the replica has applied the entries that it had at its start.
+    /// `None` once the replica has replayed the entries that were in its log at startup.
     detector: Option<Box<CrashLoopDetector>>,
     failure: Option<Arc<Failure>>,
 }
@@ -143,7 +142,6 @@ impl Failures {
         self.is_any_halted.load(Ordering::Acquire).then(|| self.halted.lock().get(&group).cloned())?
     }
 
-    /// Returns the replicas that are halted.
     pub(crate) fn halted(&self) -> BTreeMap<GroupId, Arc<Failure>> {
         self.halted.lock().clone()
     }
@@ -184,7 +182,8 @@ impl ApplyGuard {
         self.uncommitted = None;
     }
 
-    /// Returns whether the current entry must be committed alone, to find out whether it has failed a batch.
+    /// Returns whether the current entry must be committed on its own, to find out whether it caused a batch
+    /// to fail.
     pub(super) fn is_retrying_batch(&self) -> bool {
         self.failed_batch_end.is_some_and(|end| self.index <= end)
     }
@@ -194,11 +193,11 @@ impl ApplyGuard {
     pub(super) fn is_skipped(&mut self, index: LogIndex) -> Result<bool, DatabaseError> {
         self.failures.skips.is_skipped(self.group, index.0).ok_or_else(|| {
             self.current = Some((Method::Apply, Some(FailureCause::Promise)));
-            "it has promised to wait until the cluster has decided whether to skip the command".into()
+            "the replica promised to wait until the cluster decides whether to skip the command".into()
         })
     }
 
-    /// Calls a method of the state, unless that has ended the process several times.
+    /// Calls a state machine method, unless this call has repeatedly crashed the process.
     pub(super) fn call<T>(
         &mut self,
         method: Method,
@@ -207,12 +206,12 @@ impl ApplyGuard {
         if self.detector.as_mut().is_some_and(|detector| !detector.begin(Call { index: self.index, method }))
         {
             self.current = Some((method, Some(FailureCause::Abort)));
-            return Err("the process has ended during this call several times".into());
+            return Err("the process crashed repeatedly during this call".into());
         }
-        // The metadata are no state of the user. If they fail, the server stops.
+        // The metadata is not an application state machine. If it fails, the server stops.
         self.current = (self.group != GroupId::METADATA).then_some((method, None));
         let result = call()?;
-        // A state on disk keeps the epoch in memory.
+        // `begin_epoch` leaves nothing to commit, because an on-disk state machine keeps the epoch in memory.
         self.current = None;
         self.uncommitted = Some(method).filter(|it| *it != Method::BeginEpoch);
         Ok(result)
@@ -223,8 +222,8 @@ impl ApplyGuard {
         self.uncommitted.is_some()
     }
 
-    /// Commits the changes. A database may find only now that they are wrong, so a failure is blamed on the
-    /// last call, or on the batch if the transaction spans several entries.
+    /// Commits the changes. A database may detect invalid changes only at commit time, so a failure is
+    /// attributed to the last call, or to the batch if the transaction spans several entries.
     pub(super) fn commit<T>(
         &mut self,
         commit: impl FnOnce() -> Result<T, DatabaseError>,
@@ -240,14 +239,14 @@ impl ApplyGuard {
         Ok(result)
     }
 
-    /// Halts the replica after an error or a panic. Returns `false` if no call to the user's state was the
-    /// cause.
+    /// Halts the replica after an error or panic. Returns `false` if the application's state machine was not
+    /// the cause.
     pub(super) fn halt(
         &mut self,
         failed: &Result<DatabaseError, Box<dyn Any + Send>>,
         show_command: impl FnOnce() -> String,
     ) -> bool {
-        // The next start must not blame the last call for the end of this process.
+        // The next startup must not blame the last call if this process later dies.
         self.end_batch();
         let Some((method, rejection)) = self.current.take() else { return false };
         let (cause, message) = match failed {
@@ -290,7 +289,7 @@ impl ApplyGuard {
         if self.failure.is_some() {
             self.set_failure(None);
             let group = describe_group(&self.name);
-            info!(self.failures.logger, # "resolved", "this replica of {group} applies commands again");
+            info!(self.failures.logger, # "resolved", "this replica of {group} resumed applying commands");
         }
     }
 

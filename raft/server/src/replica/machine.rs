@@ -1,10 +1,11 @@
-//! The state machine of every group: the sessions, the epoch and the version, around a [`UserState`].
+//! The state machine that every group runs. It wraps a [`UserState`] with sessions, the epoch and the
+//! version.
 //!
-//! # States on disk
-//! Each commit of a database stores a [`Record`] with the library's data, so that a crash cannot separate
-//! them from the user's. The table of sessions may have many megabytes, so most records have only the
-//! commands since the previous commit, without their payloads, and their replies. After a restart, these are
-//! applied to the last complete table, by the same code as the first time.
+//! # On-disk state machines
+//! Each database commit includes a [`Record`] with the library's data, so that it is persisted atomically
+//! with the application's. The session table can be many megabytes, so most records hold only the commands
+//! since the previous commit (without payloads) and their replies. After a restart, these are replayed onto
+//! the last complete table by the same code that first applied them.
 
 use std::{
     io::{self, BufRead as _, BufReader, Read},
@@ -37,27 +38,27 @@ use crate::{
     util::{codec, list},
 };
 
-/// The deadline that is used if the `time_until_deadline` of a state panics.
+/// Fallback deadline for when a state machine's `time_until_deadline` panics.
 const UNKNOWN_DEADLINE: Duration = Duration::from_secs(1);
 
-/// Reads the user's state, and can register for its next change.
+/// A query that reads the application's state and can register for its next change.
 pub(crate) struct ReplicaQuery(pub(super) Box<QueryFn>);
 
 type QueryFn = dyn FnOnce(&dyn UserState, &Watchers) + Send;
 
 pub(crate) struct ReplicaMachine {
     pub(super) sessions: SessionTable,
-    /// As of the last batch, for other threads.
+    /// Session usage as of the last batch, shared with other threads.
     pub(super) session_usage: Arc<Mutex<SessionUsage>>,
     state: GroupState,
-    /// The last entry that was applied completely.
+    /// The last fully applied entry.
     applied: EntryId,
-    /// `None` for a state in memory.
+    /// `None` for an in-memory state machine.
     journal: Option<Box<Journal>>,
     watchers: Watchers,
 }
 
-/// What the commands inside of sessions change.
+/// The state that the payloads of session commands operate on.
 pub(super) struct GroupState {
     pub(super) group: GroupId,
     pub(super) user: Box<dyn UserState>,
@@ -67,26 +68,27 @@ pub(super) struct GroupState {
     pub(super) conditions: Conditions,
     pub(super) versions: Arc<Versions>,
     pub(super) digests: Arc<Digests>,
-    /// Whether this batch may have changed the user's state since its last digest.
+    /// Whether this batch may have changed the application's state since its last digest.
     pub(super) is_changed: bool,
-    /// The end of the log when the replica was started. The others have long forgotten their digests for
-    /// these entries.
+    /// The last log index when the replica started. Peers have long since discarded their digests for entries
+    /// up to this index.
     pub(super) last_at_start: LogIndex,
     /// Whether the current entry asks for a digest.
     pub(super) is_digest_due: bool,
-    /// Shows the slot that the state still exists. It is dropped last.
+    /// Lets the slot detect that the state machine still exists. Must be dropped last.
     pub(super) _alive: Arc<()>,
 }
 
-/// What a state on disk has not committed or synced yet.
+/// Tracks an on-disk state machine's uncommitted and unsynced changes.
 #[derive(Default)]
 struct Journal {
-    /// The commands since the last commit. `None` if no commit has the table to which they were applied.
+    /// Commands since the last commit, or `None` if the session table they were applied to has not been
+    /// committed.
     commands: Option<Vec<JournalEntry>>,
     is_uncommitted: bool,
-    /// Whether earlier commands of the batch are among what is uncommitted.
+    /// Whether the uncommitted changes include earlier commands of the batch.
     has_open_batch: bool,
-    /// Whether there may be commits since the last sync that has blocked.
+    /// Whether there may have been commits since the last blocking sync.
     is_unsynced: bool,
 }
 
@@ -109,12 +111,12 @@ impl Journal {
 /// The index of a command, its bytes without the payload, and its reply.
 type JournalEntry = (LogIndex, Bytes, Option<Reply>);
 
-/// The library's data in a commit.
+/// The library's data, stored with each database commit.
 #[derive(PartialEq, Debug, Serialize, Deserialize)]
 struct Record {
     applied: (Term, LogIndex),
     system: SystemState,
-    /// The complete table, or else the commands since the previous record.
+    /// The complete session table. If `None`, `commands` holds the changes since the previous record.
     sessions: Option<StoredSessions>,
     commands: Vec<JournalEntry>,
 }
@@ -133,7 +135,7 @@ impl ReplicaMachine {
         }
     }
 
-    /// Applies the entry `id` with `apply`. If the user's state fails meanwhile, the replica halts.
+    /// Runs `apply` for entry `id`, and halts the replica if the application's state machine fails.
     fn guarded<T>(
         &mut self,
         id: EntryId,
@@ -156,8 +158,8 @@ impl ReplicaMachine {
         if self.state.guard.halt(&failed, || (self.state.state_type.show)(data)) {
             return Err("the replica has halted".into());
         }
-        // The library itself has failed, or the program is too old. No operator can decide what it should
-        // have done.
+        // Either the library itself failed or the application is too old. An operator cannot resolve that by
+        // skipping the entry.
         Err(failed.unwrap_or_else(|payload| resume_unwind(payload)))
     }
 
@@ -165,8 +167,7 @@ impl ReplicaMachine {
         let index = id.index;
         let (command, timestamp) = match SessionCommand::decode_with_timestamp(bytes) {
             Ok(decoded) => decoded,
-            // Servers with a newer release apply the command. If this one ignored it, its state would differ
-            // from theirs.
+            // Servers on a newer release apply this command, so ignoring it would make this replica diverge.
             Err(error @ FormatError::UnknownFormat(_)) => return Err(UnknownCommand::new(error).into()),
             Err(FormatError::Corrupt) => {
                 return Ok(SessionResponse::Rejected(SessionRejection::NotUnderstood));
@@ -212,8 +213,8 @@ impl ReplicaMachine {
             || self.state.guard.is_retrying_batch()
     }
 
-    /// Commits earlier commands and the time of the entry at `index`, so that a rollback of its command cannot undo
-    /// them. After a crash, the entry is applied again, and finds that no more time has passed.
+    /// Commits earlier commands and the timestamp of the entry at `index`, so that rolling back its command
+    /// cannot undo them. If the entry is reapplied after a crash, time does not advance again.
     fn commit_earlier_changes(&mut self, index: LogIndex, timestamp: Timestamp) -> Result<(), DatabaseError> {
         let Some(journal) = &mut self.journal else { return Ok(()) };
         if journal.has_open_batch || self.state.guard.has_called() {
@@ -247,13 +248,13 @@ impl ReplicaMachine {
         self.commit().map(drop)
     }
 
-    /// Migrates a group that begins with a later version than 1 at its first entry, so that no read sees
+    /// If a group starts at a version above 1, migrates it at its first entry, so that no read sees
     /// version 1.
     fn begin_group(&mut self, first: EntryId) -> Result<(), DatabaseError> {
         if self.state.system.migrated < self.state.system.version {
             self.state.notify_and_migrate()?;
-            // A recovered log begins with the initial state at this entry, which must not replace the record
-            // of the migration.
+            // A recovered log starts with a snapshot of the initial state at this entry, which must not
+            // overwrite the migration's record.
             self.applied = first;
             let _done = self.commit()?;
         }
@@ -279,7 +280,7 @@ impl ReplicaMachine {
         Ok(commit)
     }
 
-    /// Commits the entries that have no commit of their own.
+    /// Commits the entries that were not committed individually.
     fn commit_rest(&mut self) -> Result<(), DatabaseError> {
         if self.failure().is_none() && self.journal.as_ref().is_some_and(|journal| journal.is_uncommitted) {
             let committed = self.guarded(self.applied, &Bytes::new(), Self::commit);
@@ -300,7 +301,7 @@ impl ReplicaMachine {
         })
     }
 
-    /// Continues with the data in the records of earlier commits.
+    /// Restores the library's state from the records of earlier commits.
     fn replay(&mut self) -> Result<(), DatabaseError> {
         let Some(database) = self.state.user.database() else { return Ok(()) };
         let records = database.recover()?;
@@ -315,10 +316,10 @@ impl ReplicaMachine {
                 let (command, timestamp) = SessionCommand::decode_with_timestamp(&head)?;
                 self.sessions.advance_time(timestamp);
                 let _response =
-                    self.sessions.apply(index, &command, |_| reply.ok_or("its metadata lack a reply"))?;
+                    self.sessions.apply(index, &command, |_| reply.ok_or("a commit record is missing a reply"))?;
             }
         }
-        // The previous process may have ended between a commit and its sync.
+        // The previous process may have exited between a commit and its fsync.
         let is_unsynced = !records.is_empty();
         self.journal = Some(Box::new(Journal {
             commands: is_unsynced.then(Vec::new),
@@ -332,7 +333,7 @@ impl ReplicaMachine {
 }
 
 impl GroupState {
-    /// Applies the command inside of a session's command.
+    /// Applies the payload of a session command.
     fn apply(&mut self, index: LogIndex, command: &[u8]) -> Result<Reply, DatabaseError> {
         match SystemCommand::decode(command)? {
             None if self.guard.is_skipped(index)? => return Ok(Reply::Skipped),
@@ -355,7 +356,7 @@ impl GroupState {
         Ok(Reply::Epoch(self.system.epoch))
     }
 
-    /// Notifies the user's state of a new epoch, and migrates it to the active version.
+    /// Notifies the application's state machine of a new epoch, and migrates it to the active version.
     fn notify_and_migrate(&mut self) -> Result<(), DatabaseError> {
         let Self { user, system, guard, .. } = self;
         if !mem::replace(&mut system.is_epoch_notified, true) {
@@ -381,7 +382,7 @@ impl GroupState {
     fn on_loaded(&mut self) {
         self.versions.activate(self.group, self.system.version);
         self.digests.on_loaded(self.group);
-        // A state on disk does not store the epoch.
+        // An on-disk state machine does not persist the epoch.
         if self.user.database().is_some() {
             self.user.begin_epoch(self.system.epoch);
         }
@@ -410,14 +411,14 @@ impl StateMachine for ReplicaMachine {
     fn restore(&mut self, last: EntryId, snapshot: &mut dyn Read) -> Result<(), DatabaseError> {
         let mut snapshot = BufReader::new(snapshot);
         let SnapshotHeader { system, sessions } = SnapshotHeader::read(&mut snapshot)?;
-        // Check this before the state is read, because an older program may not know its type.
+        // Check the version before decoding the state, because an older application may not know its type.
         self.state.versions.require(self.state.group, system.version)?;
         if !snapshot.fill_buf()?.is_empty() {
             let dropped = self.state.user.restore(&mut snapshot)?;
             let message = format!(
-                "this replica has dropped the data in {} from a snapshot, because the state of this program \
-                 has no such field: unless you intend that, stop this server before its next snapshot, and \
-                 run a program that has the field",
+                "this replica dropped the data in {} from a snapshot because the application's state has \
+                 no such field; unless this is intended, stop the server before its next snapshot and run \
+                 a build that has the field",
                 list(dropped.iter().map(|name| format!("`{name}`")))
             );
             self.state.conditions.set(Kind::FieldsDropped, (!dropped.is_empty()).then_some(message));
@@ -437,7 +438,8 @@ impl StateMachine for ReplicaMachine {
 
     fn end_batch(&mut self) -> Result<(), DatabaseError> {
         self.state.guard.end_batch();
-        // Reads of a state on disk see only what is committed, so commit before any client is answered.
+        // Reads of an on-disk state machine see only committed data, so commit before responding to any
+        // client.
         self.commit_rest()?;
         if mem::take(&mut self.state.is_changed) {
             self.state.digests.on_changed(self.state.group);
@@ -479,7 +481,7 @@ impl StateMachine for ReplicaMachine {
 impl Extension for ReplicaMachine {
     fn setup(&self, _options: &Options) -> Result<Setup, StartError> {
         static DIGEST: LazyLock<Bytes> = LazyLock::new(|| SystemCommand::Digest.encode_plain());
-        // The metadata have neither sessions nor deadlines.
+        // The metadata group has neither sessions nor deadlines.
         let clock = (self.state.group != GroupId::METADATA).then(|| {
             LogClock::new(stamp, || SessionCommand::AdvanceTime.encode(), |command| *command != *DIGEST)
         });
@@ -504,7 +506,8 @@ impl Extension for ReplicaMachine {
 
     fn report(&self) -> Report {
         *self.session_usage.lock() = self.sessions.usage();
-        // This method cannot damage the state, and its result only says when to look again.
+        // A panic is harmless here: this method cannot corrupt the state, and only determines when to check
+        // again.
         let time_until_deadline = || {
             catch_unwind(AssertUnwindSafe(|| self.state.user.time_until_deadline()))
                 .unwrap_or(Some(UNKNOWN_DEADLINE))

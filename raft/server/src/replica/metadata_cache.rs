@@ -1,11 +1,11 @@
-//! The cluster's metadata as this server has applied them, for all its threads. Passes the addresses in them
-//! to the transport.
+//! The locally applied cluster metadata, shared by all threads. Also forwards peer addresses to the
+//! transport.
 //!
-//! The **address book** has one address for each server. It begins with those in the file `identity`, and the
-//! latest news wins: what a server [says about itself](MetadataCache::on_announce), or a change in the table
-//! of members. A new address can be committed only after a majority has found each other, so the book must
-//! not wait for the log. And the table is news only once it is [current](MetadataCache::has_synced), because
-//! a server that starts applies old entries again.
+//! The **address book** holds one address per server. It is initialized from the `identity` file, and the
+//! latest update wins: either a server's [own announcement](MetadataCache::on_announce) or a change in the
+//! member table. The book must not wait for the log, because a new address cannot be committed until a
+//! majority is connected. Table changes count only once the table is [up to date](MetadataCache::has_synced),
+//! because a starting server replays old entries.
 
 use std::{
     any::Any,
@@ -34,10 +34,10 @@ use crate::{
     util::codec,
 };
 
-/// Receives what the metadata say about other nodes. This is the transport, except in tests.
+/// Receives peer updates from the metadata. Implemented by the transport, except in tests.
 pub(crate) trait PeerAddresses: Send + Sync {
     fn set_peer(&self, node: ServerId, address: &str);
-    /// Refuses messages from a node that was removed from the cluster.
+    /// Rejects messages from a node that was removed from the cluster.
     fn refuse_peer(&self, node: ServerId);
     /// Records that this cluster was restored from `cluster`, whose servers are told so when they connect.
     fn add_predecessor(&self, cluster: u64);
@@ -60,37 +60,37 @@ impl PeerAddresses for TcpTransport {
 /// A replica that must run on this server.
 pub(crate) struct ReplicaSpec {
     pub(super) node: NodeId,
-    /// The members with which the group began.
     pub(crate) initial_members: Membership,
-    /// The epoch and the version with which it began.
+    /// The group's initial epoch and version.
     pub(super) system: SystemState,
-    /// Whether the replica campaigns at once if the group is new.
+    /// Whether the replica campaigns immediately if the group is new.
     pub(super) campaigns_first: bool,
 }
 
-/// The metadata of the cluster, which their replica changes.
+/// The cluster metadata, updated by the local metadata replica.
 pub(crate) struct MetadataCache {
-    /// The id of this server.
+    /// This server's ID.
     pub(crate) server: ServerId,
-    /// Its priority as a leader. The metadata may still have an earlier one.
+    /// This server's leader priority. The metadata may still hold an older value.
     pub(crate) priority: u32,
     pub(crate) initial_members: InitialMembers,
     metadata: Mutex<Arc<ClusterMetadata>>,
     /// The groups whose placement has changed since the reconciler last asked.
     changed: Mutex<BTreeSet<GroupId>>,
-    /// Whether the metadata have been up to date at least once since the server was started. Before that,
-    /// they may be those of the new cluster, whose servers may all have been replaced.
+    /// Whether the metadata has been up to date at least once since startup. Until then, it may still list
+    /// the initial members, which may all have been replaced.
     has_synced: AtomicBool,
-    /// A server has no address here if another one has taken it. No other lock is taken while this one is held.
+    /// The address book. A server's address is cleared if another server takes it. No other lock is acquired
+    /// while this one is held.
     book: Mutex<BTreeMap<ServerId, OptionalAddress>>,
-    /// The servers that have told this one their addresses since its start. Locked while the book and the
-    /// transport are changed.
+    /// Peers that have announced their address since startup. This lock is held while updating the address
+    /// book and the transport.
     announced: Mutex<BTreeSet<ServerId>>,
-    /// `None` for a server that is alone and does not listen for others.
+    /// `None` for a standalone server that does not listen for peers.
     peers: Option<Arc<dyn PeerAddresses>>,
 }
 
-/// The metadata as the state of their group.
+/// The cache doubles as the metadata group's state machine.
 impl UserState for Arc<MetadataCache> {
     fn apply(&mut self, command: &[u8]) -> Result<Reply, DatabaseError> {
         let reply = MetadataCache::apply(self, codec::decode(command).map_err(UnknownCommand::new)?);
@@ -98,7 +98,7 @@ impl UserState for Arc<MetadataCache> {
     }
 
     fn view(&self) -> Result<Box<dyn Any + Send>, DatabaseError> {
-        Err("the metadata have no views".into())
+        Err("the metadata does not support views".into())
     }
 
     fn snapshot(&self, _is_backup: bool) -> WriteSnapshotFn {
@@ -119,7 +119,7 @@ impl UserState for Arc<MetadataCache> {
 }
 
 impl MetadataCache {
-    /// Returns the cache of the server at `address`, before it has applied anything.
+    /// Creates the cache for the server at `address`, with no entries applied.
     pub(crate) fn new(
         info: &MemberInfo,
         address: &OptionalAddress,
@@ -143,7 +143,7 @@ impl MetadataCache {
         cache
     }
 
-    /// Returns the metadata as they are now. Later changes do not affect the result, and do not wait for it.
+    /// Returns a snapshot of the current metadata. It neither reflects nor blocks later changes.
     pub(crate) fn snapshot(&self) -> Arc<ClusterMetadata> {
         Arc::clone(&self.metadata.lock())
     }
@@ -152,7 +152,7 @@ impl MetadataCache {
         self.snapshot().name_of(group)
     }
 
-    /// Names a group for an operator.
+    /// Formats a group's name for operator-facing messages.
     pub(crate) fn describe(&self, group: GroupId) -> String {
         describe_group(&self.name_of(group))
     }
@@ -160,8 +160,8 @@ impl MetadataCache {
     /// Returns the replica of the group that must run on this server, if there is one.
     pub(crate) fn spec(&self, group: GroupId) -> Option<ReplicaSpec> {
         let metadata = self.snapshot();
-        // These two start before the metadata list a server that joins, and at every start, because the
-        // server needs their status.
+        // The metadata and main replicas always start, even before the metadata lists a joining server,
+        // because the server needs their status.
         if !group.is_named() {
             let has_left = self.has_synced() && metadata.groups.last_replica_on(group, self.server).is_some();
             let initial_members = self.initial_members.membership();
@@ -176,20 +176,20 @@ impl MetadataCache {
         let placement = metadata.groups.group(group)?;
         let node = placement.replica_on(self.server)?;
         let initial_members = placement.initial_members();
-        // This distributes the first leaders of many groups among the servers.
+        // Spread the initial leaders of many groups across the servers.
         let first = placement.members.get(group.0 as usize % placement.members.len().max(1));
         let campaigns_first = first == Some(&node) && initial_members.voters.contains(node);
         let system = SystemState::new(placement.epoch, placement.version);
         Some(ReplicaSpec { node, initial_members, system, campaigns_first })
     }
 
-    /// Returns the rejection of a request for a group that has no replica on this server.
+    /// Returns the error response for a request to a group that has no local replica.
     pub(crate) fn no_replica(&self, group: GroupId) -> ErrorResponse {
         let was_removed = self.snapshot().groups.was_removed(group);
         if was_removed { ErrorResponse::GroupRemoved } else { ErrorResponse::NoReplica }
     }
 
-    /// Returns the result in an outcome, or else where its client should try next.
+    /// Converts an outcome into its result, or into an error that tells the client where to retry.
     pub(crate) fn result_of<T>(&self, outcome: Outcome<T>) -> Result<T, ErrorResponse> {
         match outcome {
             Outcome::Applied(result) => Ok(result),
@@ -213,7 +213,7 @@ impl MetadataCache {
         reply
     }
 
-    /// Has the reconciler look at a group again.
+    /// Queues a group for reconciliation.
     pub(crate) fn mark_changed(&self, group: GroupId) {
         self.changed.lock().insert(group);
     }
@@ -223,7 +223,7 @@ impl MetadataCache {
         mem::take(&mut *self.changed.lock())
     }
 
-    /// Passes the differences from the table `before` to the book and the transport.
+    /// Applies the member table's changes since `before` to the address book and the transport.
     fn update_peers(&self, before: &MemberTable) {
         let ClusterMetadata { members, predecessors, .. } = &*self.snapshot();
         let _changing = self.announced.lock();
@@ -231,8 +231,8 @@ impl MetadataCache {
         let first_node = self.initial_members.first_node();
         for (node, member) in members.iter().filter(|(node, _)| *node >= first_node) {
             let has_moved = before.get(node).is_none_or(|before| before.address != member.address);
-            // A missing address only says that the server has left its old one. If it is older than the book
-            // after all, the reconciler discovers the servers again.
+            // A missing address only means that the server left its old one. If the table turns out to be
+            // older than the address book, the reconciler rediscovers the servers.
             if has_moved && self.has_synced() && (member.is_lost || member.address.get().is_some()) {
                 self.set_address(node, &member.address);
             } else if has_moved && !self.book.lock().contains_key(&node) {
@@ -252,12 +252,12 @@ impl MetadataCache {
         }
     }
 
-    /// Records that `node` has said that its address is `address`. Ignores nodes that are not members.
+    /// Records the address that `node` announced. Non-members are ignored.
     ///
-    /// A wrong address only delays messages, because the handshake checks the identity of the server that
-    /// answers there.
+    /// A wrong address only delays messages, because the handshake verifies the peer's identity.
     pub(crate) fn on_announce(&self, node: ServerId, address: &OptionalAddress) {
-        // With this lock, the transport cannot get the address after it was told to refuse the node.
+        // The lock keeps the transport from receiving the address after it was told to refuse the node's
+        // connections.
         let mut announced = self.announced.lock();
         let members = &self.snapshot().members;
         let is_known = self.book.lock().contains_key(&node) || members.get(node).is_some();
@@ -267,7 +267,8 @@ impl MetadataCache {
         }
     }
 
-    /// Two servers cannot have the same address, and this one is certain of its own.
+    /// Updates the address book. No two servers can share an address, and this server's own address always
+    /// wins.
     fn set_address(&self, node: ServerId, address: &OptionalAddress) {
         let mut book = self.book.lock();
         if node == self.server || book.get(&self.server).is_some_and(|own| own == address) {
@@ -282,8 +283,8 @@ impl MetadataCache {
         self.set_peer(node, address);
     }
 
-    /// Passes an address to the transport, if there is one. The first server of a restored cluster may
-    /// have no address in the table yet, but may have announced one to the transport, which must stay.
+    /// Passes an address, if set, to the transport. A restored cluster's first server may have no address in
+    /// the table yet, and the one it announced to the transport must be kept.
     fn set_peer(&self, node: ServerId, address: &OptionalAddress) {
         if let Some(peers) = &self.peers
             && let Some(address) = address.get()
@@ -292,8 +293,8 @@ impl MetadataCache {
         }
     }
 
-    /// Records that this server has applied everything that was committed at some moment after its start. So
-    /// the table is newer than the file `identity`.
+    /// Records that this server has caught up with the commit index at some point since startup, so the
+    /// member table is now newer than the `identity` file.
     pub(crate) fn mark_synced(&self) {
         let announced = self.announced.lock();
         if self.has_synced.swap(true, Ordering::Relaxed) {
@@ -303,8 +304,8 @@ impl MetadataCache {
         for (node, address) in
             self.listed_addresses().into_iter().filter(|(node, _)| !announced.contains(node))
         {
-            // If both are equal, the table contains no news. But a server that has moved may have told the
-            // transport its new address already, which must stay.
+            // Skip unchanged addresses: a server that moved may already have given the transport its new
+            // address, which must not be overwritten.
             let is_taken = announced.iter().any(|other| book.get(other) == Some(&address));
             if book.get(&node) != Some(&address) {
                 self.set_address(node, if is_taken { &OptionalAddress::NONE } else { &address });
@@ -312,7 +313,7 @@ impl MetadataCache {
         }
     }
 
-    /// Returns whether the metadata are at least as new as the start of this server.
+    /// Returns whether the metadata includes everything committed before this server started.
     pub(crate) fn has_synced(&self) -> bool {
         self.has_synced.load(Ordering::Relaxed)
     }
@@ -328,7 +329,7 @@ impl MetadataCache {
         nodes.map(|node| (node, OptionalAddress(self.address_of(node)))).collect()
     }
 
-    /// Returns the address book. Unlike the table, it is never older than the start of this server.
+    /// Returns the address book. Unlike the member table, it does not regress during log replay at startup.
     pub(crate) fn latest_addresses(&self) -> BTreeMap<ServerId, OptionalAddress> {
         self.book.lock().clone()
     }
@@ -374,8 +375,8 @@ mod tests {
         }
     }
 
-    /// Starts the cache of the first of two servers. The second began at `b:1`, and was last seen at
-    /// `stored`.
+    /// Creates the cache for the first of two servers. The second was initially at `b:1`, and was last seen
+    /// at `stored`.
     fn start(stored: &str) -> (MetadataCache, Arc<Addresses>) {
         let member =
             |(address, dir_id): (&str, u64)| InitialMember { address: address.into(), dir_id, created_ms: 0 };
@@ -401,25 +402,24 @@ mod tests {
 
         move_second(&cache, "b:3");
         cache.mark_synced();
-        assert_eq!(peers.of_second(), "b:3", "nothing is newer than what is current");
+        assert_eq!(peers.of_second(), "b:3", "an up-to-date table wins");
     }
 
-    /// Regression test: the table replaced the new address by the old one, so the server that had moved got
-    /// no responses any more.
+    /// Regression test: the table overwrote the new address with the old one, so the server that had moved
+    /// stopped receiving responses.
     #[test]
     fn announced_address_is_kept_until_the_table_has_a_newer_one() {
         let (cache, peers) = start("b:1");
-        // It says so when it connects.
+        // The peer announces its new address when it connects.
         peers.set_peer(ServerId(2), "b:2");
         cache.mark_synced();
         assert_eq!(peers.of_second(), "b:2");
     }
 
-    /// Regression test: a server joined one that had just continued as a new cluster, and took over the table
-    /// in which that one had no address yet. It did not answer any more, so the address could not be
-    /// committed either.
+    /// Regression test: a server joined a freshly restored cluster and adopted a table in which the first
+    /// server had no address yet. It then stopped responding, so the address could never be committed.
     #[test]
-    fn an_address_that_a_server_has_announced_stays_if_the_table_has_none() {
+    fn announced_address_is_kept_if_table_has_none() {
         let (cache, peers) = start("b:1");
         move_second(&cache, "b:1");
         move_second(&cache, "");
@@ -431,7 +431,7 @@ mod tests {
     fn announced_address_beats_an_older_table_and_is_ignored_after_removal() {
         let (cache, peers) = start("b:1");
         cache.on_announce(ServerId(2), &"b:2".into());
-        // This is the address of this server.
+        // `a:1` is this server's own address.
         cache.on_announce(ServerId(2), &"a:1".into());
         move_second(&cache, "b:0");
         cache.mark_synced();
@@ -447,8 +447,8 @@ mod tests {
         assert_eq!(peers.of_second(), "b:3");
     }
 
-    /// A server starts with the table of the new cluster. Clients that used it lost their connection to a
-    /// cluster whose initial members had all been replaced.
+    /// A server starts with the cluster's initial member table. Clients that used that table lost their
+    /// connection if all initial members had been replaced.
     #[test]
     fn clients_get_the_stored_addresses_until_the_table_is_current() {
         let (cache, _) = start("b:2");

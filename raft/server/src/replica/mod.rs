@@ -1,5 +1,5 @@
-//! The replicas on a server. The types of the user end here: the modules above this one see commands and
-//! replies only as bytes, and so are compiled once, and not again for each type of state.
+//! The replicas on a server. The application's types are erased here: higher-level modules see commands and
+//! replies only as bytes, so they are compiled once instead of once per state machine type.
 
 mod config;
 mod digests;
@@ -60,8 +60,8 @@ pub(crate) struct Replica {
     /// The [progress](Handle::current_call) of the state machine, and when it was first seen.
     latest_call: Mutex<Option<(u64, Instant)>>,
     session_usage: Arc<Mutex<SessionUsage>>,
-    /// The last status and the evictions of the main group's previous replica. A repair or a skip restarts
-    /// the replica, but counters must not fall while the server runs.
+    /// The final status and eviction count of the main group's previous replica. A repair or skip restarts
+    /// the replica, but counters must not decrease while the server is running.
     earlier_status: Option<Box<NodeStatus>>,
     earlier_evictions: u64,
 }
@@ -77,7 +77,7 @@ impl Replica {
         usage
     }
 
-    /// Returns the status of the node. Its counts include those of the earlier replicas.
+    /// Returns the node's status, with counters accumulated across replica restarts.
     fn cumulative_status(&self) -> NodeStatus {
         let mut status = self.node.status();
         if let Some(earlier) = &self.earlier_status {
@@ -91,12 +91,13 @@ impl Replica {
         self.node.status().core.role == StateRole::Leader
     }
 
-    /// Returns the index of the log at which the state has failed, if the replica is [halted](failure).
+    /// Returns the log index at which the state machine failed, if the replica is [halted](failure).
     pub(crate) fn failed_at(&self) -> Option<LogIndex> {
         self.failures.of(self.group).map(|failure| failure.index)
     }
 
-    /// Returns for how long the state machine has been in its current call, since this method first saw it.
+    /// Returns how long the state machine has been in its current call, measured from when this method first
+    /// observed the call.
     pub(crate) fn time_in_call(&self) -> Duration {
         let Some((_, progress)) = self.node.current_call() else { return Duration::ZERO };
         let mut latest = self.latest_call.lock();
@@ -109,17 +110,18 @@ impl Replica {
         }
     }
 
-    /// Returns the version of the state that is active.
+    /// Returns the active state machine version.
     pub(crate) fn state_version(&self) -> u32 {
         self.versions.active(self.group)
     }
 
-    /// Returns the latest version of the state that the program supports.
+    /// Returns the latest state machine version that the application supports.
     pub(crate) fn known_version(&self) -> u32 {
         self.state_type.version
     }
 
-    /// Proposes commands of sessions, unless servers with older programs could not apply one of them.
+    /// Proposes session commands, unless servers running an older application version could not apply one of
+    /// them.
     pub(crate) fn propose(&self, commands: Vec<Bytes>) -> Ticket<Replies> {
         if let Some(index) = self.failed_at() {
             return Ticket::rejected(RejectionReason::StateMachineFailed { index });
@@ -130,16 +132,16 @@ impl Replica {
         self.node.propose_batch(commands, None, Outcomes::each)
     }
 
-    /// Proposes a command of the library. A replica that is halted adds it to the log too.
+    /// Proposes a library-internal command, even if the replica is halted.
     pub(crate) fn submit(&self, command: Bytes) -> Ticket<SessionResponse> {
         self.node.propose(command)
     }
 
-    /// Returns whether a command was introduced in a later version of the state than the active one. The
-    /// commands are decoded only during an update.
+    /// Returns whether any command requires a newer state machine version than the active one. Commands are
+    /// decoded only during a rolling upgrade.
     fn is_version_pending(&self, commands: &[Bytes]) -> bool {
         let is_outdated = self.known_version() > 1 && self.state_version() < self.known_version();
-        // A node that has stopped refuses the command with a better reason.
+        // A stopped node rejects the command with a more useful reason.
         is_outdated
             && self.node.stop_reason().is_none()
             && commands
@@ -148,21 +150,21 @@ impl Replica {
                 .any(|command| (self.state_type.introduced_in)(&command) > self.state_version())
     }
 
-    /// Waits until the replica has applied everything that was committed before this call (thesis §6.4), or
-    /// has passed over it if it is halted.
+    /// Waits until the replica has applied everything committed before this call (thesis §6.4). A halted
+    /// replica only advances past those entries.
     pub(crate) fn read_barrier(&self) -> Ticket<()> {
         self.node.query_uncounted(ReplicaQuery(Box::new(|_, _| {})), Consistency::Linearizable)
     }
 
-    /// Waits until a quorum has confirmed the leader, or has elected another one. A new leader accepts
-    /// commands at once, but confirms a read only when it has committed an entry.
+    /// Waits until a quorum confirms the leader or elects a new one. A new leader accepts commands
+    /// immediately, but confirms reads only after committing an entry.
     pub(crate) async fn await_leader(&self) -> Outcome<()> {
         let elected = self.node.next_leader();
         let confirmed = until(async { drop(elected.await) }, self.read_barrier()).await;
         confirmed.unwrap_or(Outcome::Applied(()))
     }
 
-    /// Waits until the replica has applied what it knows to be committed. This needs no leader.
+    /// Waits until the replica has applied its log up to its own commit index. Requires no leader.
     pub(crate) fn local_barrier(&self) -> Ticket<()> {
         self.barrier_at(self.node.status().core.hard_state.commit)
     }
@@ -172,9 +174,9 @@ impl Replica {
         self.node.query_uncounted(ReplicaQuery(Box::new(|_, _| {})), Consistency::AtLeast(index))
     }
 
-    /// Reads the state until `check` returns `Some`. The first read has this consistency, and it is repeated
-    /// whenever the state has changed. Returns `None` after `limit`. Calls `on_waiting` if the first read has
-    /// found nothing.
+    /// Runs `check` on the state, and again after each change, until it returns `Some`. The first read uses
+    /// the consistency level in `options`. Returns `None` after `limit`. Calls `on_waiting` whenever `check`
+    /// returns `None`.
     pub(crate) async fn wait_until<T: Send + 'static>(
         &self,
         mut options: ReadOptions,
@@ -196,8 +198,8 @@ impl Replica {
                     return end;
                 }
             }
-            // The state of a replica never goes back, so later reads see at least what the first one has
-            // seen.
+            // A replica's state never regresses, so later local reads are at least as fresh as the first
+            // read.
             options.consistency = Consistency::Local;
             match until(&mut end, change.wait()).await {
                 Some(Outcome::Applied(())) => {}
@@ -207,7 +209,7 @@ impl Replica {
         }
     }
 
-    /// Returns the function that answers a read from a state. It gives up on a value of much more than
+    /// Returns a function that evaluates a read against a state. It aborts if the result far exceeds
     /// `max_bytes`.
     pub(crate) fn evaluator(&self, read: Read, max_bytes: usize) -> impl Fn(&dyn Any) -> ReadResult + use<> {
         let StateType { query, encode, .. } = self.state_type;

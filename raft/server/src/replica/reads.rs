@@ -1,11 +1,10 @@
-//! Runs reads on the state of a replica: on the thread of its state machine, or in the background on a view
-//! of the state.
+//! Runs reads against a replica's state, either on the state machine thread or in the background on a view.
 //!
-//! A read in the background is as consistent as any other. It first waits until the state is current enough,
-//! and its view is taken after that, so the view contains at least as much.
+//! A background read is as consistent as any other. It first waits until the state is fresh enough and only
+//! then takes its view, so the view is at least as fresh.
 //!
-//! A view may be expensive: it is a clone of the state, or a connection to a database. So a read that has to
-//! wait for a thread takes its view only when it has got one.
+//! A view may be expensive, because it is a clone of the state or a database connection. A queued read
+//! therefore takes its view only once it gets a thread.
 
 use std::{
     any::Any,
@@ -25,25 +24,24 @@ use crate::{
     util::blocking_pool::BlockingPool,
 };
 
-/// The maximum number of reads that a server runs in the background at the same time.
+/// Maximum number of concurrent background reads per server.
 const READ_THREADS_MAX: usize = 16;
 
-/// The maximum number of reads that run in the background or wait for a thread. Further ones are refused, and
-/// repeated by their clients.
+/// Maximum number of running or queued background reads. Further reads are rejected, and their clients retry.
 const BACKGROUND_READS_MAX: usize = 16_384;
 
-/// The time for which a thread waits for another read before it ends.
+/// How long an idle read thread waits before exiting.
 const KEEP_ALIVE: Duration = Duration::from_millis(500);
 
-/// The time for which a thread waits for a view. A state machine that hangs must not keep the threads from
-/// other groups.
+/// How long a read thread waits for a view. A hung state machine must not starve other groups of threads.
 const VIEW_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How a read is served.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ReadOptions {
     pub(crate) consistency: Consistency,
-    /// Whether a state in memory is cloned and read on another thread. A state on disk is always read there.
+    /// Whether to clone an in-memory state and read it on a background thread. On-disk state machines are
+    /// always read in the background.
     pub(crate) in_background: bool,
 }
 
@@ -54,18 +52,18 @@ impl ReadOptions {
     }
 }
 
-/// Why a read that has reached the state has no result.
+/// Why a read failed after reaching the state machine.
 pub(crate) enum ReadFailure {
-    /// The user's code has panicked with this payload.
+    /// Application code panicked with this payload.
     Panicked(Box<dyn Any + Send>),
-    /// The database has failed, and the text says how.
+    /// The database failed with this message.
     Database(String),
 }
 
 impl From<ReadFailure> for ReadResult {
     fn from(failure: ReadFailure) -> Self {
         Self::Failed(match failure {
-            ReadFailure::Panicked(_) => "the state machine has panicked during the read".to_owned(),
+            ReadFailure::Panicked(_) => "the state machine panicked during the read".to_owned(),
             ReadFailure::Database(reason) => reason,
         })
     }
@@ -73,7 +71,7 @@ impl From<ReadFailure> for ReadResult {
 
 type View = Result<Box<dyn Any + Send>, ReadFailure>;
 
-/// Returns the threads for the reads of all replicas on a server.
+/// Creates the read thread pool shared by all replicas on a server.
 pub(crate) fn read_threads() -> Arc<BlockingPool> {
     BlockingPool::with_keep_alive("quorate-read".to_owned(), READ_THREADS_MAX, KEEP_ALIVE)
 }
@@ -98,7 +96,8 @@ impl Replica {
         let threads = Arc::clone(&self.read_threads);
         let node = self.node.clone();
         let query = ReplicaQuery(Box::new(move |state, watchers| {
-            // Register on the thread of the state machine, so that no change can happen in between.
+            // Register on the state machine thread, so that no change can slip in between the registration
+            // and the read.
             if let Some(watcher) = watcher {
                 watchers.add(watcher);
             }
@@ -109,7 +108,7 @@ impl Replica {
         }));
         match self.node.query_uncounted(query, options.consistency).await {
             Outcome::Applied(()) => match result.await {
-                // A replica that has halted meanwhile drops the read.
+                // A replica that halted in the meantime drops the read.
                 dropped @ Outcome::Rejected(_) => rejection().unwrap_or(dropped),
                 outcome @ (Outcome::Applied(_) | Outcome::Unknown(_)) => outcome,
             },
@@ -131,14 +130,14 @@ impl<F: FnOnce(&dyn Any) -> T + Send + 'static, T: Send + 'static> Job<F, T> {
         self.completion.complete(Outcome::Applied(result.map_err(ReadFailure::Panicked)));
     }
 
-    /// Passes the read to another thread. This is called on the thread of the state machine.
+    /// Dispatches the read to the thread pool. Called on the state machine thread.
     fn spawn(self, state: &dyn UserState, threads: &Arc<BlockingPool>, node: Handle<ReplicaMachine>) {
         let reads = threads.tasks();
         if reads >= BACKGROUND_READS_MAX {
             return self.completion.complete(Outcome::rejected(RejectionReason::Busy, None));
         }
         let view = (reads < READ_THREADS_MAX).then(|| take_view(state));
-        // If no thread can be started, the job is dropped, and its caller tries again.
+        // If no thread can be spawned, the job is dropped and the caller retries.
         let _detached = threads.run(Box::new(move || {
             if self.completion.is_abandoned() {
                 return;
@@ -157,8 +156,8 @@ fn take_view(state: &dyn UserState) -> View {
     view.map_err(|error| ReadFailure::Database(format!("the database cannot be read: {error}")))
 }
 
-/// Has the state machine take a view, and waits for it. Returns `None` if the state machine is busy or has
-/// stopped.
+/// Requests a view from the state machine and waits for it. Returns `None` if the state machine is busy or
+/// has stopped.
 fn fetch_view(node: &Handle<ReplicaMachine>) -> Option<View> {
     let (completion, view) = Completion::ticket();
     let query = ReplicaQuery(Box::new(|state, _| {
@@ -166,8 +165,8 @@ fn fetch_view(node: &Handle<ReplicaMachine>) -> Option<View> {
             completion.complete(Outcome::Applied(take_view(state)));
         }
     }));
-    // The state was current enough when the read began to wait, and it never goes back. So this overtakes the
-    // commands that wait. Behind them, it might time out again and again.
+    // The state was fresh enough when the read was queued and never regresses, so this query may bypass
+    // pending commands. Queued behind them, it could time out repeatedly.
     let _answered = node.query_urgently(query);
     view.wait(VIEW_TIMEOUT).ok()?.applied()
 }

@@ -1,4 +1,4 @@
-//! The life of a group's replica on this server.
+//! The lifecycle of a group's replica on this server.
 //!
 //! ```text
 //! Absent ──► Starting ──► Running ──► Stopping ──► Absent
@@ -6,10 +6,11 @@
 //!                                         └──► Hung ───────► Absent
 //! ```
 //!
-//! After an error, or if the replica must not run yet, a start leads back to `Absent`.
+//! `Starting` returns to `Absent` after an error, or if the replica must not run yet.
 //!
-//! A start and a stop run code of the user, and may take any time. So the lock is held only for a transition.
-//! The thread that has set `Starting` or `Stopping` also sets the next state, and others wait for that.
+//! Starting and stopping run application code and can take arbitrarily long, so the lock is held only for
+//! state transitions. The thread that sets `Starting` or `Stopping` also sets the next state, and other
+//! threads wait for it.
 
 use std::{
     mem,
@@ -32,25 +33,25 @@ use crate::{
     util::panics::panic_message,
 };
 
-/// Work on a replica or its directory counts as hung if it holds up a stop for this time.
+/// Work on a replica or its directory counts as hung if it delays stopping for this long.
 pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) const HUNG: StopReason = StopReason::Hung(Component::StateMachine);
 
-/// A group that the program has started on this server. It contains the replica while one must run here.
+/// A group that the application has started on this server. Holds the replica whenever one is placed here.
 pub(crate) struct ReplicaSlot {
     pub(crate) group: GroupId,
     pub(crate) name: String,
     pub(super) state_type: StateType,
-    /// Groups that were started together share this.
+    /// Shared by groups that were started together.
     pub(super) config: Arc<GroupConfig>,
-    /// Only a start locks this. The initial state need not be `Sync`.
+    /// Locked only while starting a replica. The mutex is there so that the initial state need not be `Sync`.
     pub(super) open: Mutex<Box<OpenState>>,
     status: Mutex<SlotStatus>,
     changed: Condvar,
 }
 
-/// Why a group refuses all requests on this server.
+/// Why a group rejects all requests on this server.
 #[derive(Clone, Copy)]
 pub(crate) enum CloseReason {
     Stopped,
@@ -60,11 +61,11 @@ pub(crate) enum CloseReason {
 #[derive(Default)]
 struct SlotStatus {
     state: SlotState,
-    /// Whether the metadata list a replica on this server.
+    /// Whether the metadata lists a replica on this server.
     is_listed: bool,
-    /// No replica starts in a closed slot, but one may still run.
+    /// No replica can start in a closed slot, but one may still be running.
     closed: Option<CloseReason>,
-    /// The last replica of the metadata or the main group, which has the status of a stopped server too.
+    /// The most recent metadata or main replica, kept so that a stopped server can still report its status.
     latest: Option<Arc<Replica>>,
 }
 
@@ -77,10 +78,12 @@ enum SlotState {
     Stopping(Arc<Replica>),
     /// Stopped while a repair or a rebuild replaces its data.
     Suspended,
-    /// The state has outlived its node, and may still write. Nothing may open or delete its directory.
-    /// The stop has not failed if it was called by the state itself, and so could not wait.
+    /// The state machine outlived its node and may still write, so its directory must not be opened or
+    /// deleted. The result is `Ok` if the state machine itself requested the stop, which therefore could not
+    /// wait for it.
     Hung(Weak<()>, Result<(), StopReason>),
-    /// The state has panicked in the start, and would do so again. This ends when the replica leaves.
+    /// The state machine panicked during startup and would do so again. Cleared when the replica leaves this
+    /// server.
     Failed(StopReason),
 }
 
@@ -88,15 +91,15 @@ pub(super) struct RunningReplica {
     pub(super) replica: Arc<Replica>,
     pub(super) node: Node<ReplicaMachine>,
     pub(super) transport: Option<TcpTransport>,
-    /// Is alive as long as the state of the user.
+    /// Alive for as long as the application's state machine exists.
     pub(super) state: Weak<()>,
 }
 
-/// Returns the state with which a replica begins.
+/// Opens the state machine for a starting replica.
 type OpenState = dyn Fn(StateDir) -> Result<Box<dyn UserState>, DatabaseError> + Send;
 
 impl ReplicaSlot {
-    /// Returns an empty slot. Each of its replicas begins with the state `initial`.
+    /// Returns an empty slot whose replicas start from the state `initial`.
     pub(crate) fn new<S: State>(group: GroupId, name: &str, config: Arc<GroupConfig>, initial: S) -> Self {
         Self::of(group, name, StateType::of::<S>(), config, Box::new(move |dir| initial.clone().open_in(dir)))
     }
@@ -104,7 +107,7 @@ impl ReplicaSlot {
     /// Returns the slot for the metadata.
     pub(super) fn of_metadata(cache: Arc<MetadataCache>, mut config: GroupConfig) -> Self {
         config.node.sync_commit_index = true;
-        // This group is nearly always idle, and never quiesces.
+        // Send fewer heartbeats, because the metadata group is nearly always idle but never quiesces.
         config.raft.heartbeat_ticks = config.raft.heartbeat_ticks.max(config.raft.election_ticks / 4);
         let open = move |_| Ok(Box::new(Arc::clone(&cache)) as _);
         Self::of(GroupId::METADATA, METADATA_NAME, StateType::of_metadata(), Arc::new(config), Box::new(open))
@@ -134,18 +137,18 @@ impl ReplicaSlot {
         if let SlotState::Running(running) = &status.state {
             return Some(Arc::clone(&running.replica));
         }
-        // A server that shuts down keeps its clients until it has transferred its leadership. Followers would
-        // only forward their commands back to it.
+        // During shutdown, keep serving clients until leadership is transferred. Followers would only forward
+        // their commands back to this server.
         let SlotState::Stopping(replica) = &status.state else { return None };
         if status.closed.is_some() && replica.leads() { Some(Arc::clone(replica)) } else { None }
     }
 
-    /// Returns whether this server has a replica, even if that is not running.
+    /// Returns whether a replica is placed on this server, even if it is not running.
     pub(crate) fn is_listed(&self) -> bool {
         self.status.lock().is_listed
     }
 
-    /// Waits until a replica that `is_wanted` has started, the slot is closed, or `timeout` is over.
+    /// Waits until a replica that satisfies `is_wanted` is running, the slot is closed, or `timeout` elapses.
     pub(crate) fn wait_for_replica(&self, timeout: Duration, is_wanted: impl Fn(&Replica) -> bool) {
         let must_wait = |status: &mut SlotStatus| {
             status.closed.is_none()
@@ -154,23 +157,23 @@ impl ReplicaSlot {
         self.changed.wait_while_for(&mut self.status.lock(), must_wait, timeout);
     }
 
-    /// Returns the replica that runs, or has run last, unless this is a named group.
+    /// Returns the current or most recent replica. Always `None` for a named group.
     pub(crate) fn latest(&self) -> Option<Arc<Replica>> {
         self.status.lock().latest.clone()
     }
 
-    /// Returns why this group refuses all requests on this server, or `None` while it accepts them.
+    /// Returns why this group rejects all requests on this server, or `None` while it accepts them.
     pub(crate) fn ended(&self) -> Option<CloseReason> {
         self.status.lock().closed
     }
 
-    /// Returns the panic at which the start has failed.
+    /// Returns the panic that prevented the replica from starting, if any.
     pub(crate) fn failure(&self) -> Option<StopReason> {
         let SlotState::Failed(reason) = &self.status.lock().state else { return None };
         Some(reason.clone())
     }
 
-    /// Returns whether nothing uses the data of the replica.
+    /// Returns whether the replica's data is not in use.
     pub(super) fn is_empty(&self) -> bool {
         matches!(self.status.lock().state, SlotState::Absent | SlotState::Failed(_))
     }
@@ -208,7 +211,7 @@ impl ReplicaSlot {
 
     /// Stops the replica until it is [resumed](Self::resume). Returns false if it is not running.
     pub(super) fn suspend(&self) -> Result<bool, StopReason> {
-        debug_assert!(self.group != GroupId::METADATA, "the metadata of a server never go back");
+        debug_assert!(self.group != GroupId::METADATA, "the metadata replica must never be suspended");
         let mut status = self.status.lock();
         if !matches!(status.state, SlotState::Running(_)) {
             return Ok(false);
@@ -224,27 +227,27 @@ impl ReplicaSlot {
     /// Allows a suspended replica to start again.
     pub(super) fn resume(&self) {
         let before = mem::take(&mut self.status.lock().state);
-        debug_assert!(matches!(before, SlotState::Suspended), "only this ends a suspension");
+        debug_assert!(matches!(before, SlotState::Suspended), "only a suspended replica can be resumed");
     }
 
-    /// Refuses all further requests for this reason, and tells the replica to stop.
+    /// Rejects all further requests with `reason`, and tells the replica to stop.
     pub(super) fn close(&self, reason: CloseReason) {
         let is_removed = matches!(reason, CloseReason::GroupRemoved);
         self.status.lock().closed.get_or_insert(reason);
         self.changed.notify_all();
         match self.replica() {
-            // Nobody is left to take its leadership.
+            // The group was removed, so there is no replica to transfer leadership to.
             Some(replica) if is_removed => replica.node.fail(StopReason::Requested),
             Some(replica) => replica.node.begin_stop(),
             None => {}
         }
     }
 
-    /// Waits for the end of a closed slot's replica. Unless it `waits`, one that has not ended counts as
-    /// hung.
+    /// Waits for a closed slot's replica to stop. If `waits` is false, a replica that has not stopped yet
+    /// counts as hung.
     ///
     /// # Errors
-    /// [`StopReason`] if the replica had already stopped by itself, or hangs.
+    /// [`StopReason`] if the replica had already stopped on its own, or is hung.
     pub(super) fn join(&self, waits: bool) -> Result<(), StopReason> {
         self.stop(&mut self.settle(if waits { STOP_TIMEOUT } else { Duration::ZERO }), waits)
     }
@@ -278,7 +281,8 @@ impl ReplicaSlot {
                 }
                 status.state = SlotState::Running(running);
                 if status.closed.is_some() {
-                    // The thread that has closed the slot may have given up waiting.
+                    // Stop the replica here, because the thread that closed the slot may have given up
+                    // waiting.
                     let _reason = self.stop(status, true);
                 }
             }
@@ -305,7 +309,8 @@ impl ReplicaSlot {
         };
         status.state = SlotState::Stopping(Arc::clone(&replica));
         let stopped = unlocked(status, || {
-            // A leader transfers its leadership while it stops, so it must receive messages until the end.
+            // A stopping leader transfers leadership, so it must keep receiving messages until it has
+            // stopped.
             let stopped = if waits { node.stop() } else { node.stop_without_waiting() };
             if let Some(transport) = transport {
                 transport.detach_group(self.group);

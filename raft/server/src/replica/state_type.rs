@@ -1,5 +1,4 @@
-//! What a server does with a user's state outside its state machine, as functions that do not show the
-//! state's type.
+//! Type-erased operations on the application's state and commands, for use outside the state machine.
 
 use std::{
     any::{Any, TypeId, type_name},
@@ -19,25 +18,24 @@ use crate::{
     util::codec,
 };
 
-/// The type of a group's state.
+/// Describes a group's state machine type.
 #[derive(Clone, Copy)]
 pub(super) struct StateType {
     pub(super) id: TypeId,
     pub(super) name: &'static str,
-    /// The latest version of the state that the program supports.
+    /// The latest state machine version that the application supports.
     pub(super) version: u32,
-    /// Returns the version that has introduced an encoded command, as far as this program knows it.
+    /// Returns the version that introduced an encoded command, if the application knows the command.
     pub(super) introduced_in: fn(&[u8]) -> u32,
-    /// Returns the answer to an encoded query. The number is the limit of
-    /// [`state::encode_within`].
+    /// Answers an encoded query. The last argument is the size limit for [`state::encode_within`].
     pub(super) query: fn(&dyn Any, &[u8], usize) -> ReadResult,
-    /// Encodes the whole state, with such a limit too.
+    /// Encodes the whole state, subject to a size limit.
     pub(super) encode: fn(&dyn Any, usize) -> ReadResult,
     /// Returns the digest of a view.
     pub(super) digest: fn(&dyn Any) -> Result<Option<Digest>, DatabaseError>,
-    /// Returns whether the program knows the command of a session.
+    /// Checks that the application recognizes a session command.
     pub(super) check: Check,
-    /// Returns the user's command in that of a session as JSON, or else in hexadecimal.
+    /// Formats a session command's application payload as JSON, falling back to hexadecimal.
     pub(super) show: fn(&Bytes) -> String,
 }
 
@@ -56,7 +54,7 @@ impl StateType {
         }
     }
 
-    /// Returns the type of the metadata, which clients cannot read.
+    /// Returns the metadata group's state type, which clients cannot read.
     pub(super) fn of_metadata() -> Self {
         let check = |command: &Bytes| {
             let command = SessionCommand::decode(command).map_err(UnknownCommand::new)?;
@@ -71,7 +69,7 @@ impl StateType {
     }
 }
 
-/// Returns the user's command inside the command of a session, if there is one.
+/// Extracts the application's command from a session command, if there is one.
 pub(super) fn user_command(command: &Bytes) -> Option<Bytes> {
     let command = SessionCommand::decode(command).ok()?;
     command.payload().filter(|command| matches!(SystemCommand::decode(command), Ok(None))).cloned()
@@ -100,7 +98,7 @@ fn check<S: State>(command: &Bytes) -> Result<(), UnknownCommand> {
     let command = match SessionCommand::decode(command) {
         Ok(command) => command,
         Err(error @ FormatError::UnknownFormat(_)) => return Err(UnknownCommand::new(error)),
-        // Damaged bytes are accepted here, and answered with `NotUnderstood`.
+        // Corrupt commands pass this check, and get a `NotUnderstood` response when applied.
         Err(FormatError::Corrupt) => return Ok(()),
     };
     let Some(command) = command.payload() else { return Ok(()) };
@@ -117,7 +115,7 @@ fn show<S: State>(command: &Bytes) -> String {
     let command = user_command(command).unwrap_or_default();
     let json = || {
         let decoded: S::Command = state::decode_command(&command).ok()?;
-        // A few more bytes than are shown, so that the text is marked as cut off.
+        // Allow a few more bytes than are shown, so that long output is marked as truncated.
         let mut buffer = [0; TEXT_BYTES + 4];
         let mut rest = &mut buffer[..];
         let is_shown = serde_json::to_writer(&mut rest, &decoded).is_ok() || rest.write_all(b" ").is_err();
@@ -125,6 +123,6 @@ fn show<S: State>(command: &Bytes) -> String {
         is_shown.then(|| String::from_utf8_lossy(&buffer[..length]).into_owned())
     };
     let hexadecimal = || format!("0x{:x}", command.slice(..command.len().min(TEXT_BYTES)));
-    // The serde implementation of the command is code of the user too.
+    // The command's serde implementation is application code, so it may panic.
     catch_unwind(AssertUnwindSafe(json)).ok().flatten().unwrap_or_else(hexadecimal)
 }

@@ -1,18 +1,17 @@
-//! The versions of the states on this server. They are not stored: a replica finds them in its snapshot and
-//! its log. `cluster/upgrade.rs` explains how the servers agree on a new version.
+//! Tracks the state machine versions on this server. They are not persisted separately: a replica recovers
+//! them from its snapshot and log. `cluster/upgrade.rs` explains how the servers agree on a new version.
 
 use std::collections::BTreeMap;
 
 use super::state_type::StateType;
 use crate::{env::sync::Mutex, error::ServerError, group::GroupId, protocol::VersionSupport};
 
-/// The versions of the states on this server. Groups that have always had version 1 are not listed, and cost
-/// nothing.
+/// The state machine versions on this server. Groups that have always been at version 1 are not listed, and
+/// cost nothing.
 #[derive(Default)]
 pub(crate) struct Versions {
     groups: Mutex<BTreeMap<GroupId, Version>>,
-    /// The latest versions that the program supports, by the names of the states' types. Version 1 is left
-    /// out.
+    /// The latest version that the application supports, by state machine type name. Version 1 is omitted.
     types: Mutex<BTreeMap<String, u32>>,
 }
 
@@ -22,11 +21,11 @@ struct Version {
     active: u32,
 }
 
-/// The versions of a group that is not listed.
+/// Default versions for an unlisted group.
 const FIRST: Version = Version { support: VersionSupport { known: 1, needed: 1 }, active: 1 };
 
 impl Versions {
-    /// Returns the versions that this program supports, by the names of the states' types.
+    /// Returns the versions that the application supports, by state machine type name.
     pub(crate) fn of_types(&self) -> BTreeMap<String, u32> {
         self.types.lock().clone()
     }
@@ -35,37 +34,37 @@ impl Versions {
         self.groups.lock().get(&group).copied().unwrap_or(FIRST)
     }
 
-    /// Returns the active version of the group's state, as far as this server has applied its log.
+    /// Returns the group's active state machine version as of the local applied index.
     pub(crate) fn active(&self, group: GroupId) -> u32 {
         self.of(group).active
     }
 
-    /// Returns which versions of these groups' states this server supports and needs.
+    /// Returns the supported and required state machine version for each of `groups`.
     pub(crate) fn support(&self, groups: &[GroupId]) -> Vec<VersionSupport> {
         groups.iter().map(|group| self.of(*group).support).collect()
     }
 
-    /// Records that the program supports the group's state up to version `known`. The other servers ask for
-    /// this before the group gets a replica here.
+    /// Records that the application supports the group's state machine up to version `known`. Peers query
+    /// this before adding a replica on this server.
     pub(crate) fn register(&self, group: GroupId, known: u32) {
         if known > 1 {
             self.groups.lock().entry(group).or_insert(FIRST).support.known = known;
         }
     }
 
-    /// Records the version in which the program supports a type of state.
+    /// Records the latest supported version of a state machine type.
     pub(super) fn register_type(&self, StateType { name, version, .. }: StateType) {
         if version > 1 {
             self.types.lock().insert(name.to_owned(), version);
         }
     }
 
-    /// Fails if the group's replica has met a version that the program does not support.
+    /// Fails if the group's replica encountered a version that the application does not support.
     pub(super) fn check(&self, group: GroupId) -> Result<(), ServerError> {
         self.of(group).support.check()
     }
 
-    /// Checks that the program supports a version that the group's log or a snapshot needs.
+    /// Checks that the application supports a version required by the group's log or a snapshot.
     pub(crate) fn require(&self, group: GroupId, version: u32) -> Result<(), ServerError> {
         if version == 1 {
             return Ok(());
@@ -76,20 +75,20 @@ impl Versions {
         known.support.check()
     }
 
-    /// Records that the replica's state has this version, which was [required](Self::require) before.
+    /// Records the replica's active version, which must have been [required](Self::require) first.
     pub(crate) fn activate(&self, group: GroupId, version: u32) {
         self.groups.lock().entry(group).and_modify(|known| known.active = version);
     }
 
-    /// Returns all groups for which the program supports a later version than the active one.
+    /// Returns all groups for which the application supports a newer version than the active one.
     pub(crate) fn outdated(&self) -> Vec<GroupId> {
         let groups = self.groups.lock();
         let outdated = groups.iter().filter(|(_, version)| version.active < version.support.known);
         outdated.map(|(group, _)| *group).collect()
     }
 
-    /// Removes a group that no longer has a replica on this server. The program supports its state up to
-    /// version `known`, if it still uses the group.
+    /// Resets a group that no longer has a local replica. `known` is the latest supported version, if the
+    /// application still uses the group.
     pub(crate) fn forget(&self, group: GroupId, known: Option<u32>) {
         self.groups.lock().remove(&group);
         self.register(group, known.unwrap_or(1));

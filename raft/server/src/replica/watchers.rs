@@ -1,13 +1,12 @@
 //! Reads that wait until the state has changed.
 //!
-//! Such a read first checks the state of a replica. If the state does not satisfy it, the read registers in
-//! the replica's [`Watchers`]. This happens on the thread of the state machine, so that it cannot miss a
-//! change. After the next batch of commands, the replica notifies all readers, and each of them checks the
-//! state again.
+//! A waiting read first checks the replica's state. If its condition is not met, it registers with the
+//! replica's [`Watchers`]. This happens on the state machine thread, so that no change is missed. After the
+//! next batch of commands, the replica notifies all readers, and each rechecks the state.
 //!
-//! This is cheap even if the state changes all the time and has many readers. However many commands are
-//! applied, a reader checks the state only once in a few milliseconds, and all readers together do so at most
-//! fifty thousand times a second.
+//! Waiting is cheap even with constant changes and many readers. No matter how many commands are applied,
+//! each reader checks at most once every few milliseconds, and all readers together at most 50,000 times per
+//! second.
 
 use std::time::Duration;
 
@@ -17,33 +16,33 @@ use crate::{
     task::{Sleep, sleep},
 };
 
-/// The time between two checks of a reader grows by this for each waiting reader. With ten thousand readers,
-/// each of them checks the state five times a second.
+/// Each waiting reader adds this much to the interval between checks. With 10,000 readers, each checks the
+/// state five times per second.
 const DELAY_PER_READER: Duration = Duration::from_micros(20);
 
-/// The minimum time between two checks of the same reader.
+/// Minimum interval between checks by the same reader.
 const CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
-/// The minimum number of new readers after which those that have stopped waiting are removed.
+/// Minimum number of registrations between sweeps for abandoned readers.
 const SWEEP_AFTER: usize = 64;
 
-/// The readers that wait until a replica's state changes. If the replica ends, they are notified too.
+/// The readers waiting for a replica's state to change. They are also notified when the replica stops.
 #[derive(Default)]
 pub(crate) struct Watchers {
     /// Each reader is completed with the delay before its next check, which grows with the number of readers.
     readers: Mutex<Readers>,
-    /// The time at which the last of the notified readers has its turn.
+    /// When the most recently notified readers are scheduled to recheck.
     last_turn: Option<Instant>,
 }
 
 #[derive(Default)]
 struct Readers {
     waiting: Vec<Completion<Duration>>,
-    /// The number of new readers until those that have stopped waiting are removed.
+    /// Registrations remaining until the next sweep for abandoned readers.
     until_sweep: usize,
 }
 
-/// What a reader waits for between two checks.
+/// A pending change notification, which a reader awaits between checks.
 pub(crate) struct NextChange {
     changed: Ticket<Duration>,
     interval: Sleep,
@@ -75,7 +74,7 @@ impl Watchers {
             return;
         }
         let readers = u32::try_from(waiting.len()).unwrap_or(u32::MAX);
-        // These readers have their turn after those of earlier batches.
+        // Schedule these readers after those notified by earlier batches.
         let now = Instant::now();
         let turn = self.last_turn.map_or(now, |last| last.max(now)) + DELAY_PER_READER * readers;
         self.last_turn = Some(turn);
@@ -90,7 +89,7 @@ impl Watchers {
         let mut readers = self.readers.lock();
         if readers.until_sweep == 0 {
             readers.waiting.retain(|reader| !reader.is_abandoned());
-            // This way, the average cost of adding a reader does not grow with the number of readers.
+            // Keeps the amortized cost of adding a reader constant.
             readers.until_sweep = SWEEP_AFTER.max(readers.waiting.len() / 4);
         }
         readers.until_sweep -= 1;
@@ -121,7 +120,7 @@ mod tests {
         assert!(begin.elapsed() + last >= 10_000 * DELAY_PER_READER, "{last:?}");
     }
 
-    /// For example, clients repeat their request every two seconds while nothing changes.
+    /// Abandoned readers accumulate, for example, when clients retry every two seconds while nothing changes.
     #[test]
     fn dropped_watchers_are_swept() {
         let watchers = Watchers::default();

@@ -1,19 +1,20 @@
-//! Decides which requests a server reads, when they begin, and which replies it keeps.
+//! Admission control: decides which requests a server reads, when they start, and which replies it keeps.
 //!
-//! **Time.** The requests of one [kind](RequestKind) from one connection to one group form a **lane**, and
-//! begin in their order. The lanes of all connections to that group share a [`Window`], which limits the
-//! commands or reads that the replica has at a time. A lane leaves a quarter as much of it free as it uses,
-//! so busy lanes end up with equal shares, and there is room for a new one (the dynamic threshold of
-//! Choudhury and Hahne, 1998). A lane that has nothing in flight may always begin one request. So the queue
-//! of a greedy client stays here, and a modest client waits for at most one window and one request of each
-//! other connection.
+//! **Scheduling.** Requests of one [kind](RequestKind) from one connection to one group form a **lane**, and
+//! start in FIFO order. All connections' lanes to that group share a [`Window`], which limits the commands or
+//! reads in flight on the replica. A lane must leave headroom in the window equal to a quarter of its own
+//! usage, so busy lanes converge on equal shares and a new lane finds room (the dynamic threshold of
+//! Choudhury and Hahne, 1998). A lane with nothing in flight may always start one request. A greedy client's
+//! backlog therefore stays in its lane, and a light client waits for at most one window plus one request from
+//! each other connection.
 //!
-//! **Memory.** Each connection has an [`Account`] with the bytes of its requests and of its unsent replies,
-//! and one counter has the total. No request is read while that is above half of the limit, so that there is
-//! room for replies. Above the limit, a read is refused as busy. A command cannot be refused when it is in
-//! the log, so its reply is dropped, and the client fetches the one that the session has stored. The size of
-//! the new message does not matter, so that a message of any size passes any limit. Each connection has
-//! [`GUARANTEED_BYTES`] besides, so one with only small messages never waits for memory.
+//! **Memory.** Each connection has an [`Account`] that tracks the size of its requests and unsent replies,
+//! and a shared counter tracks the total. No requests are read while the total exceeds half the limit, which
+//! leaves room for replies. Above the limit, reads are rejected as busy. A command that is already in the log
+//! cannot be rejected, so its reply is dropped and the client fetches the copy cached in its session. The
+//! checks ignore the size of the new message, so that even a message larger than the limit can get through.
+//! Each connection also gets [`GUARANTEED_BYTES`] outside the limit, so one with only small messages never
+//! waits for memory.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -30,46 +31,46 @@ use crate::{
     metrics::{Encoder, MetricSource},
 };
 
-/// The bytes of each connection that do not count for the total.
+/// The per-connection allowance that does not count toward the total.
 const GUARANTEED_BYTES: usize = 16 << 10;
 
-/// No request of a connection is read while it holds more bytes than this. Above twice as many, its reads are
-/// refused.
+/// The server stops reading from a connection that holds more bytes than this. Above twice this amount, the
+/// connection's read requests are rejected.
 const CONNECTION_BYTES_MAX: usize = 16 << 20;
 
 /// A reply of up to this size is not charged, because the window limits the number of replies.
 const SMALL_REPLY_BYTES: usize = 256;
 
-/// The widest window for reads.
+/// The maximum window size for reads.
 const READS_MAX: usize = 2_048;
 
-/// A lane that was not used for this number of ticks (10 s) is forgotten.
+/// A lane is dropped after being idle for this many ticks (10 s).
 const IDLE_TICKS: u64 = 40;
 
-/// When a request has waited in its lane for this number of ticks (3 s), all that wait there
+/// Once a request has been queued for this many ticks (3 s), all requests queued in its lane
 /// [expire](Permit::is_expired).
 const EXPIRY_TICKS: u64 = 12;
 
-/// A request that has waited in its lane for this number of ticks (5 s) is a sign of overload.
+/// A request queued for this many ticks (5 s) indicates overload.
 const OVERLOAD_TICKS: u64 = 20;
 
-/// What all connections of a server share.
+/// Admission state shared by all of a server's connections.
 #[derive(Default)]
 pub(crate) struct AdmissionControl {
     max_bytes: usize,
-    /// The widest window for commands.
+    /// The maximum window size for commands.
     pub(super) max_commands: usize,
-    /// The widest window for reads, and that for the checks of watches.
+    /// The maximum window size for reads, and separately for watch checks.
     max_reads: usize,
     bytes: Arc<AtomicUsize>,
-    /// Each window lives as long as one of its lanes or requests.
+    /// Each window is kept alive by its lanes and requests.
     windows: Mutex<BTreeMap<LaneId, Weak<Window>>>,
-    /// How often each [`Throttle`] was applied.
+    /// The number of times each [`Throttle`] was applied.
     throttles: [AtomicU64; 3],
     pub(super) forbidden: AtomicU64,
 }
 
-/// What a server does to a connection that asks for too much, besides letting its requests wait.
+/// The actions, other than queuing, that a server takes against a connection that exceeds its limits.
 #[derive(Clone, Copy)]
 pub(super) enum Throttle {
     Rejected,
@@ -77,44 +78,44 @@ pub(super) enum Throttle {
     Disconnected,
 }
 
-/// The bytes that a connection holds, or the commands or reads that a lane has in flight.
+/// Tracks the bytes that a connection holds, or the commands or reads that a lane has in flight.
 pub(super) struct Account {
     held: Mutex<usize>,
-    /// The sum of all such accounts, without the amount that is `free` in each.
+    /// The shared total across accounts, excluding each account's `free` allowance.
     total: Arc<AtomicUsize>,
     free: usize,
-    /// Whether a reply did not fit, and no read has found room since.
+    /// Set when a reply does not fit, and cleared when a later read finds room.
     has_lost_reply: AtomicBool,
 }
 
-/// An amount that an account holds until this is dropped.
+/// An amount charged to an account, released on drop.
 pub(super) struct Charge {
     account: Arc<Account>,
     amount: usize,
 }
 
-/// The kinds of requests that take a while.
+/// The kinds of requests that do not complete immediately.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum RequestKind {
-    /// A request of a server or an operator.
+    /// A peer or admin request.
     Control,
-    /// The lookup of a group's name, or of its leader.
+    /// A group name or leader lookup.
     Lookup,
     Command,
     Read,
-    /// One check of a watch. Between its checks, a watch is in no lane.
+    /// A single check of a watch. Between checks, the watch is not in any lane.
     Watch,
-    /// A watch that another server serves.
+    /// A watch forwarded to another server.
     ForwardedWatch,
 }
 
-/// Identifies a lane of a connection.
+/// Identifies a lane within a connection.
 pub(super) type LaneId = (GroupId, RequestKind);
 
-/// The lanes of one connection, with their waiting requests of the type `T`.
+/// One connection's lanes, which queue requests of type `T`.
 pub(super) struct Lanes<T> {
     lanes: BTreeMap<LaneId, Lane<T>>,
-    /// The lanes in which requests wait. The first one has the next turn.
+    /// The lanes with queued requests, in round-robin order.
     backlogged: VecDeque<LaneId>,
     control: Arc<AdmissionControl>,
     ticks: u64,
@@ -122,55 +123,55 @@ pub(super) struct Lanes<T> {
 
 struct Lane<T> {
     queue: VecDeque<Waiting<T>>,
-    /// How many of the first requests in `queue` have expired.
+    /// The number of expired requests at the front of `queue`.
     expired: usize,
     in_flight: Arc<Account>,
     window: Arc<Window>,
-    /// The last tick in which it had a request.
+    /// The last tick at which the lane had a request.
     used_at: u64,
 }
 
 struct Waiting<T> {
     request: T,
-    /// The number of its commands or reads.
+    /// The number of commands or reads in the request.
     count: usize,
     bytes: Arc<Charge>,
-    /// The tick in which it was queued.
+    /// The tick at which the request was queued.
     since: u64,
 }
 
-/// The place of a request in its window, and its bytes. A replica or another server keeps this for as long as
-/// it has the request, even if the connection is closed.
+/// A request's window slot and memory charge. The permit is held for as long as a replica or another server
+/// is processing the request, even if the connection closes.
 pub(crate) struct Permit {
     _place: Charge,
     pub(super) window: Arc<Window>,
-    /// Whether its lane had nothing in flight when it began.
+    /// Whether the lane had nothing in flight when this request started.
     pub(super) is_first: bool,
-    /// Whether it, or a request before it, has waited too long. A read is refused then, because its caller
-    /// may have given up. The whole lane expires together, so that the client sends the rest again in their
-    /// order.
+    /// Whether this request, or one ahead of it, was queued for too long. Expired reads are rejected, because
+    /// the caller may have given up. The whole lane expires together, so that the client retries the
+    /// remaining reads in order.
     pub(super) is_expired: bool,
     pub(super) request: Arc<Charge>,
     replies: Mutex<Charge>,
-    /// Decides the race between a read that begins (`true`) and its cancellation.
+    /// Resolves the race between starting a read (`true`) and canceling it (`false`).
     has_begun: OnceLock<bool>,
     pub(super) control: Arc<AdmissionControl>,
 }
 
 impl AdmissionControl {
-    /// The arguments are the options of [`ServerConfig`](crate::server::ServerConfig) with these names.
+    /// The arguments are the [`ServerConfig`](crate::server::ServerConfig) options of the same names.
     pub(crate) fn new(
         max_client_bytes: usize,
         max_client_commands: usize,
         max_pending_requests: usize,
     ) -> Arc<Self> {
-        // If the windows could fill the queues of a node, it would refuse the requests of modest clients.
+        // If the windows could fill a node's queues, the node would reject requests from light clients.
         let max_commands = max_client_commands.min(max_pending_requests / 2).max(1);
         let max_reads = READS_MAX.min(max_pending_requests / 4).max(1);
         Arc::new(Self { max_bytes: max_client_bytes, max_commands, max_reads, ..Self::default() })
     }
 
-    /// Returns the account for the bytes of a new connection.
+    /// Creates the memory account for a new connection.
     pub(super) fn account(&self) -> Arc<Account> {
         Account::new(Arc::clone(&self.bytes), GUARANTEED_BYTES)
     }
@@ -191,7 +192,7 @@ impl AdmissionControl {
         self.throttles[throttle as usize].fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Forgets the windows that no lane uses.
+    /// Removes windows that no lane uses.
     pub(super) fn sweep(&self) {
         self.windows.lock().retain(|_, window| window.strong_count() > 0);
     }
@@ -207,14 +208,14 @@ impl AdmissionControl {
 
 impl MetricSource for AdmissionControl {
     fn collect(&self, out: &mut Encoder<'_>) {
-        let help = "The memory that the connections of clients hold, beyond 16 KiB each";
+        let help = "Memory held by client connections, beyond the first 16 KiB of each";
         out.gauge("quorate_client_bytes", help, self.bytes.load(Ordering::Relaxed) as u64);
-        out.gauge("quorate_client_budget_bytes", "The limit for that memory", self.max_bytes as u64);
-        let help = "What the server has done to clients that asked for too much";
+        out.gauge("quorate_client_budget_bytes", "Limit on the memory held by client connections", self.max_bytes as u64);
+        let help = "Throttling actions taken against clients that exceeded their limits";
         let names = ["rejected", "reply_dropped", "disconnected"].into_iter();
         let counts = names.zip(self.throttles.iter().map(|count| count.load(Ordering::Relaxed)));
         out.counters("quorate_client_throttles", help, "action", counts);
-        let help = "Requests that were refused, because the role of their caller does not allow them";
+        let help = "Requests rejected because the caller's role does not permit them";
         out.counter("quorate_client_requests_forbidden", help, self.forbidden.load(Ordering::Relaxed));
     }
 }
@@ -228,7 +229,7 @@ impl Account {
         *self.held.lock()
     }
 
-    /// Returns whether the account holds more than is guaranteed.
+    /// Returns whether the account exceeds its guaranteed allowance.
     pub(super) fn uses_total(&self) -> bool {
         self.held() > self.free
     }
@@ -266,7 +267,7 @@ impl Drop for Charge {
 }
 
 impl<T> Lane<T> {
-    /// Returns whether its first request [has expired](Permit::is_expired) in the tick `now`.
+    /// Returns whether the lane's first request [has expired](Permit::is_expired) at tick `now`.
     fn is_expired(&self, now: u64) -> bool {
         self.expired > 0 || self.queue.front().is_some_and(|first| now >= first.since + EXPIRY_TICKS)
     }
@@ -287,8 +288,8 @@ impl<T> Lanes<T> {
         lane.queue.push_back(Waiting { request, count, bytes, since: self.ticks });
     }
 
-    /// Takes the next request that may begin. If there is none, that changes only when a request of this
-    /// connection ends or expires.
+    /// Dequeues the next request that may start. After returning `None`, it keeps doing so until one of this
+    /// connection's requests completes or expires.
     pub(super) fn begin(&mut self) -> Option<(T, Arc<Permit>)> {
         let turn = self.backlogged.iter().position(|id| self.may_begin(*id))?;
         self.backlogged.rotate_left(turn);
@@ -324,7 +325,8 @@ impl<T> Lanes<T> {
             RequestKind::Lookup => return own < 64,
             RequestKind::ForwardedWatch => return own < 4_096,
             RequestKind::Command => self.control.max_commands,
-            // It is only refused, which must not wait for room. A read that hangs never gives its room back.
+            // An expired read will just be rejected, so it must not wait for a slot. A hung read never
+            // releases its slot.
             RequestKind::Read | RequestKind::Watch if lane.is_expired(self.ticks) => return true,
             RequestKind::Read | RequestKind::Watch => self.control.max_reads,
         };
@@ -343,12 +345,12 @@ impl<T> Lanes<T> {
         });
     }
 
-    /// Returns whether requests wait in their lanes.
+    /// Returns whether any lane has queued requests.
     pub(super) fn has_backlog(&self) -> bool {
         !self.backlogged.is_empty()
     }
 
-    /// Returns whether a request has waited for long.
+    /// Returns whether any request has been queued for at least [`OVERLOAD_TICKS`].
     pub(super) fn is_overloaded(&self) -> bool {
         let mut firsts = self.backlogged.iter().filter_map(|id| self.lanes.get(id)?.queue.front());
         firsts.any(|first| self.ticks >= first.since + OVERLOAD_TICKS)
@@ -356,8 +358,8 @@ impl<T> Lanes<T> {
 }
 
 impl Permit {
-    /// Returns whether a read may run: it is not cancelled, and its connection has no more replies than it
-    /// can take.
+    /// Returns whether a read may run: it has not been canceled, and its connection has room for more
+    /// replies.
     pub(super) fn begin_read(&self) -> bool {
         if !*self.has_begun.get_or_init(|| true) {
             return false;
@@ -372,7 +374,7 @@ impl Permit {
         others <= GUARANTEED_BYTES && !account.has_lost_reply.load(Ordering::Relaxed)
     }
 
-    /// Cancels a read unless it has begun. Returns whether it is cancelled.
+    /// Cancels a read unless it has already started. Returns whether it is canceled.
     pub(super) fn cancel(&self) -> bool {
         !*self.has_begun.get_or_init(|| false)
     }
@@ -393,8 +395,8 @@ impl Permit {
         fits
     }
 
-    /// The bytes of the request itself do not count. If they alone exceeded the limit, it could never be
-    /// answered.
+    /// Returns whether memory use is within the limit, excluding this request. Otherwise a request larger
+    /// than the limit could never be served.
     fn has_room(&self) -> bool {
         self.control.bytes.load(Ordering::Relaxed).saturating_sub(self.request.amount)
             <= self.control.max_bytes
@@ -407,7 +409,7 @@ mod tests {
 
     const COMMANDS: LaneId = (GroupId(1), RequestKind::Command);
 
-    /// Queues this many batches of four commands, and returns the permits of those that begin.
+    /// Queues `batches` batches of four commands, and returns the permits of those that start.
     fn send(lanes: &mut Lanes<()>, batches: usize) -> Vec<Arc<Permit>> {
         let bytes = Arc::new(lanes.control.account().charge(0));
         (0..batches).for_each(|_| lanes.push(COMMANDS, 4, (), Arc::clone(&bytes)));
@@ -435,7 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_expire_together_with_the_first_of_their_lane() {
+    fn queued_reads_expire_with_head_of_lane() {
         const READS: LaneId = (GroupId(1), RequestKind::Read);
         let mut lanes = Lanes::new(AdmissionControl::new(0, 1, usize::MAX));
         let bytes = Arc::new(lanes.control.account().charge(0));
@@ -450,7 +452,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_leave_half_of_the_limit_for_replies_and_small_ones_always_pass() {
+    fn admission_stops_at_half_limit_except_for_small_requests() {
         let control = AdmissionControl::new(2 << 20, 1, usize::MAX);
         let (greedy, modest) = (control.account(), control.account());
         let charges: Vec<_> = std::iter::from_fn(|| control.admit(&greedy, 100 << 10)).collect();

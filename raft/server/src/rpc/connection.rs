@@ -1,4 +1,4 @@
-//! The connection of one client. Its thread also serves other connections, so nothing here may block.
+//! A client connection. Its I/O thread is shared with other connections, so nothing here may block.
 
 use std::{
     io::{self, ErrorKind},
@@ -29,70 +29,68 @@ use crate::{
     },
 };
 
-/// After this number of reads or writes, other connections have their turn.
+/// A connection yields to the others after this many reads or writes.
 const STEPS_PER_TURN: usize = 8;
 
-/// They also have it after the step in which this time has passed.
+/// A connection also yields once it has run for this long, after finishing the current step.
 const TURN_TIME: Duration = Duration::from_millis(1);
 
-/// The number of ticks without pongs for a client that only waits for changes. There may be thousands of such
-/// clients, and they expect the response to take a while.
+/// The number of ticks to wait before sending pongs to a client that has only watches pending. There may be
+/// thousands of such clients, and they expect slow responses.
 const QUIET_TICKS: u32 = 4;
 
-/// The connection is closed if the client reads nothing of a response for this time.
+/// The connection is closed if the client makes no progress reading a response for this long.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The connection is closed if no byte of an incomplete request arrives for this time.
+/// The connection is closed if a partially received request makes no progress for this long.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The connection is closed if it is idle for this time. The client opens a new one when it has another
-/// request.
+/// The connection is closed after being idle for this long. The client reconnects for its next request.
 const IDLE_MAX: Duration = Duration::from_secs(600);
 
 /// A buffer of up to this size is kept for later requests.
 const KEPT_BYTES: usize = 64 << 10;
 
-/// Responses are encrypted in pieces of this size, so that a large one is not in memory twice, and delays no
-/// other connection.
+/// Responses are encrypted in pieces of this size, so that a large response is not held in memory twice and
+/// does not delay other connections.
 const PIECE_BYTES: usize = 60 << 10;
 
-/// A connection that needs longer than this for a message may be closed if the connections hold too much
-/// memory.
+/// Under memory pressure, a connection may be closed if it takes longer than this to transfer a message.
 const SLOW_AFTER: Duration = Duration::from_secs(1);
 
-/// The connection of one client.
+/// The server side of a client connection.
 pub(super) struct Connection {
-    /// Its data are the requests that have arrived. The last one may be incomplete.
+    /// Buffers received requests, the last of which may be incomplete.
     pub(super) reading: ReadHalf,
-    /// It holds the next piece of the responses, or a pong.
+    /// Buffers the next piece of response data, or a pong.
     writing: WriteHalf,
-    /// Is woken when the next piece may be sent to another server.
+    /// Woken when the next piece may be sent to another server.
     waker: Waker,
-    /// The role that the client has proved.
+    /// The client's authenticated role.
     pub(super) role: Role,
-    /// Whether all bytes of the client were read. The connection is closed after the last response.
+    /// Whether the read side has reached EOF. The connection is closed after the last response.
     has_ended: bool,
-    /// The charge for the first request that has arrived, and since when that has been incomplete.
+    /// The charge for the first buffered request while it is incomplete, and when it was admitted.
     admitted: Option<(Charge, Instant)>,
-    /// Whether the first request that has arrived waits for memory. Nothing is read meanwhile.
+    /// Whether the first buffered request is waiting for memory, which suspends reading.
     is_throttled: bool,
     pub(super) requests: Requests,
     /// The responses that are being sent.
     responses: Option<Responses>,
-    /// The time since which the client has not read anything of what waits for it.
+    /// When the client stopped reading pending output.
     stalled_since: Option<Instant>,
-    /// The time of the last received byte or response, or of the connection's beginning.
+    /// When a byte was last received or a response produced. Initially, when the connection was opened.
     pub(super) last_used: Instant,
-    /// Whether the connection waits for the rest of a request.
+    /// Whether the connection is waiting for the rest of a request.
     is_incomplete: bool,
     /// Whether bytes have arrived since the last tick.
     has_received: bool,
-    /// The number of ticks in which the client has waited since the last response.
+    /// The number of ticks that the client has been waiting since the last response.
     waited_ticks: u32,
     /// Whether a pong must be sent.
     is_pong_due: bool,
-    /// Whether the client has sent a request to a group. It need not ask for the topology again on a new
-    /// connection.
+    /// Whether the client has sent a group request, which subscribes it to address changes. Any group request
+    /// counts, because a client need not refetch the topology after reconnecting.
     follows_members: bool,
     /// Replaces [`WRITE_TIMEOUT`] if the connection is used for a [download](super::downloads).
     download_timeout: Option<Duration>,
@@ -106,14 +104,14 @@ struct Responses {
     _charge: Charge,
 }
 
-/// When a connection continues.
+/// When a connection should run next.
 #[derive(PartialEq, Eq)]
 pub(super) enum Next {
     /// After other connections have had their turn.
     Yield,
     /// When bytes have arrived, when more of a response may be sent, or when a request is woken.
     Wait,
-    /// Never, because it must be closed.
+    /// Never: the connection must be closed.
     Close,
 }
 
@@ -141,8 +139,8 @@ impl Connection {
         }
     }
 
-    /// Returns whether the client waits for no response, or only for changes. It may have begun to send a
-    /// request.
+    /// Returns whether the client has no pending requests other than watches. A partially received request
+    /// does not count.
     pub(super) fn is_idle(&self) -> bool {
         self.requests.is_idle() && !self.is_sending()
     }
@@ -151,9 +149,9 @@ impl Connection {
         self.responses.is_some() || self.writing.unsent_bytes() > 0
     }
 
-    /// If the client is slow to send a request or to read its responses, returns how many of the bytes that
-    /// the connection holds it has yet to transfer, and whether it has transferred any lately. Downloads do
-    /// not count, because they are few, and hold one chunk each.
+    /// If the client is slow to send a request or read its responses, returns how many of the connection's
+    /// charged bytes remain to be transferred, and whether it made progress recently. Downloads are exempt,
+    /// because there are few of them and each holds only one chunk.
     pub(super) fn lag(&self, now: Instant) -> Option<(usize, bool)> {
         let is_old = |since: Instant| now - since >= SLOW_AFTER;
         let (done, is_moving) = match (&self.responses, &self.admitted) {
@@ -173,11 +171,11 @@ impl Connection {
     /// Decides whether the client gets a pong in this tick. Returns whether the connection must
     /// [run](Self::run).
     ///
-    /// It must also if a response is stalled. The socket reports room only when a large part of its buffer is
-    /// free, which on a slow link may take longer than [`WRITE_TIMEOUT`].
+    /// A connection with a stalled response must also run. The socket is reported writable only once much of
+    /// its buffer is free, which on a slow link may take longer than [`WRITE_TIMEOUT`].
     pub(super) fn tick(&mut self) -> bool {
-        // If the rest of a request does not arrive, the link is dead in that direction, and the client must
-        // notice.
+        // Withhold pongs if the rest of a request stops arriving: the link is dead in that direction, and the
+        // client must detect it.
         let is_receiving = mem::take(&mut self.has_received) && self.is_incomplete;
         if is_receiving || self.is_throttled || (!self.requests.is_empty() && !self.is_incomplete) {
             self.waited_ticks = self.waited_ticks.saturating_add(1);
@@ -188,9 +186,9 @@ impl Connection {
         self.requests.tick() || self.is_throttled || self.is_pong_due || self.is_sending()
     }
 
-    /// Tells the client that the addresses of the servers have changed, if it uses a group. Otherwise an idle
-    /// client would lose the cluster with the last server that it knows. Returns whether the connection must
-    /// [run](Self::run).
+    /// Notifies a client that has sent group requests of changed server addresses. Otherwise an idle client
+    /// would lose contact with the cluster once the last server it knows is gone. Returns whether the
+    /// connection must [run](Self::run).
     pub(super) fn notify_members(&mut self, members: &[String]) -> bool {
         if self.follows_members {
             self.requests.put(NOTICE_ID, &Response::Members(members.to_vec()));
@@ -198,24 +196,24 @@ impl Connection {
         self.follows_members
     }
 
-    /// Returns why the connection must be closed, if the client has not done anything for too long.
+    /// Returns the reason to close the connection, if it has timed out.
     pub(super) fn timeout_reason(&self, now: Instant) -> Option<&'static str> {
         let is_over = |since: Instant, timeout| now - since >= timeout;
         if self
             .stalled_since
             .is_some_and(|since| is_over(since, self.download_timeout.unwrap_or(WRITE_TIMEOUT)))
         {
-            Some("it does not read its responses")
+            Some("the client is not reading its responses")
         } else if self.is_incomplete && is_over(self.last_used, READ_TIMEOUT) {
-            Some("it does not finish its request")
+            Some("timed out waiting for the rest of a request")
         } else if self.is_idle() && is_over(self.last_used, IDLE_MAX) {
-            Some("it is idle")
+            Some("idle timeout")
         } else {
             None
         }
     }
 
-    /// Does everything that is possible without blocking. `buffer` is for reading.
+    /// Drives the connection as far as possible without blocking. `buffer` is scratch space for reads.
     pub(super) fn run(&mut self, shared: &Shared, buffer: &mut [u8]) -> Result<Next, FrameError> {
         if mem::take(&mut self.is_pong_due) {
             self.writing.push(&frame::encode(Kind::Pong, &[]))?;
@@ -226,8 +224,7 @@ impl Connection {
             if !self.send()? {
                 return Ok(Next::Wait);
             }
-            // Requests that would only wait are read slowly, so that the thread has time for those that can
-            // begin.
+            // Read slowly from a backlogged connection, to leave time for requests that can start right away.
             if (has_read && self.requests.lanes.has_backlog()) || (step > 0 && begin.elapsed() > TURN_TIME) {
                 break;
             }
@@ -258,16 +255,15 @@ impl Connection {
         self.requests.has_room() && !self.is_throttled
     }
 
-    /// Passes on the complete requests that have arrived, as long as there is room. Returns whether there
-    /// were any.
+    /// Dispatches complete buffered requests while there is room. Returns whether any were dispatched.
     fn take_requests(&mut self, shared: &Shared) -> Result<bool, FrameError> {
         let mut taken = 0;
         self.is_throttled = false;
         while self.requests.has_room()
             && let Some(size) = frame::size_of_first(&self.reading.data[taken..], shared.max_bytes)?
         {
-            // The whole request is charged before it is read. Otherwise parts of requests could use up the
-            // memory.
+            // Charge the whole request before reading it. Otherwise partial requests could exhaust the memory
+            // budget.
             let (charge, since) = self.admitted.take().unzip();
             let Some(charge) = charge.or_else(|| self.requests.admit(size, &shared.control)) else {
                 self.is_throttled = true;
@@ -276,7 +272,7 @@ impl Connection {
             let Some((kind, body, length)) = frame::first_of(&self.reading.data[taken..], shared.max_bytes)?
             else {
                 if since.is_none() && size > KEPT_BYTES {
-                    // This leaves room for the last read, so that the buffer does not double.
+                    // Leave room for the last read, so that the buffer does not double in size.
                     self.reading.data.reserve_exact(size + KEPT_BYTES);
                 }
                 self.admitted = Some((charge, since.unwrap_or_else(Instant::now)));
@@ -300,7 +296,7 @@ impl Connection {
         Ok(taken > 0)
     }
 
-    /// Passes a request to the service, if the role of the client allows it.
+    /// Passes a request to the service, if the client's role permits it.
     fn serve(&mut self, request: Request, shared: &Shared) -> NextStep {
         self.follows_members |= matches!(request, Request::Group { .. });
         if let Some(rejection) = request.rejection_for(self.role) {
@@ -312,8 +308,7 @@ impl Connection {
         if let Request::Admin(AdminRequest::Backup) | Request::Peer(PeerRequest::State { .. }) = request {
             self.download_timeout = Some(IDLE_MAX);
         } else if let Request::Peer(PeerRequest::Export(_)) = request {
-            // A server that takes a backup begins its downloads at the same time, and reads them one after
-            // the other.
+            // A server taking a backup starts all its downloads at once but reads them sequentially.
             self.download_timeout = Some(Duration::MAX);
         }
         shared.service.serve(request)
@@ -326,14 +321,14 @@ impl Connection {
         event!(
             shared.conditions,
             "request_forbidden",
-            "refused a request of {caller}, which has the role `{}` and needs `{}`: check which program this is, and its \
-             secret or certificate",
+            "rejected a request from {caller}, which has the role `{}` and needs `{}`; check the caller's \
+             identity and its secret or certificate",
             self.role.name(),
             needs.name()
         );
     }
 
-    /// Reads bytes that have arrived. Returns whether there were any.
+    /// Reads the available bytes. Returns whether there were any.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<bool> {
         match self.reading.try_fill(buffer) {
             Ok(true) => (self.has_received, self.last_used) = (true, Instant::now()),

@@ -1,8 +1,8 @@
-//! Downloads, for data that do not fit into one message: backups, and copies of states.
+//! Streaming downloads for data too large for one message: backups and state copies.
 //!
 //! A download is one request with many responses. A thread writes the data, and the connection takes the next
-//! chunk when it has sent the last one. So the link sets the speed, and closing the connection cancels the
-//! download.
+//! chunk only after sending the previous one. This provides backpressure, and closing the connection cancels
+//! the download.
 
 use std::{
     io::{self, Write},
@@ -22,18 +22,18 @@ use crate::{
     task::BoxFuture,
 };
 
-/// The maximum number of concurrent downloads of a server. Each of them may keep a whole state in memory, as
-/// it was when the download began.
+/// The maximum number of concurrent downloads per server. Each may keep a point-in-time copy of an entire
+/// state in memory.
 const DOWNLOADS_MAX: usize = 16;
 
-/// The maximum size of a chunk, unless messages must be even smaller.
+/// The maximum chunk size, unless the message size limit is lower.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// The downloads of a server. The thread of each has a reference to the `Arc`.
+/// Counts a server's active downloads: each download thread holds a clone of the `Arc`.
 #[derive(Default)]
 pub(super) struct Downloads(Arc<()>);
 
-/// Divides the data of a download into chunks. A flush ends a chunk early.
+/// Splits a download into chunks. A flush sends the current chunk early.
 struct ChunkWriter {
     chunk: Vec<u8>,
     max_bytes: usize,
@@ -42,8 +42,8 @@ struct ChunkWriter {
 }
 
 impl Downloads {
-    /// Starts a download whose chunks have at most `max_bytes`. `write` produces the data on a thread of its
-    /// own. If it fails or panics, the caller gets the error.
+    /// Starts a download with chunks of at most `max_bytes`. `write` produces the data on a dedicated thread.
+    /// If it fails or panics, the client receives the error.
     pub(super) fn begin(
         &self,
         max_bytes: usize,
@@ -56,7 +56,7 @@ impl Downloads {
         }
         let run = move || {
             let mut output = ChunkWriter { chunk: Vec::new(), max_bytes: max_bytes.min(CHUNK_BYTES), wanted };
-            let panicked = "the server has panicked while it wrote the data: its standard error says where";
+            let panicked = "the server panicked while writing the data; see its stderr for details";
             let written = catch_unwind(AssertUnwindSafe(|| write(&mut output).and_then(|()| output.flush())));
             let written = written.unwrap_or_else(|_| Err(io::Error::other(panicked)));
             let _closed = output
@@ -76,7 +76,7 @@ impl Downloads {
 fn next_response(wants: Sender<Completion<Response>>) -> BoxFuture<NextStep> {
     Box::pin(async move {
         let (completion, ticket) = Completion::ticket();
-        // If the thread has ended, this drops the completion, which ends the ticket.
+        // If the thread has exited, this drops the completion, which resolves the ticket.
         drop(wants.try_send(completion));
         match ticket.await.applied().unwrap_or(Response::Unknown) {
             chunk @ Response::Chunk(_) => NextStep::Chunk(chunk, next_response(wants)),
@@ -89,7 +89,7 @@ impl ChunkWriter {
     /// Waits until the connection has room, and passes the response to it.
     fn send(&self, response: Response) -> io::Result<()> {
         let completion =
-            self.wanted.recv().map_err(|_| io::Error::other("the other side has closed the download"))?;
+            self.wanted.recv().map_err(|_| io::Error::other("the receiver canceled the download"))?;
         completion.complete(Outcome::Applied(response));
         Ok(())
     }
@@ -128,13 +128,13 @@ mod tests {
                     block_on(next)
                 }
                 NextStep::Waiting(next) => block_on(next),
-                NextStep::Queued(..) => panic!("a download is in no lane"),
+                NextStep::Queued(..) => panic!("downloads must not be queued in a lane"),
             };
         }
     }
 
     #[test]
-    fn the_data_arrive_in_chunks_and_a_panic_as_an_error() {
+    fn download_is_chunked_and_reports_panic_as_error() {
         let chunk = |bytes: &'static str| Response::Chunk(bytes.into());
         let whole = Downloads::default().begin(2, |output| output.write_all(b"abc"));
         assert_eq!(responses(whole), [chunk("ab"), chunk("c"), Response::Done]);

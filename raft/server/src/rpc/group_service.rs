@@ -1,6 +1,6 @@
-//! Serves the requests to a group, with its replica on this server, or else by forwarding them.
+//! Serves group requests from the local replica, or forwards them if there is none.
 
-#![expect(clippy::wildcard_enum_match_arm, reason = "only commands and reads contain data of the user")]
+#![expect(clippy::wildcard_enum_match_arm, reason = "only commands and reads contain application data")]
 
 use std::{
     any::Any,
@@ -32,27 +32,28 @@ use crate::{
     task::{timeout, until},
 };
 
-/// The maximum number of bytes in a response besides the user's data.
+/// The maximum size of a response, excluding application data.
 pub(super) const HEAD_BYTES: usize = 64;
 
-/// A read that needs a leader is refused after this time already if the replica knows none. So the reads
-/// leave a leader that is cut off when it steps down, which is about when the others elect the next one.
+/// A read that needs a leader is rejected after this short timeout if the replica knows no leader. Reads thus
+/// fail over from a partitioned leader as soon as it steps down, which is about when the others elect its
+/// successor.
 const NO_LEADER_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// A read that has begun behind others of its connection is refused as busy if the state machine gets to it
-/// only after this time. Otherwise a window of slow reads could keep the reads of all other connections until
-/// their timeouts.
+/// A read that started behind others from the same connection is rejected as busy if the state machine does
+/// not reach it within this time. Otherwise a full window of slow reads could make all other connections'
+/// reads time out.
 const BACKLOG_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The reads of a batch run one after the other without a break. After this time, the client must send the
-/// rest again, each in a request of its own.
+/// The time limit for a batch of reads, which run back to back. The client must retry any remaining reads,
+/// each as a separate request.
 const BATCH_TIME: Duration = Duration::from_millis(5);
 
-/// The longest time for which a server holds back its response to [`GroupRequest::AwaitLeader`].
+/// The maximum time that a server delays its response to [`GroupRequest::AwaitLeader`].
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Serves a request to a group. `max_bytes` is the size of the largest response that the client accepts.
-/// There is no `forwarder` for a request that was forwarded already.
+/// Serves a group request. `max_bytes` is the largest response size that the client accepts. `forwarder` is
+/// `None` if the request has already been forwarded.
 pub(super) fn serve(
     replicas: &Arc<Replicas>,
     group: GroupId,
@@ -70,13 +71,14 @@ pub(super) fn serve(
             NextStep::queued((group, RequestKind::Lookup), 1, move |_| async move {
                 let outcome = timeout(LEADER_TIMEOUT, replica.await_leader()).await;
                 let mut topology = replicas.topology(group);
-                // For example, a leader that is stopping must not end the client's wait for its successor.
+                // Claim leadership only if confirmed. For example, if this leader is shutting down, the
+                // client must keep waiting for its successor.
                 topology.leads &= outcome == Some(Outcome::Applied(()));
                 NextStep::Ready(Response::Topology(topology))
             })
         }
         (request @ (GroupRequest::Propose(_) | GroupRequest::Read { .. }), None) => {
-            // A server that is stopping forwards nothing, so that its clients go to another one.
+            // Do not forward while shutting down, so that clients fail over to another server.
             match forwarder {
                 Some(forwarder) if exists(group) && !replicas.is_stopping() => {
                     forward(Arc::clone(forwarder), group, request, max_bytes)
@@ -91,7 +93,8 @@ pub(super) fn serve(
                 NextStep::Ready(propose(&replicas, &replica, commands, &permit, max_bytes).await)
             })
         }
-        // If earlier reads have waited for the same call, each further one need not wait as long again.
+        // The state machine is stuck in a call, so fail fast instead of making each new read wait out the
+        // timeout.
         (GroupRequest::Read { .. }, Some(replica)) if replica.time_in_call() >= STALL_TIMEOUT => {
             NextStep::Ready(Response::rejected(RejectionReason::ReadTimeout))
         }
@@ -112,12 +115,12 @@ struct PendingRead {
     max_bytes: usize,
     reads: Vec<Read>,
     options: ReadOptions,
-    /// If this is a watch, when it is answered although nothing has changed.
+    /// For a watch, the deadline for responding even if nothing has changed.
     watch_end: Option<Instant>,
 }
 
-/// Proposes the commands at once, unless the widest window is smaller than their batch. Then no later request
-/// of the lane begins before this one has ended.
+/// Proposes all commands at once, unless the batch exceeds the maximum window size. In that case it is
+/// proposed in parts, and no later request in the lane starts until this one completes.
 async fn propose(
     replicas: &Replicas,
     replica: &Replica,
@@ -147,7 +150,7 @@ impl PendingRead {
         let count = self.reads.len();
         NextStep::queued((self.replica.group, kind), count, move |permit| async move {
             let next = self.attempt(permit).await;
-            // A watch is checked again after each change of the state, which is no query of a client.
+            // Watches are rechecked after every state change, which should not count as client queries.
             if kind == RequestKind::Read {
                 let (outcome, count) = match &next {
                     NextStep::Ready(Response::Read { results, .. }) => (Outcome::Applied(()), results.len()),
@@ -165,7 +168,7 @@ impl PendingRead {
         }
         let Self { replica, max_bytes, .. } = &self;
         let (watcher, change) = self.watch_end.map(|_| NextChange::new()).unzip();
-        // If the connection is closed meanwhile, the reads do not run.
+        // Use a weak reference, so that the reads are skipped if the connection closes first.
         let own = Arc::downgrade(&permit);
         let max_bytes = max_bytes.saturating_sub(HEAD_BYTES);
         let reads: Vec<_> =
@@ -182,7 +185,7 @@ impl PendingRead {
             Some(rejected) => return self.reject(rejected),
             None => return NextStep::Ready(Response::rejected(RejectionReason::ReadTimeout)),
         };
-        // The state was current enough, and it never goes back.
+        // The state was fresh enough and never regresses, so later checks can read locally.
         self.options.consistency = Consistency::Local;
         match (&results[..], change.zip(self.watch_end)) {
             ([], _) => NextStep::Ready(busy(&permit)),
@@ -212,35 +215,35 @@ impl PendingRead {
     }
 }
 
-/// Cancels a read that has not begun in time, and is ready then. This needs no timer, because the connection
-/// polls its requests in each tick.
+/// Returns a future that cancels the read and completes if the read does not start in time. No timer is
+/// needed, because the connection polls its requests on every tick.
 fn cancel_if_late(replica: &Replica, options: ReadOptions, permit: &Permit) -> impl Future<Output = ()> {
     let begun = Instant::now();
-    // When the timeout begins, and the last entry that the replica had applied then.
+    // The start of the timeout, and the replica's applied index at that time.
     let mut since = begun;
     let mut applied_before = LogIndex::ZERO;
-    // The commit index soon after the read has arrived. The read waits for these entries.
+    // The commit index shortly after the read arrived. The read waits for these entries to be applied.
     let mut backlog = None;
     let mut is_late = move || {
         if options.needs_leader() && begun.elapsed() >= NO_LEADER_TIMEOUT {
             let core = replica.node.status().core;
             let applied = replica.node.last_applied();
             let Some(leader) = core.leader else { return true };
-            // Expensive commands are as slow on every other server. If the leader gave up too, no read would
-            // ever be answered.
+            // Keep waiting while the leader makes progress. Expensive commands are just as slow on other
+            // servers, so if the leader gave up too, no read would ever succeed.
             let backlog = *backlog.get_or_insert(core.hard_state.commit);
             if leader == core.id && applied_before < applied.min(backlog) {
                 since = Instant::now();
                 applied_before = applied;
             }
         }
-        // The read may have waited in its lane, for the call that still runs.
+        // The read may already have been waiting in its lane for the current state machine call.
         since.elapsed().max(replica.time_in_call()) >= STALL_TIMEOUT
     };
     poll_fn(move |_| if is_late() && permit.cancel() { Poll::Ready(()) } else { Poll::Pending })
 }
 
-/// Returns the results of as many of the first reads as there are time and room for.
+/// Evaluates reads in order until the time or size limit is reached, and returns their results.
 fn evaluate(
     reads: &[impl Fn(&dyn Any) -> ReadResult],
     state: &dyn Any,
@@ -269,7 +272,7 @@ fn evaluate(
     results
 }
 
-/// Serves commands or reads with the replica on another server.
+/// Forwards commands or reads to a replica on another server.
 fn forward(forwarder: Arc<Forwarder>, group: GroupId, request: GroupRequest, max_bytes: usize) -> NextStep {
     let (kind, count) = match &request {
         _ if request.is_watch() => (RequestKind::ForwardedWatch, 1),
@@ -286,10 +289,10 @@ fn forward(forwarder: Arc<Forwarder>, group: GroupId, request: GroupRequest, max
     })
 }
 
-/// Returns a ticket for the response that `convert` makes of a result.
+/// Returns a ticket for the result of `ticket`, converted to a response and charged to `permit`.
 ///
-/// The thread that produces the result charges it. The connection may take it much later, if its client does
-/// not read.
+/// The charge is made on the thread that produces the result, because the connection may not collect it until
+/// much later if its client is not reading.
 fn charged<T: 'static>(
     ticket: Ticket<T>,
     convert: fn(T) -> Response,
@@ -309,8 +312,8 @@ fn charged<T: 'static>(
     charged
 }
 
-/// Charges the user's data in a response. Leaves out what does not fit into a message, or into the memory for
-/// clients.
+/// Charges the application data in a response, dropping whatever exceeds the message size limit or the client
+/// memory budget.
 fn charge(mut response: Response, permit: &Permit, max: usize) -> Response {
     match &mut response {
         Response::Applied(replies) => {
@@ -320,7 +323,7 @@ fn charge(mut response: Response, permit: &Permit, max: usize) -> Response {
                     let reason = EncodingError::TooLarge { max }.to_string();
                     *reply = Some(SessionResponse::Applied(Reply::NotEncoded(reason)));
                 } else if !permit.charge_reply(bytes) {
-                    // The client sends the command again, and its session returns the stored reply.
+                    // The client retries the command and gets the reply cached in its session.
                     permit.control.count(Throttle::ReplyDropped);
                     *reply = None;
                 }

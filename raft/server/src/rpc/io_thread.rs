@@ -32,26 +32,26 @@ pub(super) struct IoThread {
     poll: Poller,
     queue: Arc<Queue>,
     connections: BTreeMap<usize, Connection>,
-    /// The number of the next connection. Numbers are never used again, so a late wakeup cannot reach another
+    /// The next connection number. Numbers are never reused, so a stale wakeup cannot reach another
     /// connection.
     next_number: usize,
     shared: Arc<Shared>,
-    /// The addresses of the servers at the last tick.
+    /// The server addresses as of the last tick.
     members: Vec<String>,
     max_connections: usize,
 }
 
-/// The new clients of an I/O thread.
+/// An I/O thread's queue of newly accepted connections.
 pub(super) struct Queue {
-    /// `None` if the thread has ended or must end.
+    /// `None` if the thread has exited or been told to exit.
     accepted: Mutex<Option<Vec<crate::tcp::internals::Connection>>>,
-    /// Waits for a [`flush`](Self::flush).
+    /// The completion for a pending [`flush`](Self::flush).
     flush: Mutex<Option<Completion<()>>>,
     wakeups: Arc<Wakeups>,
 }
 
 impl Queue {
-    /// Passes a new client to the thread. If the thread has ended, the connection is closed.
+    /// Passes a new connection to the thread, or closes it if the thread has exited.
     pub(super) fn put(&self, client: crate::tcp::internals::Connection) {
         if let Some(accepted) = &mut *self.accepted.lock() {
             accepted.push(client);
@@ -59,16 +59,16 @@ impl Queue {
         self.wakeups.wake_thread();
     }
 
-    /// Returns a ticket that is done when the thread has sent all responses that are ready now.
+    /// Returns a ticket that completes once the thread has sent all responses that are currently ready.
     pub(super) fn flush(&self) -> Ticket<()> {
         let (completion, ticket) = Completion::ticket();
-        // A thread that has ended has nothing to send. Dropping the completion ends the ticket.
+        // A thread that has exited has nothing to send. Dropping the completion resolves the ticket.
         *self.flush.lock() = self.accepted.lock().is_some().then_some(completion);
         self.wakeups.wake_thread();
         ticket
     }
 
-    /// Tells the thread to close its connections and to end.
+    /// Tells the thread to close its connections and exit.
     pub(super) fn close(&self) {
         *self.accepted.lock() = None;
         self.wakeups.wake_thread();
@@ -104,7 +104,8 @@ impl IoThread {
             {
                 return error!(
                     self.shared.conditions.logger(),
-                    "this server no longer serves clients, because polling their connections has failed: {error}; restart it"
+                    "this server no longer serves clients because polling their connections failed: \
+                     {error}; restart it"
                 );
             }
             for event in &events {
@@ -149,7 +150,7 @@ impl IoThread {
         }
     }
 
-    /// Takes over new clients. Returns `false` if the thread must end.
+    /// Registers newly accepted connections. Returns `false` if the thread must exit.
     fn take_accepted(&mut self, ready: &mut Vec<usize>) -> bool {
         let Some(accepted) = self.queue.accepted.lock().as_mut().map(mem::take) else { return false };
         for client in accepted {
@@ -158,7 +159,8 @@ impl IoThread {
                 && !self.evict_for(client.reading.codec.role())
             {
                 self.warn_of_lost_client(
-                    &"all connections have requests in progress; raise `ServerConfig::max_clients`, and `ulimit -n`",
+                    &"the connection limit is reached and all connections have requests in progress; \
+                         raise `ServerConfig::max_clients` and `ulimit -n`",
                 );
                 continue;
             }
@@ -181,7 +183,7 @@ impl IoThread {
     }
 
     fn warn_of_lost_client(&self, why: &dyn fmt::Display) {
-        event!(self.shared.conditions, "client_refused", "closed the connection of a new client: {why}");
+        event!(self.shared.conditions, "client_refused", "closed a new client connection: {why}");
     }
 
     /// Serves a connection as far as possible without blocking. Returns whether there is more to do
@@ -189,38 +191,37 @@ impl IoThread {
     fn serve(&mut self, number: usize, buffer: &mut [u8]) -> bool {
         let Some(connection) = self.connections.get_mut(&number) else { return false };
         let run = || connection.run(&self.shared, buffer);
-        // Code of the user decodes commands here. If it panics, the other clients must still be
-        // served.
+        // Application code decodes commands here. A panic in it must not affect other clients.
         match catch_unwind(AssertUnwindSafe(run)) {
             Ok(Ok(next @ (Next::Wait | Next::Yield))) => return next == Next::Yield,
             Ok(Ok(Next::Close)) => {}
             Ok(Err(error)) => {
-                debug!(self.shared.conditions.logger(), "{error} -> closing the connection of a client");
+                debug!(self.shared.conditions.logger(), "closing client connection: {error}");
             }
             Err(panic) => {
                 let message = panic_message(&*panic);
                 error!(
                     self.shared.conditions.logger(),
-                    "a request has caused a panic: {message} -> closing the client's connection"
+                    "closing client connection because a request caused a panic: {message}"
                 );
             }
         }
-        // A closed descriptor needs no deregistration.
+        // Closing the file descriptor deregisters it.
         self.connections.remove(&number);
         false
     }
 
-    /// Closes the connection that was idle for longest, to make room for a new one. Returns `false` if all
-    /// clients are waiting for responses.
+    /// Closes the longest-idle connection to make room for a new one. Returns `false` if all clients are
+    /// waiting for responses.
     fn close_most_idle(&mut self) -> bool {
         let idle = self.connections.iter().filter(|(_, connection)| connection.is_idle());
         let longest = idle.min_by_key(|(_, connection)| connection.last_used).map(|(number, _)| *number);
         longest.and_then(|number| self.connections.remove(&number)).is_some()
     }
 
-    /// Closes a busy connection to make room for an operator or a server, which must be served however many
-    /// clients there are. Returns whether there was one with a weaker role, or one that uses more than its
-    /// guaranteed bytes.
+    /// Evicts a busy connection to make room for an admin or a server, which must be served regardless of
+    /// client load. The victim must have a less privileged role, or the same role and more than its
+    /// guaranteed bytes. Returns whether a connection was evicted.
     fn evict_for(&mut self, role: Role) -> bool {
         let rank = |(number, connection): (&usize, &Connection)| {
             let account = &connection.requests.account;
@@ -235,11 +236,11 @@ impl IoThread {
         first.and_then(|(.., number)| self.connections.remove(&number)).is_some()
     }
 
-    /// Closes slow connections while all connections hold so much memory that no request is read. Returns
-    /// whether they do.
+    /// Closes slow connections while memory use is too high to read new requests. Returns whether it was too
+    /// high.
     ///
-    /// Those go first that are furthest from the end of their transfers. The last one stays if it moves at
-    /// all. Otherwise clients on slow links could displace each other for ever.
+    /// Connections with the most data left to transfer are closed first. The last one is spared if it is
+    /// making any progress. Otherwise clients on slow links could evict each other forever.
     fn reclaim(&mut self, now: Instant) -> bool {
         let mut shortage = self.shared.control.excess();
         if shortage == 0 {
@@ -254,7 +255,7 @@ impl IoThread {
         {
             debug!(
                 self.shared.conditions.logger(),
-                "closing the connection of a client: it is slow, and the connections hold too much memory"
+                "closing slow client connection to free memory"
             );
             self.connections.remove(&number);
             self.shared.control.count(Throttle::Disconnected);
@@ -263,7 +264,7 @@ impl IoThread {
         true
     }
 
-    /// Closes the connections that are overdue, and adds those to `ready` that have something to send.
+    /// Closes timed-out connections, and adds those with something to send to `ready`.
     fn tick(&mut self, now: Instant, ready: &mut Vec<usize>) {
         self.shared.control.sweep();
         let lacks_memory = self.reclaim(now);
@@ -273,8 +274,8 @@ impl IoThread {
             event!(
                 self.shared.conditions.after(Duration::from_secs(5)),
                 "clients_throttled",
-                "clients ask for more than this server can do, so their requests wait or are refused: have them send less and \
-                 read their replies, or spread the load over more groups"
+                "this server is overloaded, so client requests are delayed or rejected; check for clients \
+                 that send too much or do not read their replies"
             );
         }
         let have_changed = mem::replace(&mut self.members, self.shared.service.members()) != self.members;
@@ -287,7 +288,7 @@ impl IoThread {
             }
             let reason = connection.timeout_reason(now);
             if let Some(reason) = reason {
-                debug!(logger, "closing the connection of a client: {reason}");
+                debug!(logger, "closing client connection: {reason}");
             }
             reason.is_none()
         });

@@ -1,24 +1,22 @@
-//! Serves the requests of clients and of other servers.
+//! Serves requests from clients and other servers.
 //!
-//! A few [I/O threads](io_thread) serve all connections. When such a thread wakes up, it processes the
-//! requests of many clients, so that they reach the node together, and it sends all responses that are ready.
-//! With one thread for each connection, a thread would have to wake up for each request, and again for each
-//! response.
+//! A few [I/O threads](io_thread) serve all connections. On each wakeup, a thread processes requests from
+//! many clients, so that they reach the node as a batch, and sends all responses that are ready. A
+//! thread-per-connection design would need one wakeup per request and another per response.
 //!
-//! While it receives a large request or owes a response, the thread sends a **pong** four times a second,
-//! which shows the client that the server is alive. It needs neither the state machine nor the main loop for
-//! that. The client does not ask with a ping, because the ping would have to wait behind the requests.
+//! While a large request is arriving or a response is pending, the thread sends a **pong** four times per
+//! second to show the client that the server is alive. This involves neither the state machine nor the main
+//! loop. Pongs are unsolicited, because a ping would be queued behind the client's requests.
 //!
 //! The resources that a client can use are limited:
 //!
-//! - Requests wait for their turn and for memory: see [`admission`]. A request has a maximum size, and its
-//!   bytes must not stop for more than a minute.
-//! - Nothing is read or begun for a connection while responses wait to be sent. If its client reads nothing,
-//!   it is closed after ten seconds, or after one second if the connections hold too much memory. A
+//! - Requests wait for their turn and for memory; see [`admission`]. A request has a maximum size, and its
+//!   transfer must not stall for more than a minute.
+//! - While a connection has unsent responses, no requests are read or started for it. If the client stops
+//!   reading, the connection is closed after ten seconds, or after one second under memory pressure. A
 //!   [download](downloads) may wait longer.
-//! - Connections that are idle for ten minutes are closed. If there are too many connections, the one that
-//!   was idle for longest is closed. Clients do not notice this, because they open a new connection for their
-//!   next request.
+//! - Connections are closed after ten idle minutes. At the connection limit, the longest-idle connection is
+//!   closed. This is transparent to clients, which reconnect for their next request.
 
 mod admission;
 mod connection;
@@ -53,33 +51,33 @@ use crate::{
     tcp::internals::{ClientAcceptor, Connection},
 };
 
-/// The maximum number of I/O threads. The node's own threads need processors too.
+/// The maximum number of I/O threads, chosen to leave CPU cores for the node's own threads.
 const THREADS_MAX: usize = 4;
 
-/// The longest time for which a server that stops waits until its clients have read their last responses.
+/// How long a server waits at shutdown for clients to read their final responses.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The threads that serve clients.
 pub(crate) struct RpcServer {
-    /// The queue of each thread for new connections.
+    /// Each thread's queue of new connections.
     queues: Vec<Arc<Queue>>,
     /// A counter that selects the thread for the next connection.
     next: AtomicUsize,
     shared: Arc<Shared>,
 }
 
-/// What all connections of a server use.
+/// State shared by all of a server's connections.
 struct Shared {
     service: Arc<dyn Service>,
     control: Arc<AdmissionControl>,
-    /// The size of the largest request.
+    /// The maximum request size.
     max_bytes: usize,
     conditions: Conditions,
 }
 
 impl RpcServer {
-    /// Starts the threads, which end when this is dropped. Together they serve at most `max_connections`, and
-    /// accept requests of at most `max_bytes`.
+    /// Starts the I/O threads, which exit when the `RpcServer` is dropped. Together they serve at most
+    /// `max_connections`, and accept requests of at most `max_bytes`.
     pub(crate) fn start(
         service: Arc<dyn Service>,
         control: Arc<AdmissionControl>,
@@ -94,13 +92,13 @@ impl RpcServer {
             let io = IoThread::new(Arc::clone(&server.shared), (max_connections / threads).max(1))?;
             let queue = io.queue();
             thread::spawn(format!("quorate-rpc-{number}"), move || io.run())?;
-            // If one of the next threads cannot be started, `server` is dropped, and this one ends.
+            // If a later thread fails to spawn, dropping `server` stops this one.
             server.queues.push(queue);
         }
         Ok(server)
     }
 
-    /// Waits until the responses that are ready have been sent, at most for [`FLUSH_TIMEOUT`].
+    /// Waits up to [`FLUSH_TIMEOUT`] for all ready responses to be sent.
     pub(crate) fn flush(&self) {
         block_on_timeout(any(self.queues.iter().map(|queue| queue.flush()), |_| false), FLUSH_TIMEOUT);
     }

@@ -1,8 +1,8 @@
-//! The requests of one connection that are in progress.
+//! A connection's in-flight requests.
 //!
-//! A request is [charged](super::admission) before it is read, and its response until it is sent. In between,
-//! it waits for its turn in a lane. Each response is sent as soon as it is ready, so a slow request delays no
-//! other one.
+//! Memory is [charged](super::admission) for a request before it is read, and for its response until it is
+//! sent. In between, the request waits for its turn in a lane. Each response is sent as soon as it is ready,
+//! so a slow request does not delay others.
 
 use std::{
     mem,
@@ -24,13 +24,13 @@ use crate::{
     tcp::internals::frame::{self, Kind},
 };
 
-/// The memory that a request in progress needs besides its own bytes.
+/// The memory overhead per in-flight request, on top of its own size.
 const REQUEST_OVERHEAD: usize = 2 << 10;
 
-/// No further response is produced until this number of bytes has been sent.
+/// Once this much output is buffered, no more responses are produced until it is sent.
 const OUTPUT_BYTES: usize = 64 << 10;
 
-/// The number of tasks that are polled before the connection looks at its socket and its clock again.
+/// The number of tasks to poll before the connection checks its socket and the time again.
 const POLLS_PER_STEP: usize = 256;
 
 /// Serves requests.
@@ -50,7 +50,7 @@ pub(crate) trait Service: Send + Sync {
     }
 }
 
-/// The service of a server that has no cluster yet.
+/// Used by a server that does not belong to a cluster yet.
 impl<F: Fn(Request) -> Response + Send + Sync> Service for F {
     fn serve(&self, request: Request) -> NextStep {
         NextStep::Ready(self(request))
@@ -60,19 +60,19 @@ impl<F: Fn(Request) -> Response + Send + Sync> Service for F {
 /// The next step of a request.
 pub(crate) enum NextStep {
     Ready(Response),
-    /// The request waits for a permit of this lane, for this number of commands or reads.
+    /// The request is waiting in the given lane for a permit that covers this many commands or reads.
     Queued(LaneId, usize, Work),
-    /// The request waits for something that costs nothing, such as a change of the state.
+    /// The request is waiting for an event, such as a state change, without using a window slot.
     Waiting(BoxFuture<NextStep>),
-    /// A response of a [download](super::downloads), and what follows it.
+    /// One [download](super::downloads) response, and the future for the next step.
     Chunk(Response, BoxFuture<NextStep>),
 }
 
-/// What a request does when it has its permit.
+/// The work to run once a request has its permit.
 type Work = Box<dyn FnOnce(Arc<Permit>) -> BoxFuture<NextStep> + Send>;
 
 impl NextStep {
-    /// Returns how many commands, reads or checks of a watch the step before this one has served.
+    /// Returns the number of commands, reads or watch checks served by the step that produced this one.
     fn served(&self) -> usize {
         match self {
             Self::Ready(Response::Applied(replies)) => replies.len(),
@@ -82,7 +82,7 @@ impl NextStep {
         }
     }
 
-    /// Serves a [control](RequestKind::Control) request. The future must not begin its work until it is
+    /// Serves a [control](RequestKind::Control) request. The future must not start its work until it is
     /// polled.
     pub(super) fn later(response: impl Future<Output = Response> + Send + 'static) -> Self {
         Self::queued((GroupId::METADATA, RequestKind::Control), 1, |_| async { Self::Ready(response.await) })
@@ -97,15 +97,15 @@ impl NextStep {
     }
 }
 
-/// What stays the same in all steps of a request.
+/// Per-request data that is carried through all steps.
 #[derive(Clone, Copy)]
 pub(super) struct Caller {
-    /// The id that the client has chosen.
+    /// The client-assigned request ID.
     id: u64,
     is_watch: bool,
 }
 
-/// A step that has begun.
+/// A request step in progress.
 struct Task {
     caller: Caller,
     charge: Arc<Charge>,
@@ -123,20 +123,20 @@ impl Future for Task {
 
 /// The requests of one connection.
 pub(super) struct Requests {
-    /// Has the I/O thread serve this connection again.
+    /// Reschedules this connection on its I/O thread.
     waker: Waker,
-    /// The size of the largest response.
+    /// The maximum response size.
     max_bytes: usize,
     pub(super) account: Arc<Account>,
     pub(super) lanes: Lanes<(Caller, Work)>,
-    /// By their numbers. A client may use an id twice, so that cannot identify them.
+    /// Keyed by task number rather than request ID, because a client may reuse an ID.
     tasks: TaskSet<u64, Task>,
     next_number: u64,
     /// The number of requests without a response.
     unanswered: usize,
-    /// How many of these are watches.
+    /// The number of watches counted in `unanswered`.
     watches: usize,
-    /// The frames with the responses that are ready, and their charge.
+    /// Encoded response frames that are ready to send, and their memory charge.
     output: (Vec<u8>, Charge),
 }
 
@@ -165,7 +165,7 @@ impl Requests {
         self.unanswered == 0
     }
 
-    /// Returns whether the client waits for nothing, or only for changes.
+    /// Returns whether no requests other than watches are pending.
     pub(super) fn is_idle(&self) -> bool {
         self.unanswered == self.watches
     }
@@ -175,7 +175,7 @@ impl Requests {
         control.admit(&self.account, bytes + REQUEST_OVERHEAD)
     }
 
-    /// Adds the request with this id.
+    /// Adds the request with the given ID.
     pub(super) fn add(&mut self, id: u64, charge: Charge, step: NextStep) {
         let is_watch =
             matches!(&step, NextStep::Queued((_, RequestKind::Watch | RequestKind::ForwardedWatch), ..));
@@ -191,12 +191,12 @@ impl Requests {
         frame::end(&mut self.output.0, start, Kind::Response);
     }
 
-    /// Returns a waker that has the connection run again.
+    /// Returns a waker that reschedules the connection.
     pub(super) fn connection_waker(&self) -> Waker {
         self.waker.clone()
     }
 
-    /// Has the requests in flight polled again, so that reads can check their timeouts without a timer.
+    /// Schedules a poll of the in-flight requests, so that reads can check their timeouts without a timer.
     /// Returns whether there is anything to [poll](Self::poll).
     pub(super) fn tick(&mut self) -> bool {
         self.lanes.tick();
@@ -204,11 +204,11 @@ impl Requests {
         !self.is_empty() || !self.output.0.is_empty()
     }
 
-    /// Begins some requests whose turn it is, and continues some that were woken. Returns whether there were
+    /// Starts eligible requests and resumes woken ones, a bounded number of each. Returns whether there were
     /// any.
     pub(super) fn poll(&mut self) -> bool {
-        // One large reply fills the output. If replies came first, the replica would get no work until all of
-        // them are sent.
+        // Start new requests first. One large reply fills the output buffer, so if replies came first, the
+        // replica would sit idle until all of them were sent.
         let has_begun = self.poll_tasks(Self::begin_next);
         let has_continued = self.poll_tasks(|requests| requests.tasks.next_due(&requests.waker));
         has_begun || has_continued
@@ -227,7 +227,8 @@ impl Requests {
                     permit.window.on_served(step.served());
                 }
                 self.advance(caller, charge, step);
-                // The bytes of the reply must not seem to be free when the permit is dropped.
+                // Charge the output before dropping the permit, so that the reply's memory never appears
+                // free.
                 self.output.1.set(self.output.0.len());
                 drop(permit);
             }
@@ -235,7 +236,7 @@ impl Requests {
         polls > 0
     }
 
-    /// Takes the frames with the responses that are ready, and their charge.
+    /// Takes the ready response frames and their memory charge.
     pub(super) fn take_output(&mut self) -> Option<(Bytes, Charge)> {
         if self.output.0.is_empty() {
             return None;
@@ -261,7 +262,7 @@ impl Requests {
         }
     }
 
-    /// Begins the next request whose turn it is, and returns the number of its task.
+    /// Starts the next eligible request and returns its task number.
     fn begin_next(&mut self) -> Option<u64> {
         let ((caller, work), permit) = self.lanes.begin()?;
         let future = work(Arc::clone(&permit));

@@ -1,5 +1,5 @@
-//! Dispatches the requests to a server that belongs to a cluster. [`RpcService`] decides where a request
-//! runs, and [`Dispatcher`] answers those that go to controllers, except downloads.
+//! Request dispatch for a server that belongs to a cluster. [`RpcService`] decides where a request runs, and
+//! [`Dispatcher`] handles requests for controllers, except downloads.
 
 use std::{
     io::{self, Write},
@@ -36,19 +36,19 @@ use crate::{
     util::blocking_pool::BlockingPool,
 };
 
-/// The maximum number of groups in one response, which then has a few hundred kilobytes.
+/// The maximum number of groups per response, which keeps it to a few hundred kilobytes.
 const GROUPS_MAX: usize = 1_000;
 
-/// Serves the requests of clients and of other servers.
+/// Serves requests from clients and other servers.
 pub(crate) struct RpcService {
     replicas: Arc<Replicas>,
     conditions: Conditions,
-    /// Empty until the metadata and the main group run.
+    /// Unset until the metadata group and the main group are running.
     pub(crate) dispatcher: OnceLock<Arc<Dispatcher>>,
     forwarder: Arc<Forwarder>,
 
     downloads: Downloads,
-    /// Uses the disk, because the threads of the connections must not block.
+    /// Performs disk I/O, because the connection threads must not block.
     disk_thread: Arc<BlockingPool>,
     /// The size of the largest response that a client accepts.
     max_bytes: usize,
@@ -65,11 +65,11 @@ impl Service for RpcService {
 
     fn serve(&self, request: Request) -> NextStep {
         let max_bytes = self.max_bytes;
-        // The log is taken only on the thread that reads it, because its last user closes it.
+        // Acquire the log only on the thread that reads it, because dropping the last reference closes it.
         let source = || RepairSource::new(Arc::clone(&self.replicas));
         match (request, self.dispatcher.get().cloned()) {
-            // A server that has not started may be waiting for its repair, and the others may need its data
-            // for theirs.
+            // Serve these even before startup completes: this server may be waiting for repair, and others
+            // may need its data for their own repair.
             (Request::Peer(PeerRequest::Announce { server, address }), _) => NextStep::Ready(
                 rpc::Announce::encode(serve_announce(&self.replicas.metadata, server, &address)),
             ),
@@ -155,14 +155,14 @@ impl RpcService {
             completion.complete(Outcome::Applied(response));
         };
         NextStep::later(async move {
-            // If no thread can be started, the completion is dropped, which ends the ticket.
+            // If no thread can be spawned, the completion is dropped, which resolves the ticket.
             let _started = thread.run(Box::new(respond));
             ticket.await.applied().unwrap_or(Response::Unknown)
         })
     }
 }
 
-/// The parts that answer requests. This server answers its own requests as it does those of others.
+/// The components that handle requests, whether they come from this server or from elsewhere.
 pub(crate) struct Dispatcher {
     pub(crate) metadata: Arc<MetadataStore>,
     pub(crate) replicas: Arc<Replicas>,
@@ -239,7 +239,7 @@ impl Dispatcher {
             }
             PeerRequest::Progress(groups) => rpc::GetProgress::encode(Ok(self.reporter.progress(&groups))),
             PeerRequest::TransferLeader { group, to } => done(self.operations.transfer_from(group, to).await),
-            // This may block. Only the thread for the disk and those of operations get here.
+            // This may block, but only the disk thread and operation threads reach this arm.
             PeerRequest::PromiseSkip { group, index, round } => {
                 rpc::PromiseSkip::encode(self.skipper.promise_skip(group, index, round))
             }

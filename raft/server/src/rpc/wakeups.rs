@@ -1,4 +1,4 @@
-//! Wakes an [I/O thread](super::io_thread) when requests of its connections can continue.
+//! Wakes an [I/O thread](super::io_thread) when requests on its connections can make progress.
 
 use std::{sync::Arc, task::Waker};
 
@@ -7,7 +7,7 @@ use crate::{
     task::waker_of,
 };
 
-/// The connections of one I/O thread that were woken.
+/// An I/O thread's list of woken connections.
 pub(super) struct Wakeups {
     connections: Mutex<Vec<usize>>,
     thread: PollWaker,
@@ -23,7 +23,7 @@ impl Wakeups {
         waker_of(move || {
             let mut connections = wakeups.connections.lock();
             connections.push(connection);
-            // Only the first one must wake the thread, which then takes all.
+            // Only the first entry needs to wake the thread, which then drains the whole list.
             if connections.len() == 1 {
                 drop(connections);
                 wakeups.wake_thread();
@@ -37,7 +37,7 @@ impl Wakeups {
     }
 
     pub(super) fn wake_thread(&self) {
-        // This fails only if the thread has ended, which needs no handling.
+        // This fails only if the thread has exited, which is harmless.
         let _ended = self.thread.wake();
     }
 }

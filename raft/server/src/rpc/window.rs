@@ -1,8 +1,9 @@
-//! The number of commands, or of reads, that clients may have in one group at a time.
+//! An adaptive limit on the client commands or reads in flight in one group.
 //!
-//! A window is widened by the number that the group has served in about the last [`PERIOD`]. By Little's law,
-//! these take that long again. So it is narrow if requests are expensive, and wide if they are cheap
-//! and only wait for the network. Each reply makes room for two requests, as in the slow start of TCP.
+//! The window is enlarged by the number of requests that the group served in roughly the last [`PERIOD`]. By
+//! Little's law, that many requests take about one more period to serve. The window is therefore small if
+//! requests are expensive, and large if they are cheap and network-bound. Each reply makes room for two
+//! requests, as in TCP slow start.
 
 use std::{
     sync::{
@@ -14,21 +15,21 @@ use std::{
 
 use crate::env::{Instant, sync::Mutex};
 
-/// The window reaches its maximum only if this is longer than a commit takes, also between regions.
+/// Must exceed the commit latency, even across regions, or the window never reaches its maximum size.
 const PERIOD: Duration = Duration::from_millis(500);
 
-/// A window that has served nothing is this many times narrower than its maximum.
+/// The ratio of the maximum window size to the initial size.
 const GROWTH_MAX: usize = 32;
 
 #[derive(Default)]
 pub(super) struct Window {
     pub(super) in_flight: Arc<AtomicUsize>,
-    /// The moving sum of what was served, and when it was last updated.
+    /// The moving sum of served requests, and when it was last updated.
     served: Mutex<Option<(f64, Instant)>>,
 }
 
 impl Window {
-    /// Returns how many more fit into the window, which is at most `max` wide.
+    /// Returns the number of free slots, given a maximum window size of `max`.
     #[expect(clippy::cast_possible_truncation, reason = "the fraction does not matter")]
     pub(super) fn room(&self, max: usize) -> usize {
         let served = self.served.lock().map_or(0.0, decay) as usize;
@@ -36,15 +37,15 @@ impl Window {
         width.saturating_sub(self.in_flight.load(Ordering::Relaxed))
     }
 
-    /// Records that the group has served `count` more. Refusals say nothing about the cost, and must not
-    /// count.
+    /// Records `count` more served requests. Rejections must not be counted, because they say nothing about
+    /// cost.
     pub(super) fn on_served(&self, count: usize) {
         let mut served = self.served.lock();
         *served = Some((served.map_or(0.0, decay) + count as f64, Instant::now()));
     }
 }
 
-/// Returns what is left of a moving sum now.
+/// Returns the moving sum, decayed to the current time.
 fn decay((sum, updated): (f64, Instant)) -> f64 {
     sum * PERIOD.saturating_sub(updated.elapsed()).div_duration_f64(PERIOD)
 }

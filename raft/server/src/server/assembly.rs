@@ -1,4 +1,4 @@
-//! Starts and stops the parts of a server that belongs to a cluster.
+//! Starts and stops a server's components once it belongs to a cluster.
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -36,10 +36,10 @@ use crate::{
     },
 };
 
-/// The default for the maximum number of clients, if the process may open enough files.
+/// Default client limit, if the file descriptor limit is high enough.
 const CLIENTS_MAX: usize = 16_384;
 
-/// How long a server that stops waits for each thread of the watchdog.
+/// How long shutdown waits for each watchdog thread.
 const WATCHDOG_STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A server that belongs to a cluster, but is not running yet.
@@ -47,13 +47,12 @@ pub(super) struct StartingServer {
     pub(super) settings: Settings,
     pub(super) directory: DataDir,
     pub(super) info: MemberInfo,
-    /// The address of the server.
     pub(super) address: OptionalAddress,
-    /// The events that the logger keeps.
+    /// Recent events recorded by the logger.
     pub(super) events: EventLog,
 }
 
-/// The threads that must be stopped with the server, also if its start fails.
+/// The threads that must be stopped with the server, even if startup fails.
 pub(super) struct Threads {
     #[cfg(feature = "dashboard")]
     pub(super) dashboard: Option<crate::dashboard::Dashboard>,
@@ -62,16 +61,17 @@ pub(super) struct Threads {
 
     rpc: Option<Arc<RpcServer>>,
     priorities: Option<PriorityController>,
-    /// The reconciler ends when this is dropped.
+    /// Dropping this stops the reconciler.
     reconciler: Option<Completion<()>>,
-    /// Opens when neither it nor a start, a rebuild or a deletion of a replica uses the directory any more.
+    /// Opens once the data directory is no longer used by the reconciler or by a replica that is being
+    /// started, rebuilt or deleted.
     released: Option<Latch>,
     repairs: Workers,
     watchdog: Workers,
 }
 
 impl Threads {
-    /// Stops all parts in the right order.
+    /// Stops all components in the required order.
     pub(super) fn stop(&mut self) -> Result<(), StopReason> {
         #[cfg(feature = "dashboard")]
         drop(self.dashboard.take());
@@ -85,9 +85,10 @@ impl Threads {
         if let Some(rpc) = self.rpc.take() {
             rpc.flush();
         }
-        // This also interrupts the downloads of repairs and rebuilds.
+        // This also interrupts repair and rebuild downloads.
         self.peers.close();
-        // If a part hangs, the directory stays locked. One that has used up its time gets little more.
+        // If a component hangs, the directory stays locked. Wait only briefly for one that has already timed
+        // out.
         let is_hung = matches!(stopped, Err(StopReason::Hung(_)));
         let limit = if is_hung { WATCHDOG_STOP_TIMEOUT } else { STOP_TIMEOUT };
         let has_ended = self.released.take().is_none_or(|released| released.wait(limit));
@@ -113,7 +114,8 @@ impl StartingServer {
         let replicas = Arc::clone(&threads.replicas);
         let pool = Arc::clone(&threads.peers.pool);
 
-        // Other servers may need this one's log for their repairs before any group runs.
+        // Start the RPC server before any group, because other servers may need this server's log for their
+        // repairs.
         let config = &self.settings.config;
         let max_bytes = config.tcp.max_message_bytes;
         let service = Arc::new(RpcService::new(&replicas, &conditions, &pool, max_bytes));
@@ -138,11 +140,12 @@ impl StartingServer {
 
         let names = Arc::clone(&replicas.metadata);
         let mut repairer = Repairer::new(conditions.clone(), Box::new(move |group| names.describe(group)));
-        // The main group comes first, so that a program that is too old or cannot open its state takes no
-        // part in the cluster.
+        // Start the main group first, so that an application that is too old or cannot open its state machine
+        // never participates in the cluster.
         self.start_group(&replicas, &pool, GroupId::MAIN, &mut repairer)?;
         let replica = self.start_group(&replicas, &pool, GroupId::METADATA, &mut repairer)?;
-        // So the server knows its groups and the other servers as soon as it has started.
+        // Apply the local metadata first, so that the server knows its groups and peers as soon as it has
+        // started.
         let _applied = replica.local_barrier().wait(Duration::from_secs(1));
         let metadata = Arc::new(MetadataStore::new(Arc::clone(&replicas.metadata), replica));
 
@@ -230,7 +233,7 @@ impl StartingServer {
                 Box::pin(lifecycle.run(discovery.run(&address, mode.addresses()))),
                 Box::pin(async { drop(stopped.await) }),
             ]);
-            // Nothing of the user may outlive the stop.
+            // No application-owned value may outlive shutdown.
             drop((placement, reporter, skipper, membership, upgrader, verifier, lifecycle, in_use));
         })?;
         Ok(dispatcher)
@@ -240,7 +243,7 @@ impl StartingServer {
         GroupConfig { raft: self.settings.config.raft.clone(), node: self.settings.config.node.clone() }
     }
 
-    /// Opens what all replicas share: the log, the network and the threads.
+    /// Sets up the resources shared by all replicas: the log, the transport and the threads.
     fn open(&mut self, main: Arc<ReplicaSlot>, conditions: &Conditions) -> Result<Threads, ServerError> {
         let path = self.directory.join("log");
         let options = self.settings.config.disk.clone();
@@ -286,12 +289,10 @@ impl StartingServer {
         })
     }
 
-    /// Listens for the other servers. If the file `incarnations` is damaged or in a bad block, begins a new
-    /// one.
+    /// Listens for other servers. Recreates the `incarnations` file if it is corrupt or on a bad block.
     ///
-    /// The server can do without this file. It shows whether another server has lost its data, but such a
-    /// server never comes back with its old node id, because it has lost that too: both are in its file
-    /// `identity`.
+    /// Losing the `incarnations` file is safe. It detects peers that lost their data, but such a peer never
+    /// returns with its old node ID, because its `identity` file holds both the ID and the incarnation.
     fn listen(&self, address: &str, conditions: &Conditions) -> Result<TcpTransport, ServerError> {
         let cluster = self.info.cluster();
         let node = self.info.node.node_id();
@@ -311,7 +312,7 @@ impl StartingServer {
             {
                 warn!(
                     conditions.logger(),
-                    "{} is damaged, so this server begins a new one: check the disk and the memory of this machine",
+                    "{} is corrupt and will be recreated; check this machine's disk and memory",
                     path.display()
                 );
                 self.directory
@@ -330,12 +331,12 @@ impl StartingServer {
         let GroupConfig { raft, node } = self.main_config();
         let [heartbeat, election] =
             [raft.heartbeat_ticks, raft.election_ticks].map(|ticks| node.tick.saturating_mul(ticks));
-        // The other processors are for the writer, the appliers, the connections and the program itself.
+        // Leave the other CPUs to the log writer, the appliers, the connections and the application.
         let loops = thread::available_parallelism().map_or(1, usize::from).div_ceil(4);
         Host::named("quorate", loops, &node.overrides)?.with_quiescence(transport, heartbeat, election)
     }
 
-    /// Starts a group, after it has repaired it if necessary.
+    /// Starts a group, repairing it first if necessary.
     fn start_group(
         &self,
         replicas: &Replicas,
@@ -354,7 +355,7 @@ impl StartingServer {
     }
 }
 
-/// Returns the same conditions, with the id of this server in each line that they log.
+/// Returns a handle to `conditions` that adds this server's ID to each log line.
 fn with_server_id(conditions: &Conditions, metadata: &MetadataStore) -> Conditions {
     conditions.with_logger(conditions.logger().new(o!("node" => metadata.server.to_string())))
 }
@@ -367,15 +368,15 @@ pub(super) fn resolve_listen_address(address: &str) -> Result<Vec<SocketAddr>, S
     resolve(address).map_err(|cause| ServerError::Listen { address: address.to_owned(), cause })
 }
 
-/// Tells the error in the terms of a server's builder.
+/// Converts a transport error into one that refers to the server builder's settings.
 pub(super) fn listen_error(address: &str, error: TcpError) -> ServerError {
     if let TcpError::Listen(cause) = error {
         return ServerError::Listen { address: address.to_owned(), cause };
     }
     if let TcpError::Unprotected(_) = error {
         let reason = format!(
-            "other machines can reach {address}, and could pose as servers: give all servers the same secret with \
-             `secret_file`, or use `tls`. If only your own programs can reach this network, call `insecure`"
+            "other machines can reach {address} and could impersonate servers; give all servers the same \
+             secret with `secret_file` (see docs/guide/security.md for `tls` and `insecure`)"
         );
         return ServerError::InvalidSetting { setting: "secret_file", reason };
     }

@@ -21,7 +21,7 @@ use crate::{
     tcp::{Secret, SecretError, TcpOptions},
 };
 
-/// Configures a server. [`Server::builder`] returns one with defaults that suit most programs, and
+/// Configures a server. [`Server::builder`] returns a builder with defaults that suit most applications, and
 /// [`start`](Self::start) runs the server.
 #[must_use = "call `start` to run the server"]
 pub struct ServerBuilder<R> {
@@ -35,7 +35,7 @@ impl<R> fmt::Debug for ServerBuilder<R> {
     }
 }
 
-/// The settings of a server. They do not depend on the type of its state.
+/// Server settings, independent of the state machine type.
 pub(super) struct Settings {
     pub(super) directory: PathBuf,
     pub(super) listen: Option<String>,
@@ -50,68 +50,68 @@ pub(super) struct Settings {
     #[cfg(feature = "dashboard")]
     pub(super) dashboard: Option<String>,
     pub(super) logger: Logger,
-    /// Counts the lines that do not reach the logger.
+    /// Number of log lines dropped before reaching the logger.
     pub(super) dropped_lines: Arc<AtomicU64>,
-    /// The latest version of the state that the program supports.
+    /// The latest state machine version that the application supports.
     pub(super) known_version: u32,
 }
 
-/// The settings of a server that have a default. The fields are the options of the library's lower layers.
+/// Optional server settings, including the options of the library's lower layers.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct ServerConfig {
-    /// The configuration of Raft. The server chooses the node's id and the random seed itself. It always
-    /// [forwards proposals](Config::forward_proposals), because any server accepts commands.
+    /// The Raft configuration. The server chooses the node ID and the random seed itself. It always [forwards
+    /// proposals](Config::forward_proposals), because any server accepts commands.
     pub raft: Config,
-    /// The options of the node's runtime.
+    /// Node runtime options.
     pub node: Options,
-    /// The options of the log on disk.
+    /// On-disk log options.
     pub disk: DiskOptions,
-    /// The options of the network. The server chooses itself where it keeps the files for it.
+    /// Network options. The server chooses the location of the transport's files itself.
     pub tcp: TcpOptions,
-    /// The maximum number of connected clients. If another client connects, the server closes the connection
-    /// that was idle for longest. Default: the number of files that the process may open (`ulimit -n`), less
-    /// those that the node needs, and at most 16,384.
+    /// Maximum number of connected clients. At the limit, a new connection evicts the one that has been idle
+    /// longest. Default: the file descriptor limit (`ulimit -n`) minus what the node needs, capped at 16,384.
     pub max_clients: Option<usize>,
-    /// The limit (`docs/guide/limits.md`) for the memory that the connections of clients use together, in
-    /// bytes. Above half of it, no further requests are read, so that there is room for replies. Default: 256
-    /// MiB.
+    /// Total memory limit for client connections, in bytes (`docs/guide/limits.md`). Above half of the limit,
+    /// the server stops reading requests to leave room for replies. Default: 256 MiB.
     ///
     /// If this is too small, clients with large messages wait for each other. If it is too large, clients
     /// that do not read their replies can use that much memory.
     pub max_client_bytes: usize,
-    /// The maximum number of commands that this server has passed from clients to a group, and that are not
-    /// applied yet. Within this cap, it passes a 32nd of it, plus as many as the group has applied in the
-    /// last half second. Each connection may always have one request. Default: 2,048.
+    /// Maximum number of client commands that this server has submitted to a group and that are not yet
+    /// applied. Below this cap, the effective limit is 1/32 of it plus the number of commands that the group
+    /// applied in the last half second. Each connection is always allowed one request. Default: 2,048.
     ///
-    /// 0 means 1, and more than half of the main group's [`Options::max_pending_requests`] means that half. A
-    /// named group with a smaller one may refuse the requests of all clients as busy while some are greedy.
+    /// The value is clamped between 1 and half of the main group's [`Options::max_pending_requests`]. In a
+    /// named group with a smaller `max_pending_requests`, a few greedy clients can cause all clients'
+    /// requests to be rejected as busy.
     ///
-    /// If this is too small, busy clients are slow: the group commits at most this many commands at a time.
-    /// If it is too large, expensive commands that follow many cheap ones delay the other clients for long
-    /// (`docs/guide/limits.md`).
+    /// If this is too small, throughput suffers, because the group commits at most this many commands at a
+    /// time. If it is too large, expensive commands that follow many cheap ones cause long delays for other
+    /// clients (`docs/guide/limits.md`).
     pub max_client_commands: usize,
-    /// The leader cancels the join of a server that has not answered for this time, and removes it. The
-    /// server must then be started with an empty directory. Default: 3 minutes.
+    /// How long a joining server may be unresponsive before the leader cancels the join and removes it. The
+    /// server must then be restarted with an empty directory. Default: 3 minutes.
     ///
-    /// If this is too small, a new server whose machine is rebooted before it has caught up must begin again.
-    /// If it is too large, a server that is lost stays listed for longer, which delays nothing else.
+    /// If this is too small, a new server that is rebooted before it has caught up must start over. If it is
+    /// too large, a dead server stays listed longer, but nothing else is delayed.
     pub join_timeout: Duration,
-    /// The time after a command at which the replicas of its group are compared
-    /// (`docs/guide/state_machines.md`). With `None`, this server begins no comparisons. Default: 10 seconds.
+    /// Delay between a command and the next comparison of its group's replicas
+    /// (`docs/guide/state_machines.md`). With `None`, this server starts no comparisons. Default: 10 seconds.
     ///
-    /// The server waits longer if digests take long, so that they need only a small part of its processor
-    /// time. If this is too large, a difference is found late, and more commands may have caused it.
+    /// The server extends the interval if digests are slow, so that they use only a small fraction of its CPU
+    /// time. If this is too large, divergence is detected late, and more commands could have caused it.
     pub verify_interval: Option<Duration>,
-    /// The pause between two passes of the scrubber (`docs/guide/recovery.md`), which reads all entries and
-    /// snapshots from the disk. With `None`, there is no scrubber. Default: 1 minute.
+    /// Delay between two passes of the scrubber (`docs/guide/recovery.md`), which reads all entries and
+    /// snapshots from disk. `None` disables the scrubber. Default: 1 minute.
     ///
-    /// If this is too large, the other copies of an entry may be damaged too before the first one is
+    /// If this is too large, the other copies of an entry may also become corrupt before the first one is
     /// repaired.
     pub scrub_interval: Option<Duration>,
     /// How fast the scrubber reads, in bytes per second. Default: 4 MiB.
     ///
-    /// If this is too small, a pass takes long. If it is too large, commits wait for the disk.
+    /// If this is too small, a pass takes a long time. If it is too large, the scrubber's disk I/O delays
+    /// commits.
     pub scrub_bytes_per_second: u64,
     /// See [`set_session_limits`](crate::internals::set_session_limits).
     pub(crate) session_limits: Option<(usize, u64)>,
@@ -119,15 +119,15 @@ pub struct ServerConfig {
 
 /// How a new server becomes a member of a cluster.
 pub(super) enum BootstrapMode {
-    /// It becomes a new cluster with one server.
+    /// Create a new single-server cluster.
     Alone,
     Create(Vec<String>),
-    /// It joins with the help of one of these servers.
+    /// Join through one of these servers.
     Join(Vec<String>),
 }
 
 impl BootstrapMode {
-    /// Returns the addresses of servers that the program has given.
+    /// Returns the server addresses configured by the application.
     pub(super) fn addresses(&self) -> &[String] {
         match self {
             Self::Alone => &[],
@@ -173,8 +173,8 @@ impl<R: State> ServerBuilder<R> {
         Self { settings, state: PhantomData }
     }
 
-    /// Sets the address (`host:port`) at which the server listens for other servers and for clients. Without
-    /// it, they cannot reach this server.
+    /// Sets the address (`host:port`) on which the server listens for other servers and clients. Without it,
+    /// they cannot reach this server.
     ///
     /// Without a [secret](Self::secret_file), only loopback addresses are allowed, such as `127.0.0.1:7000`.
     pub fn listen(mut self, address: impl Into<String>) -> Self {
@@ -182,17 +182,17 @@ impl<R: State> ServerBuilder<R> {
         self
     }
 
-    /// Sets the address at which other servers and clients reach this server, if it differs from the one at
-    /// which it [listens](Self::listen). This is the case in many containers, and for a server that listens
-    /// on all addresses of its machine (`0.0.0.0:7000`).
+    /// Sets the address that other servers and clients use to reach this server, if it differs from the
+    /// [listen address](Self::listen). This is needed in many containers, and when listening on all
+    /// interfaces (`0.0.0.0:7000`).
     pub fn advertise(mut self, address: impl Into<String>) -> Self {
         self.settings.advertise = Some(address.into());
         self
     }
 
-    /// Reads the cluster's secret from a file. All servers have the same one, which nobody else may know. See
-    /// [`Secret`] for how to create it, and those of admins and clients. The server reads the file again
-    /// every second, so that you can change the secret (`docs/guide/security.md`) without a restart.
+    /// Reads the cluster secret from a file. All servers share this secret, and nobody else may know it. See
+    /// [`Secret`] for how to create cluster, admin and client secrets. The server reloads the file every
+    /// second, so you can rotate the secret (`docs/guide/security.md`) without a restart.
     ///
     /// # Errors
     /// [`SecretError`] if the file cannot be read, or does not contain a secret.
@@ -206,18 +206,16 @@ impl<R: State> ServerBuilder<R> {
         self
     }
 
-    /// Uses TLS certificates instead of a secret, by which servers and clients prove that they belong to the
-    /// cluster. The certificates of servers need the DNS name
-    /// [`Tls::SERVER`](crate::tcp::Tls::SERVER).
+    /// Authenticates servers and clients with TLS certificates instead of a secret. Server certificates need
+    /// the DNS name [`Tls::SERVER`](crate::tcp::Tls::SERVER).
     #[cfg(feature = "tls")]
     pub fn tls(mut self, tls: crate::tcp::Tls) -> Self {
         self.settings.config.tcp.tls = Some(tls.for_servers());
         self
     }
 
-    /// Allows the server to listen without a secret at an address that other machines can reach. **Everyone
-    /// who can reach the address can then read and change all data.** Use this only in a network that nobody
-    /// else can reach.
+    /// Allows listening without a secret on an address that other machines can reach. **Anyone who can reach
+    /// the address can then read and modify all data.** Use this only on an isolated network.
     pub fn insecure(mut self) -> Self {
         self.settings.config.tcp.insecure = true;
         self
@@ -227,22 +225,22 @@ impl<R: State> ServerBuilder<R> {
     /// must be given the same list. They can be started at different times: `start` waits until all of them
     /// are running.
     ///
-    /// Without this and without [`join`](Self::join), a new server creates a cluster with itself as the only
-    /// member. You can add others later.
+    /// If neither `cluster` nor [`join`](Self::join) is called, a new server creates a single-server cluster.
+    /// You can add other servers later.
     ///
-    /// A server that belongs to a cluster already only looks for its members at these addresses, in case they
-    /// have moved (`docs/guide/membership.md`). The list never adds or removes a member.
+    /// A server that already belongs to a cluster uses these addresses only to find members that have moved
+    /// (`docs/guide/membership.md`). The list never adds or removes a member.
     pub fn cluster<A: Into<String>>(mut self, addresses: impl IntoIterator<Item = A>) -> Self {
         self.settings.mode = BootstrapMode::Create(addresses.into_iter().map(Into::into).collect());
         self
     }
 
-    /// Joins the cluster to which the server at `member` belongs. You can call this several times to name
-    /// several members. At least one of them must be running. A DNS name with several IP addresses stands for all
-    /// of them, and may include this server.
+    /// Joins an existing cluster through the server at `member`. Call this repeatedly to list several
+    /// members, at least one of which must be running. A DNS name with several IP addresses expands to all of
+    /// them, and may include this server.
     ///
-    /// A server that belongs to a cluster already only looks for its members at these addresses, in case they
-    /// have moved (`docs/guide/membership.md`).
+    /// A server that already belongs to a cluster uses these addresses only to find members that have moved
+    /// (`docs/guide/membership.md`).
     pub fn join(mut self, member: impl Into<String>) -> Self {
         match &mut self.settings.mode {
             BootstrapMode::Join(members) => members.push(member.into()),
@@ -253,50 +251,50 @@ impl<R: State> ServerBuilder<R> {
         self
     }
 
-    /// Joins as a learner, and stays one: a **read replica**, which serves reads from its own
-    /// copy of every group, and has no vote. It never creates a cluster, so it needs [`join`](Self::join).
-    /// With [`cluster`](Self::cluster), it joins the servers in that list.
+    /// Joins as a permanent learner: a **read replica** that serves reads from its own copy of every group
+    /// and does not vote. A learner never creates a cluster, so it needs [`join`](Self::join). With
+    /// [`cluster`](Self::cluster), it joins the servers in that list.
     ///
-    /// This has an effect only when the server is started for the first time. From then on the cluster stores
-    /// its role, which [`promote`](crate::Admin::promote) and [`demote`](crate::Admin::demote) change. A
-    /// server that takes over from another one gets the role of that one.
+    /// This only applies to the server's first start. After that, the cluster stores the server's role, which
+    /// you can change with [`promote`](crate::Admin::promote) and [`demote`](crate::Admin::demote). A server
+    /// that takes over from another one inherits its role.
     pub fn learner(mut self) -> Self {
         self.settings.is_learner = true;
         self
     }
 
-    /// Sets how much this server is preferred as a leader, for example because it is near the clients. It may
-    /// be different at each start. Default: 0.
+    /// Sets this server's priority for becoming leader, for example to prefer a server near the clients. The
+    /// priority may change between restarts. Default: 0.
     ///
-    /// The leader of each group transfers its leadership (thesis §3.10) to a voter with a higher priority,
-    /// when that has been healthy and current for 5 seconds. The time doubles with each attempt, up to 320
-    /// seconds. Unlike [`Config::election_priority`], this has no effect on votes.
+    /// Each group's leader transfers leadership (thesis §3.10) to a higher-priority voter once that voter has
+    /// been healthy and caught up for 5 seconds. The delay doubles with each attempt, up to 320 seconds.
+    /// Unlike [`Config::election_priority`], this does not affect voting.
     pub fn leader_priority(mut self, priority: u32) -> Self {
         self.settings.priority = priority;
         self
     }
 
-    /// Lets this server replace an earlier one at the same address. If the directory of this server is new,
-    /// but the cluster already lists a server at its address, the data of that server are lost. This server
-    /// then joins under a new id, and the old one is removed.
+    /// Lets this server replace a previous one at the same address. If this server's directory is new but the
+    /// cluster already lists a server at its address, that server has lost its data. This server then joins
+    /// under a new ID, and the old member is removed.
     ///
-    /// This server gets the data from the others, so a majority of the cluster's servers must be running with
-    /// their data. If the old directory is damaged beyond repair (`docs/guide/recovery.md`), move it aside
-    /// first, and do not delete it.
+    /// The new server gets its data from the others, so a majority of the cluster's servers must be running
+    /// with their data intact. If the old directory is corrupt beyond repair (`docs/guide/recovery.md`), move
+    /// it aside first; do not delete it.
     pub fn take_over(mut self) -> Self {
         self.settings.takes_over = true;
         self
     }
 
-    /// Sets how long [`start`](Self::start) waits for other servers. By default it waits without a limit.
+    /// Sets how long [`start`](Self::start) waits for other servers. By default, it waits indefinitely.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.settings.timeout = Some(timeout);
         self
     }
 
-    /// Sets the logger for the messages of the server: see [`logging`](crate::logging). By default, the
-    /// server prints warnings and errors to the standard error. With the feature `tracing`, it sends all
-    /// messages to the subscriber of the crate `tracing` instead.
+    /// Sets the server's logger; see [`logging`](crate::logging). By default, the server prints warnings and
+    /// errors to stderr. With the `tracing` feature, it sends all messages to the `tracing` subscriber
+    /// instead.
     ///
     /// ```no_run
     /// # use quorate::{Server, logging};
@@ -314,19 +312,19 @@ impl<R: State> ServerBuilder<R> {
         self
     }
 
-    /// Changes the settings that have a default: see [`ServerConfig`].
+    /// Modifies the optional settings in [`ServerConfig`].
     pub fn configure(mut self, change: impl FnOnce(&mut ServerConfig)) -> Self {
         change(&mut self.settings.config);
         self
     }
 
     /// Starts the server. `state` is the initial state, which must be the same on all servers. A server that
-    /// has run before continues with the state that it had.
+    /// has run before resumes from its persisted state.
     ///
-    /// Returns when the server belongs to a cluster. It is possible that the cluster has no leader yet.
+    /// Returns once the server belongs to a cluster, which may not have a leader yet.
     ///
     /// # Errors
-    /// [`ServerError`], whose message says what to do.
+    /// [`ServerError`], whose message suggests a remedy.
     pub fn start(mut self, state: R) -> Result<Server<R>, ServerError> {
         self.settings.logger = logging::counting_drops(self.settings.logger, &self.settings.dropped_lines);
         let started = self.assemble(state);

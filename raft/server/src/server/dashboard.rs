@@ -18,15 +18,15 @@ impl<R> ServerBuilder<R> {
     /// Serves a web page that shows the status of the cluster. For the address `127.0.0.1:8080`, open
     /// `http://127.0.0.1:8080` in a browser.
     ///
-    /// The page shows the whole cluster: role, log positions, lag and disk of each server; the rate and the
-    /// latency of commands in the last hour; elections, changes of the membership and warnings; and the
-    /// groups. The same port serves `/metrics` for Prometheus, `/status.json` for scripts, and the probes
-    /// (`docs/guide/operations.md`) `/livez` and `/readyz`. One server with a dashboard is enough. If each
-    /// server has one, a dashboard is available as long as any server is running.
+    /// The page covers the whole cluster: each server's role, log positions, lag and disk; command rate and
+    /// latency over the last hour; elections, membership changes and warnings; and the groups. The same port
+    /// serves `/metrics` for Prometheus, `/status.json` for scripts, and the `/livez` and `/readyz` probes
+    /// (`docs/guide/operations.md`). One server with a dashboard is enough. If every server has one, a
+    /// dashboard is available as long as any server is running.
     ///
-    /// Everyone who can reach the address can read this information, but cannot change anything. There is no
-    /// password. So choose a loopback address, and use it with `ssh -L 8080:127.0.0.1:8080 server`. For any
-    /// other address, the server logs a warning.
+    /// The dashboard is read-only but unauthenticated, so anyone who can reach the address can view it.
+    /// Choose a loopback address and tunnel to it with `ssh -L 8080:127.0.0.1:8080 server`. For any other
+    /// address, the server logs a warning.
     pub fn dashboard(mut self, address: impl Into<String>) -> Self {
         self.settings.dashboard = Some(address.into());
         self
@@ -34,7 +34,7 @@ impl<R> ServerBuilder<R> {
 }
 
 impl Settings {
-    /// Opens the port for browsers before anything else, so that `start` fails at once if the port is in use.
+    /// Binds the dashboard port. Runs first, so that `start` fails immediately if the port is in use.
     pub(super) fn listen_for_browsers(&self) -> Result<Option<TcpListener>, ServerError> {
         let Some(address) = &self.dashboard else { return Ok(None) };
         let listening = TcpListener::bind(address);
@@ -49,7 +49,7 @@ impl<R: State> Server<R> {
         self.threads.lock().dashboard.as_ref().map(Dashboard::address)
     }
 
-    /// Serves the dashboard on this port, if there is one.
+    /// Serves the dashboard on the given listener, if any.
     pub(super) fn serve_dashboard(
         &self,
         browsers: Option<TcpListener>,

@@ -1,6 +1,6 @@
-//! Tests that all versions of requests, responses, system commands, the metadata and the file `identity` can
-//! be read: see `raft/server/tests/formats`. They are unit tests because the types are private. Other modules use
-//! [`check`] for their own formats.
+//! Tests that every version of requests, responses, system commands, cluster metadata and the `identity` file
+//! can be read; see `raft/server/tests/formats`. These are unit tests because the types are private. Other
+//! modules use [`check`] for their own formats.
 
 #[path = "../../tests/formats/files.rs"]
 pub(crate) mod files;
@@ -27,7 +27,7 @@ use crate::{
     util::codec::{decode, encode},
 };
 
-/// The files with the encoded values of each version, beginning with the oldest.
+/// Golden files for each format version, oldest first.
 const REQUESTS: [&str; 1] = ["server-requests-1"];
 const RESPONSES: [&str; 1] = ["server-responses-1"];
 const IDENTITIES: [&str; 1] = ["server-identities-1"];
@@ -179,7 +179,7 @@ fn metadata_replies() -> Vec<MetadataReply> {
 
 /// The responses to a [`GroupRequest`].
 fn group_responses() -> Vec<Response> {
-    // The table of sessions stores these in snapshots too.
+    // The session table also stores these in snapshots.
     let replies = [
         Reply::User("reply".into()),
         Reply::Epoch(CLOCK_MS),
@@ -358,8 +358,8 @@ fn metadata_commands() -> Vec<MetadataCommand> {
     commands
 }
 
-/// Checks that the values can be read from the files of all versions, and that they are written as in the
-/// latest version. Values are identified by their position in the list, so add new ones at the end.
+/// Checks that the values decode from every version's golden file, and that their encoding matches the latest
+/// one. Values are identified by their position in the list, so add new ones at the end.
 pub(crate) fn check<T: Serialize + DeserializeOwned + PartialEq + Debug>(versions: &[&str], values: &[T]) {
     let names: Vec<_> = (1..=values.len()).map(|number| number.to_string()).collect();
     let bytes = values.iter().map(|value| encode(value).to_vec());
@@ -399,7 +399,7 @@ fn replicas_understand_system_commands_of_every_version() {
 }
 
 #[test]
-fn the_metadata_of_a_cluster_come_back_from_snapshots_of_every_version() {
+fn cluster_metadata_of_every_version_can_be_read() {
     let mut cluster = ClusterMetadata::new(&initial_members());
     cluster.predecessors.insert(7);
     let joins = MemberChange::Register(NewMember::new(address(3), 1003));

@@ -1,4 +1,4 @@
-//! Starts named groups: further replicated states of a server, each with its own Raft group.
+//! Starts named groups: additional state machines on a server, each replicated by its own Raft group.
 
 use std::{any::type_name, fmt, sync::Arc, time::Duration};
 
@@ -19,7 +19,7 @@ use crate::{
 /// The maximum length of a group's name in bytes.
 const NAME_MAX: usize = 200;
 
-/// The maximum number of groups that are created at once. Together they are as large as one large command.
+/// Maximum number of groups created in one batch. A full batch is about the size of one large command.
 const CREATE_MAX: usize = 1_000;
 
 /// Configures and starts groups on this server. [`Server::group`] returns one.
@@ -69,12 +69,11 @@ impl GroupBuilder {
         self
     }
 
-    /// Sets the servers on which the group has its replicas. They are given by their addresses or their ids
-    /// (`n3`).
+    /// Sets the servers that host the group's replicas, by address or by ID (`n3`).
     ///
-    /// Without this, a group has a replica on each server if the cluster has up to three servers, three
-    /// replicas if it has four, and five replicas if it has five servers or more. The servers with the fewest
-    /// replicas are chosen first. The choice is adapted when servers join or leave the cluster.
+    /// By default, a group has a replica on every server in a cluster of up to three, three replicas in a
+    /// cluster of four, and five replicas in a cluster of five or more. The servers with the fewest replicas
+    /// are chosen first. Placement is adjusted when servers join or leave the cluster.
     ///
     /// This has an effect only when the group is created.
     pub fn on<A: Into<String>>(mut self, servers: impl IntoIterator<Item = A>) -> Self {
@@ -82,8 +81,8 @@ impl GroupBuilder {
         self
     }
 
-    /// Sets how long [`start`](Self::start) waits until the servers have agreed that the group exists. By
-    /// default it waits without a limit.
+    /// Sets how long [`start`](Self::start) waits for the servers to agree that the group exists. By default,
+    /// it waits indefinitely.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self
@@ -95,23 +94,23 @@ impl GroupBuilder {
         self
     }
 
-    /// Starts the group. `state` is the initial state, which must be the same on all servers. If no server
-    /// has created the group yet, this creates it. Otherwise the group continues with the state that it has.
+    /// Starts the group, creating it if no server has done so yet. `state` is the initial state, which must
+    /// be the same on all servers. An existing group keeps its current state.
     ///
-    /// **Call this on every server of the cluster**, including those that have no replica of the group.
-    /// Replicas can move to other servers, and a server runs a replica only if its program has started the
-    /// group.
+    /// **Call this on every server in the cluster**, including those that have no replica of the group.
+    /// Replicas can move between servers, and a server runs a replica only if the application has started the
+    /// group there.
     ///
-    /// If this program has already started the group, this returns the same group, and `state` has no effect.
-    /// In any case, it first waits until a majority of the servers has confirmed that the group still exists.
+    /// If the group was already started on this server, this returns the same group and ignores `state`. The
+    /// call always waits for a majority of the servers to confirm that the group still exists.
     ///
-    /// If the state panics while it applies a command, its replica [stops applying](crate::node::Failure).
-    /// Other groups continue. [`LocalGroup::status`] tells the reason. If it panics while a replica that has moved
-    /// here starts, that is not tried again before the next start of the server, and the condition `stopped`
-    /// says so.
+    /// If the state machine panics while applying a command, its replica [stops
+    /// applying](crate::node::Failure), and [`LocalGroup::status`] reports why. Other groups are unaffected.
+    /// If it panics while starting a replica that was moved to this server, the `stopped` condition is
+    /// raised, and the replica stays down until the server restarts.
     ///
     /// # Errors
-    /// [`ServerError`], whose message says what to do.
+    /// [`ServerError`], whose message suggests a remedy.
     pub fn start<R: State>(self, state: R) -> Result<LocalGroup<R>, ServerError> {
         Ok(self.start_all(move |_| state.clone())?.swap_remove(0))
     }
@@ -120,17 +119,17 @@ impl GroupBuilder {
     /// group with the given name.
     ///
     /// # Errors
-    /// The same as [`start`](Self::start). Some of the groups may have been started in this case. It is safe
-    /// to start them again.
+    /// See [`start`](Self::start). On error, some of the groups may already have been started. Starting them
+    /// again is safe.
     pub fn start_all<R: State>(
         self,
         mut state: impl FnMut(&str) -> R,
     ) -> Result<Vec<LocalGroup<R>>, ServerError> {
         if ThreadRole::is_any() {
-            // This waits for the metadata, which may need this thread.
+            // Starting a group waits for the metadata group, which may need this thread.
             return Err(ServerError::WouldDeadlock);
         }
-        // Otherwise the group would be created, and then wait for this replica.
+        // Validate first, or the group would be created and then wait for a replica that cannot start.
         self.replicas.check_config(&self.config)?;
         let groups = self.find_or_create(type_name::<R>())?;
         let config = Arc::new(self.config);
@@ -146,7 +145,7 @@ impl GroupBuilder {
         self.names.iter().zip(groups).map(open).collect()
     }
 
-    /// Returns the ids of the groups. Creates those that do not exist.
+    /// Returns the group IDs, creating any groups that do not exist.
     fn find_or_create(&self, state_type: &str) -> Result<Vec<GroupId>, ServerError> {
         let names = &self.names;
         for name in names {
@@ -169,7 +168,7 @@ impl GroupBuilder {
     }
 
     fn create_missing(&self, state_type: &str) -> Result<(), AdminError> {
-        // An outdated table may contain groups whose removal another server has already reported as done.
+        // Stale metadata may still list groups that another server has already reported as removed.
         self.metadata.sync_within(self.timeout)?;
         let missing: Vec<_> =
             self.names.iter().filter(|name| self.metadata.group_named(name).is_none()).collect();
@@ -202,12 +201,12 @@ fn check_name(name: &str) -> Result<(), ServerError> {
     let reason = match name.len() {
         _ if ["", MAIN_NAME, METADATA_NAME].contains(&name) => {
             format!(
-                "a group cannot have the name {name:?}: pass another one to `Server::group`, the same on all servers"
+                "group name {name:?} is reserved; pass a different name to `Server::group` on all servers"
             )
         }
         length if length > NAME_MAX => {
             format!(
-                "the name of a group has {length} bytes, and {NAME_MAX} are allowed: choose a shorter one"
+                "group name is {length} bytes long, but the limit is {NAME_MAX}"
             )
         }
         _ => return Ok(()),

@@ -1,36 +1,37 @@
-//! A replicated state on several machines, with everything that it needs: a durable log, a network, sessions
-//! and membership.
+//! A complete server for a replicated state machine, including a durable log, networking, sessions and
+//! membership.
 //!
-//! The [first page](crate) has a complete program.
+//! The [crate documentation](crate) has a complete example.
 //!
-//! A [`Server`] is a [`Node`](crate::node::Node) with a durable log, a network, client sessions and a table
-//! of the servers. You do not need to assign ids to the servers. They create a cluster together, and store
-//! each other's addresses. Programs that do not run a server use the cluster with a
+//! A [`Server`] is a [`Node`](crate::node::Node) with a durable log, a transport, client sessions and a
+//! member list. You do not need to assign server IDs: the servers bootstrap a cluster together and store each
+//! other's addresses. Applications that do not run a server access the cluster through a
 //! [`Client`](crate::Client).
 //!
-//! Besides its own state, a server can have thousands of others, each with its own leader: see
+//! Besides its main state machine, a server can run thousands of others, each with its own leader; see
 //! [`Server::group`].
 //!
-//! # Which server is which
-//! The identity of a server is in its directory. It does not depend on its address or its name. So:
+//! # Server identity
+//! A server's identity is stored in its data directory, and does not depend on its address or name. As a
+//! result:
 //!
-//! - The servers in the list that is given to [`cluster`](ServerBuilder::cluster) create a cluster when all
-//!   of them are running and have the same list. They do this only once.
+//! - The servers listed in [`cluster`](ServerBuilder::cluster) create a cluster when all of them are running
+//!   with the same list. This happens only once.
 //! - With [`join`](ServerBuilder::join), a server joins an existing cluster.
-//! - A server whose directory was emptied is a **new server**. It no longer knows how it has voted, so it
-//!   must not continue under its old id. With [`take_over`](ServerBuilder::take_over) it replaces the old
-//!   server, and gets the data from the others.
-//! - Never copy a directory to start a second server. If two processes run with the same data, the other
-//!   servers notice it, and ignore both of them.
+//! - A server whose directory was wiped is a **new server**. It has forgotten its votes, so it must not reuse
+//!   its old ID. With [`take_over`](ServerBuilder::take_over), it replaces the old server and gets the data
+//!   from the others.
+//! - Never copy a data directory to start a second server. If two processes run with the same data, the other
+//!   servers detect this and ignore both.
 //!
-//! Two mistakes create a second, empty cluster next to the old one. A server that is alone in it raises the
-//! condition `rival_cluster` while the old servers dial it, but a larger cluster does not notice:
+//! The following two mistakes create a second, empty cluster alongside the old one. A single-server cluster
+//! raises the `rival_cluster` condition while the old servers dial it, but a larger one does not notice:
 //!
-//! - The directories of several servers are emptied, and then these servers create a cluster with a list that
-//!   contains none of the servers that still have their data.
-//! - The directory of a server is emptied, and the server is started with neither `cluster` nor `join`, or
-//!   with a list that contains only itself. If you have added others to a cluster that began with one server,
-//!   start that server with `join` from then on: see the guide (`docs/guide/membership.md`).
+//! - Wiping several servers' directories, then starting them with a `cluster` list that contains none of the
+//!   servers that still have their data.
+//! - Wiping a server's directory, then starting it with neither `cluster` nor `join`, or with a list that
+//!   contains only itself. Once you have added servers to a single-server cluster, always start the original
+//!   server with `join` (`docs/guide/membership.md`).
 
 mod assembly;
 mod builder;
@@ -74,12 +75,12 @@ pub use crate::{
     replica::GroupConfig,
 };
 
-const CANNOT_WAIT: &str = "a closure or a method of a state cannot wait for the end of a server";
+const CANNOT_WAIT: &str = "a read closure or state machine method cannot wait for a server to stop";
 
-/// A running server with a replicated state: see [the module](self). Clones refer to the same server, and
-/// dropping the last of them [stops](Self::stop) it.
+/// A running server with a replicated state machine; see the [module documentation](self). Clones refer to
+/// the same server, and dropping the last one [stops](Self::stop) it.
 ///
-/// It dereferences to the [`LocalGroup`] of its main group, which has the methods for commands, reads and
+/// A `Server` dereferences to the main group's [`LocalGroup`], which has the methods for commands, reads and
 /// leadership.
 #[must_use = "dropping a server stops it"]
 pub struct Server<R> {
@@ -95,26 +96,26 @@ pub struct Server<R> {
 
 impl<R: State> Server<R> {
     /// Returns a builder for a server that keeps its data in `directory`. Call
-    /// [`start`](ServerBuilder::start) to run it. For a new server, the directory must be empty, apart from
-    /// `lost+found`, `.keep` and `.gitkeep`, or not exist.
+    /// [`start`](ServerBuilder::start) to run it. For a new server, the directory must either not exist or be
+    /// empty (ignoring `lost+found`, `.keep` and `.gitkeep`).
     pub fn builder(directory: impl AsRef<Path>) -> ServerBuilder<R> {
         ServerBuilder::new(directory.as_ref())
     }
 
-    /// Returns the id of this server in its cluster. It stays the same across restarts and address changes.
+    /// Returns this server's ID, which is stable across restarts and address changes.
     #[must_use]
     pub fn id(&self) -> NodeId {
         self.metadata.server.node_id()
     }
 
-    /// Returns the address that this server advertises, or `None` if it does not listen. After `listen` with port 0,
-    /// this has the port that the operating system has chosen.
+    /// Returns the address that this server advertises, or `None` if it does not listen. If `listen` was
+    /// given port 0, the address contains the port assigned by the OS.
     #[must_use]
     pub fn address(&self) -> Option<String> {
         self.metadata.address_of(self.metadata.server)
     }
 
-    /// Returns the id of the cluster, which you can [give to its
+    /// Returns the cluster ID, which you can [configure on
     /// clients](crate::client::ClientBuilder::cluster_id).
     #[must_use]
     pub fn cluster_id(&self) -> u64 {
@@ -141,14 +142,14 @@ impl<R: State> Server<R> {
         Self { main: self.main.with_follower_reads(), ..self.clone() }
     }
 
-    /// Returns an [`Admin`] with the timeout of this handle. This server executes its operations.
+    /// Returns an [`Admin`] that uses this handle's timeout and executes operations on this server.
     #[must_use]
     pub fn admin(&self) -> Admin {
         Admin::local(Arc::clone(&self.dispatcher), &self.pool, self.main.timeout)
     }
 
-    /// Returns a builder for a **group**: another replicated state on the same servers, with its own leader.
-    /// [`start`](GroupBuilder::start) runs it.
+    /// Returns a builder for a **group**: another replicated state machine on the same servers, with its own
+    /// leader. Call [`start`](GroupBuilder::start) to run it.
     ///
     /// A server can have thousands of groups. They share its log, its port, its connections and its threads,
     /// and an idle group uses almost no resources. You can create groups at any time, by running the same
@@ -162,7 +163,7 @@ impl<R: State> Server<R> {
     /// #     fn query(&self, (): ()) {} fn apply(&mut self, _: u32) {} }
     /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let addresses = ["10.0.0.1:7000", "10.0.0.2:7000", "10.0.0.3:7000"];
-    /// // This server has groups, but no state of its own.
+    /// // This server has groups, but no main state machine.
     /// let server = Server::builder("data/1").listen(addresses[0]).secret_file("cluster.secret")?.cluster(addresses).start(())?;
     /// let orders = server.group("orders").start(Orders::default())?;
     /// orders.call(17)?;
@@ -173,9 +174,9 @@ impl<R: State> Server<R> {
         GroupBuilder::new(self, name.into())
     }
 
-    /// Returns the ids and addresses of the cluster's servers, as far as this server knows them. A server
-    /// that has moved is listed with its new address when the cluster has committed that. The address is
-    /// `None` if the server does not listen, or if another server has taken it.
+    /// Returns the IDs and addresses of the cluster's servers, as known to this server. An address change
+    /// appears once the cluster has committed it. The address is `None` if the server does not listen, or if
+    /// another server has taken its address.
     #[must_use]
     pub fn addresses(&self) -> Vec<(NodeId, Option<String>)> {
         self.metadata
@@ -185,46 +186,46 @@ impl<R: State> Server<R> {
             .collect()
     }
 
-    /// Returns the [groups](Self::group) of the cluster in the order in which they were created, as far as
-    /// this server knows them. Does not wait.
+    /// Returns the cluster's [groups](Self::group) in creation order, as known to this server. Does not
+    /// block.
     #[must_use]
     pub fn groups(&self) -> Vec<GroupStatus> {
         self.reporter.group_statuses(GroupId::MAIN, usize::MAX)
     }
 
-    /// Returns the status of this server: its role, the other members, the disk, and its conditions
-    /// (`docs/guide/conditions.md`). Does not wait, even if the disk or a state machine hangs.
+    /// Returns this server's status: its role, the other members, the disk, and its conditions
+    /// (`docs/guide/conditions.md`). Does not block, even if the disk or a state machine hangs.
     #[must_use]
     pub fn server_status(&self) -> ServerStatus {
         self.reporter.server_status()
     }
 
-    /// Returns all metrics of the server, for Prometheus: see `docs/metrics.md`. Rendering them waits for no
-    /// other server. From the first call on, this server asks the others for their statuses every two
-    /// seconds. The gauges for the health of the cluster are missing until they have answered, so call this
-    /// when the program starts.
+    /// Returns the server's Prometheus metrics (`docs/metrics.md`). Rendering them never waits for another
+    /// server. After the first call, this server polls the other servers' status every two seconds. The
+    /// cluster health gauges are absent until they respond, so call this at application startup.
     #[must_use]
     pub fn metrics(&self) -> Metrics {
         self.reporter.observe();
         self.metrics.clone()
     }
 
-    /// Returns why the server has stopped by itself, or `None` while it is running.
+    /// Returns why the server stopped on its own, or `None` while it is running.
     #[must_use]
     pub fn stop_reason(&self) -> Option<StopReason> {
-        // The program may exit as soon as it knows the reason.
+        // Flush log messages, because the application may exit as soon as it sees the reason.
         self.replicas.stop_reason().inspect(|_| logging::flush())
     }
 
-    /// Waits until the server has stopped, and returns the reason. A program that only runs a server usually
+    /// Blocks until the server stops, and returns the reason. An application that only runs a server usually
     /// calls [`run_until_signal`](Self::run_until_signal) instead.
     ///
-    /// A server stops when the program [stops](Self::stop) it, and when it cannot continue, for example
-    /// because its disk is broken. In the second case, the program should exit with an error, so that a
-    /// supervisor such as systemd restarts it.
+    /// A server stops when the application [stops](Self::stop) it, or on a fatal error such as a disk
+    /// failure. In the latter case, the application should exit with an error so that a supervisor such as
+    /// systemd restarts it.
     ///
     /// # Panics
-    /// In a closure or a method of a state, because the server cannot stop before that has returned.
+    /// If called from a read closure or state machine method, because the server cannot stop until that call
+    /// returns.
     pub fn wait(&self) -> StopReason {
         assert!(!ThreadRole::is_any(), "{CANNOT_WAIT}");
         self.metadata.status_changes().for_each(drop);
@@ -234,13 +235,13 @@ impl<R: State> Server<R> {
     /// Waits until the process receives SIGTERM or SIGINT, and then [stops](Self::stop) the server. Call this
     /// at the end of `main`. It also returns when the server stops for another reason.
     ///
-    /// Further signals are ignored while the server stops. After this call, the two signals end the process,
-    /// even if the program had ignored them or has a handler of its own. Such a program must call `stop`
-    /// instead.
+    /// Further signals are ignored during shutdown. After this call returns, SIGTERM and SIGINT terminate the
+    /// process, even if the application ignored them or installed its own handler. Such an application must
+    /// call `stop` instead.
     ///
     /// # Errors
-    /// [`ServerError::Stopped`] if the server has stopped by itself, for example because its disk is broken.
-    /// Exit with an error then, so that a supervisor such as systemd restarts the program.
+    /// [`ServerError::Stopped`] if the server stopped on its own, for example because of a disk failure. In
+    /// that case, exit with an error so that a supervisor such as systemd restarts the application.
     ///
     /// # Panics
     /// Like [`wait`](Self::wait).
@@ -266,17 +267,18 @@ impl<R: State> Server<R> {
         }
     }
 
-    /// Stops the server, and waits until it has ended. It first transfers the leadership of all groups that
-    /// it leads, and answers the requests that it has accepted. It refuses new ones, which a
-    /// [`Client`](crate::Client) then sends to another server.
+    /// Shuts the server down gracefully and waits for it to finish. The server first transfers leadership of
+    /// all groups that it leads, and responds to the requests that it has accepted. It rejects new requests,
+    /// which a [`Client`](crate::Client) then retries on another server.
     ///
-    /// It is possible to call this while another thread [waits](Self::wait).
+    /// This may be called while another thread is blocked in [`wait`](Self::wait).
     ///
     /// # Errors
-    /// [`StopReason`] if the server had already stopped by itself, or if the disk or the state of a group
+    /// [`StopReason`] if the server had already stopped on its own, or if the disk or a state machine
     /// [hangs](StopReason::Hung).
     pub fn stop(&self) -> Result<(), StopReason> {
-        // If another thread is stopping the server, then it waits for the closure that calls this.
+        // Avoid a deadlock: another thread that is stopping the server holds the lock while it waits for the
+        // calling closure.
         let threads = if ThreadRole::is_any() { self.threads.try_lock() } else { Some(self.threads.lock()) };
         threads.map_or(Ok(()), |mut threads| threads.stop())
     }

@@ -22,7 +22,7 @@ use crate::{
 /// The backoff before the other servers are asked again.
 const BACKOFF: BackoffRange = BackoffRange { min: Duration::from_millis(50), max: Duration::from_secs(1) };
 
-/// Takes the place of the node of the metadata, to which the other servers already send messages.
+/// Drops incoming messages for the metadata group's node until that node starts.
 pub(super) struct Discard;
 
 impl Inbox for Discard {
@@ -34,8 +34,8 @@ impl Inbox for Discard {
 }
 
 impl StartingServer {
-    /// Returns when neither `group` nor the metadata, which start last, are damaged. Meanwhile the other
-    /// servers can read this one's log.
+    /// Blocks until both `group` and the metadata group, which starts last, are free of corruption. Other
+    /// servers can read this server's log in the meantime.
     pub(super) fn repair(
         &self,
         replicas: &Replicas,
@@ -63,13 +63,13 @@ impl StartingServer {
                 Some((group, RepairState::Waiting(reason))) => {
                     format!("in {}, {reason}", (repairer.describe)(group))
                 }
-                Some((_, RepairState::Underway | RepairState::NeedsSnapshot { .. })) => continue,
+                Some((_, RepairState::InProgress | RepairState::NeedsSnapshot { .. })) => continue,
                 Some((_, RepairState::Repaired)) | None => {
                     repairer.conditions.clear(Kind::DataCorrupt);
                     return Ok(());
                 }
             };
-            // A log that has failed takes no repair until it is opened again.
+            // A failed log cannot be repaired until it is reopened.
             log.corrupt_groups().map_err(|error| ServerError::Stopped(error.into()))?;
             if peers.is_empty() || self.settings.timeout.is_some_and(|timeout| since.elapsed() >= timeout) {
                 return Err(ServerError::NotRepaired { path: self.directory.join("log"), reason });
@@ -77,7 +77,7 @@ impl StartingServer {
             raise!(
                 repairer.conditions,
                 Kind::DataCorrupt,
-                "this server cannot start yet, because its data are damaged: {reason}"
+                "this server cannot start yet because its data is corrupt: {reason}"
             );
 
             // The servers may have moved, and only some of them may know where the others are.

@@ -31,10 +31,10 @@ use crate::{
 const CONNECTIONS_MAX: usize = 64;
 
 const NO_ADDRESS: &str =
-    "the server has no address: use `listen` to set the address at which the others reach it";
+    "the server has no address for its peers to connect to; set one with `listen`";
 
 impl Settings {
-    /// Does everything that must happen before the server runs, until it belongs to a cluster.
+    /// Runs startup up to the point where the server belongs to a cluster.
     pub(super) fn enter_cluster(mut self) -> Result<StartingServer, ServerError> {
         self.validate_addresses()?;
         let mut address = self.own_address()?;
@@ -53,7 +53,7 @@ impl Settings {
         Ok(StartingServer { settings: self, directory, info, address, events })
     }
 
-    /// Returns this server's place in its cluster. A new server creates or joins a cluster first.
+    /// Returns this server's membership information. A new server creates or joins a cluster first.
     fn own_info(
         &mut self,
         directory: &mut DataDir,
@@ -64,7 +64,7 @@ impl Settings {
                 wrong("listen", NO_ADDRESS)
             }
             Stage::Member { info, .. } => {
-                // A restored server has no address until its first start has stored one.
+                // Detect a restored server's first start: it has no stored address until then.
                 if info.addresses.values().all(|address| address.get().is_none()) {
                     self.check_for_rival(&info, directory)?;
                 }
@@ -86,7 +86,7 @@ impl Settings {
         }
     }
 
-    /// Fails if another cluster answers at one of the configured addresses.
+    /// Fails if another cluster responds at one of the configured addresses.
     fn check_for_rival(&self, info: &MemberInfo, directory: &DataDir) -> Result<(), ServerError> {
         let pin = ClusterPin::of_server(Some(info.cluster()));
         let pool = ConnectionPool::new(self.config.tcp.clone(), Weak::new(), pin, Vec::new);
@@ -133,7 +133,7 @@ impl Settings {
         ))
     }
 
-    /// Has `service` respond to other servers until the result is dropped, if this server listens.
+    /// Serves `service` on the listen address, if there is one, until the returned transport is dropped.
     fn listen_with(&self, service: impl Service + 'static) -> Result<Option<TcpTransport>, ServerError> {
         let Some(listen) = &self.listen else { return Ok(None) };
         let port = TcpTransport::bind_with(
@@ -154,44 +154,43 @@ impl Settings {
         Ok(Some(port))
     }
 
-    /// Writes the first message of the server's log.
+    /// Logs the startup message.
     fn log_start(&self, directory: &DataDir, address: &OptionalAddress) {
         let at = address.get().map_or_else(String::new, |address| format!(" at {address}"));
         let data = self.directory.display();
         let plan = match (&directory.identity().stage, &self.mode) {
             (Stage::Member { info, .. }, _) => {
                 let node = info.node;
-                info!(self.logger, # "start", "starting the server{at} with the data in {data}: it is {node} of its cluster");
+                info!(self.logger, # "start", "starting the server{at} with data directory {data} as {node}");
                 return;
             }
-            (_, BootstrapMode::Alone) => "creates a new cluster without other servers".to_owned(),
+            (_, BootstrapMode::Alone) => "creating a single-server cluster".to_owned(),
             (_, BootstrapMode::Create(addresses)) => {
-                format!("creates the cluster of {}", addresses.join(", "))
+                format!("creating a cluster of {}", addresses.join(", "))
             }
-            (_, BootstrapMode::Join(members)) => format!("joins the cluster of {}", members.join(", ")),
+            (_, BootstrapMode::Join(members)) => format!("joining a cluster through {}", members.join(", ")),
         };
-        info!(self.logger, # "start", "starting a new server{at} with its data in {data}: it {plan}");
+        info!(self.logger, # "start", "starting a new server{at} with data directory {data}; {plan}");
     }
 
-    /// Returns the address at which other servers reach this one, if they can.
+    /// Returns this server's advertised address, if it has one.
     fn own_address(&self) -> Result<OptionalAddress, ServerError> {
         match self.advertise.as_ref().or(self.listen.as_ref()) {
             None if matches!(self.mode, BootstrapMode::Alone) => Ok(OptionalAddress::NONE),
             None => wrong("listen", NO_ADDRESS),
             Some(_) if self.listen.is_none() => {
-                wrong("listen", "`advertise` opens no port: call `listen` too")
+                wrong("listen", "`advertise` does not open a port; call `listen` too")
             }
             Some(address) if address.starts_with("0.0.0.0:") || address.starts_with("[::]:") => wrong(
                 "advertise",
                 format!(
-                    "other servers cannot connect to {address}: use `advertise` to set the address at which they reach this server"
+                    "other servers cannot connect to {address}; use `advertise` to set a reachable address"
                 ),
             ),
             Some(address) => Ok(address.as_str().into()),
         }
     }
 
-    /// Creates or joins a cluster.
     fn create_or_join(
         &mut self,
         directory: &mut DataDir,
@@ -200,14 +199,14 @@ impl Settings {
         if self.takes_over && matches!(self.mode, BootstrapMode::Alone) {
             return wrong(
                 "join",
-                "`take_over` needs a cluster: name one of its servers with `join`; without that, this server would create a \
-                 new and empty cluster",
+                "`take_over` needs an existing cluster, but this server would create a new, empty one; \
+                 pass a member's address to `join`",
             );
         }
         if self.is_learner && matches!(self.mode, BootstrapMode::Alone) {
             return wrong(
                 "join",
-                "a learner cannot create a cluster: name a server of an existing one with `join`",
+                "a learner cannot create a cluster; pass an existing member's address to `join`",
             );
         }
         let service = Arc::new(Mutex::new(JoinService::default()));
@@ -216,7 +215,7 @@ impl Settings {
         if let (Some(port), Some(listen)) = (&port, &mut self.listen)
             && listen.ends_with(":0")
         {
-            // The operating system has chosen the port. The server keeps it from now on.
+            // Keep using the port that the OS assigned.
             let chosen = port.local_address().to_string();
             if address.is(listen) {
                 *address = chosen.as_str().into();
@@ -251,7 +250,7 @@ impl Settings {
         match &self.mode {
             BootstrapMode::Alone => join.bootstrap(&BTreeSet::from([address.clone().into()]), Duration::ZERO),
             BootstrapMode::Create(addresses) if !is_learner => {
-                // This must be longer than the pause between two attempts of a node to connect to its peers.
+                // This must exceed the maximum backoff between a node's attempts to reconnect to its peers.
                 let listen_time = self.config.tcp.overrides.max_backoff.mul_f64(1.25);
                 join.bootstrap(&initial_addresses(addresses, &String::from(address.clone()))?, listen_time)
             }
@@ -267,7 +266,7 @@ fn initial_addresses(addresses: &[String], own: &str) -> Result<BTreeSet<String>
         if !initial.insert(address.clone()) {
             return wrong(
                 "cluster",
-                format!("the list of the cluster's servers names {address} twice: name each of them once"),
+                format!("the `cluster` list contains {address} twice"),
             );
         }
     }
@@ -275,8 +274,8 @@ fn initial_addresses(addresses: &[String], own: &str) -> Result<BTreeSet<String>
         return wrong(
             "cluster",
             format!(
-                "the list of the cluster's servers does not contain {own}, the address of this server: add it, or use \
-             `advertise` to set the address that this server has in the list"
+                "the `cluster` list does not contain {own}, the address of this server; list each server's \
+                 `advertise` address, which defaults to its `listen` address"
             ),
         );
     }

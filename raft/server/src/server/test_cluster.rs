@@ -25,13 +25,13 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
 
 type Configure<S> = dyn Fn(ServerBuilder<S>) -> ServerBuilder<S> + Send + Sync;
 
-/// A cluster of real servers in this process, for integration tests. Needs the feature `test-cluster`.
+/// A cluster of real servers in this process, for integration tests. Requires the `test-cluster` feature.
 ///
 /// The servers listen on free loopback ports, without a secret, and store their data in a temporary directory. They
 /// have the default settings, except that log segments are small and only errors are logged. Dropping the cluster
 /// stops them and deletes their data.
 ///
-/// Servers are identified by their index, from 0.
+/// Servers are identified by a zero-based index.
 ///
 /// ```
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -185,11 +185,13 @@ impl<S: State> TestCluster<S> {
         (self.configure)(builder).start(self.initial_state.clone())
     }
 
-    /// Has the first server campaign in the metadata group and the main group, which saves an election timeout.
+    /// Makes the first server campaign in the metadata group and the main group, which saves an election
+    /// timeout.
     fn elect_first_leaders(&self) -> Result<(), ServerError> {
         let elected = poll(|| {
             for replica in self.server(0).replicas.all() {
-                // Pre-votes are lost until the servers have connected. A real election must not be interrupted.
+                // Retry only in term 0: pre-votes are lost until the servers connect, but a real election
+                // must not be interrupted.
                 if replica.node.status().core.hard_state.term == Term(0) {
                     replica.node.campaign();
                 }
@@ -216,7 +218,7 @@ impl<S: State> fmt::Debug for TestCluster<S> {
     }
 }
 
-/// Returns unused loopback addresses, in the order of the node ids that their servers get.
+/// Returns unused loopback addresses, ordered by the node IDs that their servers will get.
 fn free_addresses(count: usize) -> io::Result<Vec<String>> {
     // The listeners stay open until the end, so that no port is returned twice.
     let mut listeners = Vec::new();
@@ -230,8 +232,8 @@ fn free_addresses(count: usize) -> io::Result<Vec<String>> {
     Ok(addresses)
 }
 
-/// Creates the data directories as the bootstrap protocol would leave them. That protocol waits for signs of an
-/// earlier cluster, which new temporary directories cannot have had.
+/// Creates the data directories as the bootstrap protocol would leave them. This skips the protocol's wait
+/// for signs of an earlier cluster, which fresh temporary directories do not need.
 fn create_directories<S>(members: &[Member<S>]) -> Result<(), ServerError> {
     let mut directories = Vec::new();
     let mut initial = Vec::new();

@@ -1,4 +1,4 @@
-//! The commands that clients of sessions put into the log, and their encoding.
+//! Session commands and their encoding in the log.
 
 use std::{mem, time::Duration};
 
@@ -14,41 +14,40 @@ use crate::{
 /// The error for bytes that this version cannot decode.
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum FormatError {
-    /// The bytes end too early, or contain a number that is too large.
-    #[error("the bytes are cut short or damaged: encode them with `SessionCommand`")]
+    /// The input is truncated or contains an out-of-range number.
+    #[error("session command is truncated or corrupt")]
     Corrupt,
-    /// The bytes were written by another version, or do not belong to sessions at all.
-    #[error("format {0:#04x} is not known here: run a version that can read it")]
+    /// The input was written by another version, or is not a session command.
+    #[error("unknown session command format {0:#04x}; run a version that can read it")]
     UnknownFormat(u8),
 }
 
 quorate_consensus::debug_with_message!(FormatError: Corrupt, UnknownFormat);
 
-/// The id of a session. No two sessions have the same id, not even in different clusters.
+/// A session ID, unique even across clusters.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct SessionId {
-    /// The index of the entry that has opened the session. It distinguishes the sessions of one log.
+    /// The index of the entry that opened the session, which is unique within one log.
     pub index: LogIndex,
-    /// The random number in that entry. It distinguishes sessions that were opened at the same index of
-    /// different logs, for example before and after a backup was restored.
+    /// The random number in the opening entry. It distinguishes sessions opened at the same index in
+    /// different logs, for example before and after restoring a backup.
     pub nonce: u64,
 }
 
-/// The options of a session. They are part of the command that opens it, so all nodes use the same ones.
+/// Session options. They are part of the command that opens the session, so all nodes agree on them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SessionOptions {
-    /// How long the session stays open without a command, in the log's time. It is rounded up to
-    /// milliseconds. Default: 10 minutes.
+    /// The session's idle timeout, measured in log time and rounded up to milliseconds. Default: 10 minutes.
     ///
-    /// If this is too small, a client that was cut off for a while can no longer find out whether its
-    /// commands were applied. If it is too large, the cluster keeps the sessions of clients that have
-    /// crashed, until it needs their room.
+    /// If this is too small, a client that was partitioned for a while can no longer find out whether its
+    /// commands were applied. If it is too large, the sessions of crashed clients linger until they are
+    /// evicted.
     pub timeout: Duration,
 
-    /// The maximum number of commands in flight, counted from the oldest one whose response has not arrived.
-    /// Further commands wait in the client. Default: 1,024. 0 means 1.
+    /// Maximum number of commands in flight, counted from the oldest one without a response. Further commands
+    /// are queued in the client. 0 is treated as 1. Default: 1,024.
     ///
-    /// If this is too small, a busy client cannot use the bandwidth of the cluster. If it is too large, each
+    /// If this is too small, a busy client cannot use the cluster's full throughput. If it is too large, each
     /// session may keep many responses in memory and in snapshots.
     pub window: u64,
 }
@@ -59,43 +58,43 @@ impl Default for SessionOptions {
     }
 }
 
-/// A command for a group of a server, as it is written to the log.
+/// A command as stored in a group's log.
 ///
-/// # Bytes
-/// The first byte contains the format and the kind. The leader's timestamp follows: the term and the
-/// milliseconds, each as eight bytes, little-endian. Clients leave these bytes zero, and the leader
-/// overwrites them. All other numbers have a variable length, with seven bits in each byte. A session is its
-/// index, followed by its nonce. The last field ends with the entry.
+/// # Encoding
+/// The first byte identifies the format and the command kind. It is followed by the leader's timestamp: the
+/// term and the milliseconds, each as a little-endian `u64`. Clients send zeros there, which the leader
+/// overwrites. All other numbers are varints with seven bits per byte. A session is encoded as its index
+/// followed by its nonce. The last field extends to the end of the entry.
 ///
 /// | first byte | after the timestamp |
 /// |---|---|
 /// | `0x30` plain | the command |
 /// | `0x31` open | nonce, timeout in ms, window |
-/// | `0x32` apply | session, sequence number, sequence number less the first outstanding, the command |
+/// | `0x32` apply | session, sequence number, sequence number minus the first outstanding, the command |
 /// | `0x33` close | session |
 /// | `0x34` advance time | nothing |
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum SessionCommand {
-    /// A command without a session. It is applied each time it is in the log.
+    /// A command without a session, which is not deduplicated.
     Plain(Bytes),
-    /// Opens a session. The response is its id.
+    /// Opens a session. The response contains its ID.
     Open {
-        /// A new random number, which becomes [part of the id](SessionId::nonce). An unused session
-        /// with the same number ends, so a request that is repeated leaves only one.
+        /// A fresh random number that becomes [part of the ID](SessionId::nonce). An unused session with the
+        /// same nonce is closed, so retrying the request leaves only one session.
         nonce: u64,
         /// The options of the session.
         options: SessionOptions,
     },
-    /// A command of a session. It is applied once, even if it is in the log several times.
+    /// A command in a session. It is applied once, even if it appears in the log several times.
     Apply {
         /// The session to which the command belongs.
         session: SessionId,
-        /// The sequence number of the command in its session. Each command gets a new number, and keeps it
-        /// when it is sent again.
+        /// The command's sequence number within its session. Each command gets a new number and keeps it
+        /// across retries.
         sequence: u64,
-        /// The lowest sequence number for which the client still waits for a response. It is at most this
-        /// command's own number. The nodes forget all responses below it, and refuse commands below it.
+        /// The lowest sequence number whose response the client is still waiting for, at most `sequence`.
+        /// Nodes discard responses and reject commands below this number.
         first_outstanding: u64,
         /// The command for the state machine.
         command: Bytes,
@@ -103,7 +102,7 @@ pub enum SessionCommand {
 
     /// Closes a session before its timeout.
     Close(SessionId),
-    /// Does nothing but carry a timestamp. The leader adds this to the log if no other command comes.
+    /// A no-op that carries a timestamp. The leader appends it when no other commands arrive.
     AdvanceTime,
 }
 
@@ -117,7 +116,7 @@ const ADVANCE_TIME: u8 = 0x34;
 /// command.
 const TIMESTAMP_BYTES: usize = 16;
 
-/// The size of the first byte, the timestamp, and four numbers of at most ten bytes each.
+/// Maximum header size: the first byte, the timestamp, and four varints of up to ten bytes each.
 const HEAD_BYTES: usize = 1 + TIMESTAMP_BYTES + 40;
 
 impl SessionCommand {
@@ -153,13 +152,12 @@ impl SessionCommand {
         first_outstanding: u64,
         command: &[u8],
     ) -> Bytes {
-        // The first outstanding number is never greater than the command's own number, because the client
-        // waits for this command too.
+        // `first_outstanding` never exceeds `sequence`, because this command is itself outstanding.
         let behind = sequence.saturating_sub(first_outstanding);
         encode(APPLY, &[session.index.0, session.nonce, sequence, behind], command)
     }
 
-    /// Decodes a command. The part for the state machine is not copied: it shares the memory of `bytes`.
+    /// Decodes a command without copying its payload, which shares memory with `bytes`.
     ///
     /// # Errors
     /// [`FormatError`] if the bytes are not a command.
@@ -181,7 +179,7 @@ impl SessionCommand {
         decoded.ok_or(FormatError::Corrupt)
     }
 
-    /// Takes the timestamp and the fields from the beginning of untrusted bytes.
+    /// Consumes the timestamp and the fields from the front of untrusted input.
     fn decode_fields(kind: u8, rest: &mut Bytes) -> Option<(Self, Timestamp)> {
         let timestamp =
             Timestamp { term: Term(rest.try_get_u64_le().ok()?), elapsed_ms: rest.try_get_u64_le().ok()? };
@@ -221,8 +219,8 @@ fn encode(kind: u8, numbers: &[u64], command: &[u8]) -> Bytes {
     out.into()
 }
 
-/// Writes `timestamp` into an encoded command. The command is copied only if its memory is shared. Bytes that
-/// are too short for a command stay as they are.
+/// Writes `timestamp` into an encoded command, copying the command only if its memory is shared. Input too
+/// short to be a command is returned unchanged.
 pub(crate) fn stamp(command: Bytes, timestamp: Timestamp) -> Bytes {
     let mut command = BytesMut::from(command);
     if let Some(mut field) = command.get_mut(1..=TIMESTAMP_BYTES) {
@@ -232,7 +230,7 @@ pub(crate) fn stamp(command: Bytes, timestamp: Timestamp) -> Bytes {
     command.freeze()
 }
 
-/// Returns the time in milliseconds, rounded up. Returns the greatest number if the time is too long.
+/// Converts to milliseconds, rounding up and saturating at `u64::MAX`.
 pub(super) fn milliseconds(time: Duration) -> u64 {
     u64::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
 }
@@ -247,7 +245,7 @@ mod tests {
     const TIMESTAMP: Timestamp = Timestamp { term: Term(3), elapsed_ms: 258 };
 
     #[test]
-    fn every_kind_has_the_bytes_that_are_documented() {
+    fn command_encoding_matches_documentation() {
         let options = SessionOptions { timeout: Duration::from_millis(1), window: 2 };
         let command = || Bytes::from("do");
         // 300 is 44 + 2 · 128.
@@ -289,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_is_stamped_in_place_unless_its_memory_is_shared() {
+    fn command_is_stamped_in_place_unless_shared() {
         let command = SessionCommand::Plain("do".into()).encode();
         let (place, unstamped) = (command.as_ptr(), command.to_vec());
         assert_ne!(stamp(command.clone(), TIMESTAMP), command);
@@ -298,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_too_many_or_too_few_are_an_error() {
+    fn decode_rejects_truncated_or_trailing_bytes() {
         let too_long = [&SessionCommand::Close(SESSION).encode()[..], &[0]].concat();
         assert_eq!(SessionCommand::decode(&too_long.into()), Err(FormatError::Corrupt));
         let close = SessionCommand::Close(SESSION).encode();

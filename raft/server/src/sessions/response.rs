@@ -1,4 +1,4 @@
-//! The responses to commands of sessions.
+//! Responses to session commands.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -7,18 +7,17 @@ use super::SessionId;
 
 /// The response to a [`SessionCommand`](super::SessionCommand).
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[must_use = "a command may have been refused"]
+#[must_use = "the command may have been rejected"]
 pub enum SessionResponse {
-    /// The state machine has applied the command, now or when it came for the first time. This is its
-    /// response.
+    /// The state machine's reply. For a duplicate command, this is the original reply.
     Applied(Reply),
-    /// The session was opened, and this is its id.
+    /// The session was opened with this ID.
     Opened(SessionId),
-    /// Time has passed.
+    /// Log time was advanced.
     Done,
     /// The session was closed.
     Closed,
-    /// The command was refused, and was not passed to the state machine.
+    /// The command was rejected without reaching the state machine.
     Rejected(SessionRejection),
 }
 
@@ -26,27 +25,26 @@ pub enum SessionResponse {
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum SessionRejection {
-    /// The session no longer exists: no command came for too long, it had to make room for others, or it was
-    /// closed. The command may have been applied before that.
-    #[error("the session has ended: open another")]
+    /// The session timed out, was evicted, or was closed. An earlier attempt of the command may have been
+    /// applied.
+    #[error("session expired; open a new one")]
     Expired,
-    /// The client has acknowledged this sequence number, which means that it no longer waits for the
-    /// response. The command was applied before, or never will be.
-    #[error("the client has already acknowledged this sequence number: give each command a new one")]
+    /// The client has acknowledged this sequence number, so it is no longer waiting for the response. The
+    /// command either was already applied or never will be.
+    #[error("the client already acknowledged this sequence number; give each command a new one")]
     Acknowledged,
     /// The session already stores the maximum number of responses
-    /// ([`SessionOptions::window`](super::SessionOptions::window)). The client can send the same command
-    /// again later.
-    #[error("the session has too many commands without a response: wait for earlier ones first")]
+    /// ([`SessionOptions::window`](super::SessionOptions::window)). The client can retry later.
+    #[error("the session has too many commands in flight; wait for earlier ones to complete")]
     WindowFull,
     /// The bytes are not a valid command.
-    #[error("the bytes are not a session command: encode them with `SessionCommand`")]
+    #[error("invalid session command; encode it with `SessionCommand`")]
     NotUnderstood,
-    /// The command **was applied** when it came for the first time, but its response was discarded to stay
-    /// within the limit (`docs/guide/limits.md`).
+    /// The command **was applied** on an earlier attempt, but its response was discarded to stay within the
+    /// limit (`docs/guide/limits.md`).
     #[error(
-        "the command was applied, so do not send it again, but its reply is no longer stored: reply with \
-         less, and read the rest with a query"
+        "the command was applied and must not be retried, but its reply is no longer stored; return large \
+         results from a query instead"
     )]
     ResponseDiscarded,
 }
@@ -55,21 +53,21 @@ quorate_consensus::debug_with_message! {
     SessionRejection: Expired, Acknowledged, WindowFull, NotUnderstood, ResponseDiscarded
 }
 
-/// The reply to a command for a group's state. Sessions store it.
+/// The reply to an applied command, as stored in a session.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Reply {
-    /// The encoded reply of the state.
+    /// The state machine's encoded reply.
     User(Bytes),
-    /// A command of the library itself was applied, and this is the epoch after it.
+    /// A system command was applied. Contains the resulting epoch.
     Epoch(u64),
-    /// An operator has skipped the command, because the state has failed at it.
+    /// An operator skipped the command because the state machine failed on it.
     Skipped,
     /// The command was applied, but its reply cannot be encoded or sent, for this reason.
     NotEncoded(String),
 }
 
 impl Reply {
-    /// Returns the bytes of the user's data, or of the text.
+    /// Returns the size in bytes of the application's reply or the error string.
     pub(crate) const fn size(&self) -> usize {
         match self {
             Self::User(reply) => reply.len(),

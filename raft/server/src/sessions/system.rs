@@ -11,36 +11,37 @@ use crate::{
     util::codec,
 };
 
-/// The first byte of a [`SystemCommand`]. Commands for the state begin with other bytes.
+/// The first byte of a [`SystemCommand`]. Application commands never start with this byte.
 const SYSTEM_COMMAND: u8 = 0xd1;
 
-/// What every group replicates besides its sessions and the user's state.
+/// Library state that every group replicates alongside its sessions and the application's state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct SystemState {
     /// The epoch of the group's [fencing tokens](crate::FencingToken).
     pub(crate) epoch: u64,
-    /// Whether the user's state [was told](crate::Replicated::begin_epoch) of that epoch.
+    /// Whether the state machine [was notified](crate::Replicated::begin_epoch) of `epoch`.
     pub(crate) is_epoch_notified: bool,
-    /// The active [version](crate::Replicated::VERSION) of the user's state.
+    /// The active state machine [version](crate::Replicated::VERSION).
     pub(crate) version: u32,
     /// The last version for which [`begin_version`](crate::Replicated::begin_version) was called.
     pub(crate) migrated: u32,
 }
 
-/// A command of the library itself.
+/// A command handled by the library instead of the application.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum SystemCommand {
-    /// Begins a new epoch of fencing tokens, with at least this number.
+    /// Starts a new fencing token epoch with at least this number.
     BeginEpoch(u64),
-    /// Switches to this version of the user's state.
+    /// Switches to this state machine version.
     BeginVersion(u32),
-    /// Has the replicas compute their digests. It changes no state.
+    /// Makes the replicas compute their digests. Does not change the state.
     Digest,
-    /// Takes the place of a command that was skipped, in the log of a recovered cluster.
+    /// Placeholder for a skipped command in a recovered cluster's log.
     Skipped,
 }
 
-/// The beginning of a snapshot. The state follows it, unless that is the initial state of the program.
+/// The start of a snapshot. It is followed by the application's state, which is omitted if it is the initial
+/// state.
 #[derive(PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) struct SnapshotHeader {
     pub(crate) system: SystemState,
@@ -48,19 +49,19 @@ pub(crate) struct SnapshotHeader {
 }
 
 impl SystemCommand {
-    /// Encodes the command for a session.
+    /// Encodes the command as a session command payload.
     pub(crate) fn encode(self) -> Bytes {
         let mut bytes = vec![SYSTEM_COMMAND];
         codec::append(&self, &mut bytes);
         bytes.into()
     }
 
-    /// Encodes the command for the log, as one that does not belong to a session.
+    /// Encodes the command for the log, without a session.
     pub(crate) fn encode_plain(self) -> Bytes {
         SessionCommand::Plain(self.encode()).encode()
     }
 
-    /// Decodes a command. Returns `None` if it is one for the state.
+    /// Decodes a system command. Returns `None` for an application command.
     pub(crate) fn decode(command: &[u8]) -> Result<Option<Self>, UnknownCommand> {
         let Some((&SYSTEM_COMMAND, command)) = command.split_first() else { return Ok(None) };
         codec::decode(command).map(Some).map_err(UnknownCommand::new)
@@ -68,14 +69,14 @@ impl SystemCommand {
 }
 
 impl SystemState {
-    /// Returns the state of a new group that begins with this epoch and this version.
+    /// Returns the state of a new group with the given initial epoch and version.
     pub(crate) const fn new(epoch: u64, version: u32) -> Self {
         Self { epoch, is_epoch_notified: false, version, migrated: 1 }
     }
 }
 
 impl SnapshotHeader {
-    /// Writes the number of bytes (8 bytes, little-endian), and then the [encoded](codec) header.
+    /// Writes a length prefix (8 bytes, little-endian) followed by the [encoded](codec) header.
     pub(crate) fn write(&self, output: &mut dyn Write) -> io::Result<()> {
         let bytes = codec::encode(self);
         output.write_all(&(bytes.len() as u64).to_le_bytes())?;
@@ -85,7 +86,7 @@ impl SnapshotHeader {
     pub(crate) fn read(snapshot: &mut dyn Read) -> Result<Self, BoxError> {
         let mut length = [0; 8];
         snapshot.read_exact(&mut length)?;
-        // The length may be wrong, so allocate only for the bytes that really follow.
+        // The length is untrusted, so allocate only for the bytes actually read.
         let mut bytes = Vec::new();
         snapshot.take(u64::from_le_bytes(length)).read_to_end(&mut bytes)?;
         Ok(codec::decode(&bytes)?)

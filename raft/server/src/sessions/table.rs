@@ -2,12 +2,11 @@
 //!
 //! The table stores two kinds of data:
 //!
-//! - A **record** says that a session is open, or that a command was applied. Records decide whether a
-//!   command is applied, so they are the same on every node. When there are too many, the least recently used
-//!   session ends.
-//! - The size of a **large response** may differ between nodes, for example while a rolling update adds a
-//!   field to a reply. So it must never decide whether a command is applied. When there is no room, the
-//!   largest response is discarded, and its record stays.
+//! - A **record** notes that a session is open or that a command was applied. Records drive deduplication, so
+//!   they are identical on every node. When there are too many, the least recently used session is evicted.
+//! - A **large response** may differ in size between nodes, for example while a rolling upgrade adds a field
+//!   to a reply. Its size must therefore never affect whether a command is applied. When space runs out, the
+//!   largest response is discarded but its record is kept.
 
 use std::{
     cmp::Reverse,
@@ -24,62 +23,61 @@ use super::{
 };
 use crate::{consensus::LogIndex, metrics::Encoder, node::extension::Timestamp};
 
-/// How much of their limits the sessions of a group use.
+/// Resource usage of a group's sessions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct SessionUsage {
     /// The number of open sessions.
     pub sessions: u64,
-    /// The bytes that their stored responses count as.
+    /// The size of the stored responses in bytes, as counted against the limit.
     pub response_bytes: u64,
-    /// How many sessions were ended and responses discarded to make room, since the server was started.
-    /// In a named group, since its replica was.
+    /// The number of sessions and responses evicted since the server started or, in a named group, since the
+    /// replica started.
     pub evictions: u64,
 }
 
 impl SessionUsage {
     pub(crate) fn collect(self, out: &mut Encoder<'_>) {
-        out.gauge("quorate_sessions", "Client sessions that are open", self.sessions);
-        let help = "The size of the replies that sessions store";
+        out.gauge("quorate_sessions", "Number of open client sessions", self.sessions);
+        let help = "Total size of the replies stored in sessions";
         out.gauge("quorate_session_reply_bytes", help, self.response_bytes);
-        let help = "Sessions that were ended and replies that were discarded to stay within their limits";
+        let help = "Sessions and replies evicted to stay within the session limits";
         out.counter("quorate_session_evictions", help, self.evictions);
     }
 }
 
-// Changing one of the next four numbers changes the results of commands that are already in logs.
+// Changing any of the next four constants changes the results of commands in existing logs.
 
 /// The maximum number of open sessions.
 const SESSIONS_MAX: usize = 32_768;
 
-/// A repeated request for a session is recognized among this many of the most recently used ones.
+/// Number of most recently used sessions to search when deduplicating a retried open request.
 const REPEAT_DISTANCE: usize = 256;
 
-/// The maximum of bytes for the stored responses of all sessions.
+/// Maximum total size of the responses stored by all sessions.
 const RESPONSE_BYTES_MAX: u64 = 64 << 20;
 
-/// Each command that its client has not acknowledged counts as this many bytes, even if its response was
-/// discarded.
+/// Bytes charged for each unacknowledged command, even if its response was discarded.
 pub(super) const RECORD_BYTES: u64 = 256;
 
 /// A response of up to this size is included in [`RECORD_BYTES`], and is never discarded.
 pub(super) const SMALL_RESPONSE_BYTES: usize = 64;
 
-/// The limits of a table. Only tests have others than the constants above.
+/// Session table limits. Only tests override the defaults above.
 #[derive(Clone, Copy)]
 pub(super) struct Limits {
     pub(super) sessions: usize,
     pub(super) response_bytes: u64,
 }
 
-/// All sessions after a certain entry of the log.
+/// All sessions as of the last applied log entry.
 pub(crate) struct SessionTable {
     time: LogTime,
-    /// A persistent map. A snapshot takes a copy of it, which shares its memory. A later change copies only
-    /// the part that changes.
+    /// A persistent map, so that a snapshot's copy shares memory with it and later updates copy only what
+    /// they change.
     sessions: OpenSessions,
-    /// When each session ends if no further command comes, the earliest first.
+    /// Each session's expiry time, earliest first.
     ends: BTreeSet<(u64, SessionId)>,
-    /// The index of each session's last command, the least recently used session first.
+    /// The log index of each session's last command, least recently used first.
     last_uses: BTreeSet<(LogIndex, SessionId)>,
     sizes: ResponseSizes,
     pub(super) limits: Limits,
@@ -92,44 +90,40 @@ pub(crate) struct SessionTable {
 struct ResponseSizes {
     record_bytes: u64,
     large_bytes: u64,
-    /// The size, session and sequence number of each large response, the largest first.
+    /// The size, session and sequence number of each large response, largest first.
     large: BTreeSet<(Reverse<u64>, SessionId, u64)>,
 }
 
-/// The contents of the table that are part of a snapshot.
+/// The part of the session table that is stored in snapshots.
 #[derive(Clone, PartialEq, Default, Debug, Serialize, Deserialize)]
 pub(crate) struct StoredSessions {
     pub(super) time: LogTime,
     pub(super) sessions: OpenSessions,
 }
 
-/// The log's time. It is the same on all nodes that have applied the same commands.
+/// Log time, which is identical on all nodes that have applied the same commands.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub(super) struct LogTime {
-    /// The sum of the times that all leaders have measured, in milliseconds.
+    /// Total elapsed time measured by all leaders so far, in milliseconds.
     pub(super) now_ms: u64,
     /// The latest timestamp.
     pub(super) last: Timestamp,
 }
 
-/// The sessions that are open.
 pub(super) type OpenSessions = RedBlackTreeMapSync<SessionId, SessionState>;
 
-/// One session.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(super) struct SessionState {
     pub(super) timeout_ms: u64,
     pub(super) window: u64,
-    /// The log's time of its last command, in milliseconds.
+    /// Log time of the session's last command, in milliseconds.
     pub(super) used_ms: u64,
-    /// The index of its last command.
+    /// Log index of the session's last command.
     pub(super) used: LogIndex,
-    /// The client has acknowledged all sequence numbers below this one, and does not wait for their
-    /// responses.
+    /// The client has acknowledged all lower sequence numbers and no longer needs their responses.
     pub(super) first_outstanding: u64,
-    /// The responses that the client may still need, by sequence number. They change with every command, and
-    /// the window limits their number. So copying them once for each snapshot costs less than a persistent
-    /// map.
+    /// The responses that the client may still need, by sequence number. They change with every command and
+    /// are bounded by the window, so copying them once per snapshot is cheaper than a persistent map.
     pub(super) responses: BTreeMap<u64, Option<Reply>>,
 }
 
@@ -152,7 +146,7 @@ impl SessionTable {
         Self { time, sessions, ends, last_uses, sizes, limits, evictions: 0 }
     }
 
-    /// Returns a copy of the current contents. This takes the same time for any size of the table.
+    /// Returns a copy of the current contents in constant time.
     pub(crate) fn contents(&self) -> StoredSessions {
         StoredSessions { time: self.time, sessions: self.sessions.clone() }
     }
@@ -167,8 +161,8 @@ impl SessionTable {
         *self = Self { limits: self.limits, evictions: self.evictions, ..Self::of(contents) };
     }
 
-    /// Handles the command at `index` of the log, after [its time](Self::advance_time). Calls `apply` if it
-    /// has a command for the state that has not come before.
+    /// Handles the command at log index `index`. Call [`advance_time`](Self::advance_time) first. Invokes
+    /// `apply` if the command has a payload and is not a duplicate.
     pub(crate) fn apply<E>(
         &mut self,
         index: LogIndex,
@@ -194,7 +188,7 @@ impl SessionTable {
                 }
             }
             SessionCommand::Close(session) => {
-                // Closing a session that has ended already also counts as success.
+                // Closing a session is idempotent.
                 self.close(session);
                 SessionResponse::Closed
             }
@@ -210,11 +204,10 @@ impl SessionTable {
         }
     }
 
-    /// Ends sessions and discards large responses until the rest is within the limits.
+    /// Evicts sessions and discards large responses until the table is within its limits.
     fn evict(&mut self) {
         let Limits { sessions, response_bytes } = self.limits;
-        // Only the records decide which sessions end, because the sizes of responses may differ between
-        // nodes.
+        // Session eviction must depend only on records, because response sizes may differ between nodes.
         while (self.sessions.size() > sessions || self.sizes.record_bytes > response_bytes)
             && let Some(&(_, id)) = self.last_uses.first()
         {
@@ -229,8 +222,8 @@ impl SessionTable {
         }
     }
 
-    /// Moves the log's time to the timestamp of a command. Ends the sessions whose timeout has passed.
-    /// Returns how much time has passed, in milliseconds.
+    /// Advances log time to a command's timestamp and expires timed-out sessions. Returns the elapsed time in
+    /// milliseconds.
     pub(crate) fn advance_time(&mut self, timestamp: Timestamp) -> u64 {
         let passed_ms = timestamp.ms_since(self.time.last);
         if passed_ms == 0 {
@@ -245,11 +238,11 @@ impl SessionTable {
         passed_ms
     }
 
-    /// Opens a session at `index`. If there is no room for it, another one ends.
+    /// Opens a session at `index`, evicting another one if the table is full.
     fn open(&mut self, index: LogIndex, nonce: u64, options: SessionOptions) -> SessionId {
-        // A client repeats its request if the response is late. It gets a new session, so that two clients
-        // never share one, even if their numbers are not random. If the first request arrives last, the
-        // client finds its session expired, and opens another one.
+        // A client retries the open request if the response is late. The retry gets a new session, so that
+        // two clients never share one even if their nonces are not random. If the original request arrives
+        // last, the client finds its session expired and opens another.
         let mut latest = self.last_uses.iter().rev().take(REPEAT_DISTANCE);
         if let Some(&(_, unused)) = latest.find(|(used, id)| id.nonce == nonce && id.index == *used) {
             self.close(unused);
@@ -270,20 +263,20 @@ impl SessionTable {
         id
     }
 
-    /// Ends a session, if it is open.
+    /// Closes a session if it is open.
     fn close(&mut self, id: SessionId) {
         let Some(state) = self.sessions.get(&id) else { return };
         let was_to_end = self.ends.remove(&(state.end_ms(), id));
-        assert!(was_to_end, "{id:?} has no end");
+        assert!(was_to_end, "{id:?} is missing from the expiry index");
         let was_used = self.last_uses.remove(&(state.used, id));
-        assert!(was_used, "{id:?} has no last use");
+        assert!(was_used, "{id:?} is missing from the LRU index");
         for (sequence, response) in &state.responses {
             self.sizes.remove(id, *sequence, response);
         }
         self.sessions.remove_mut(&id);
     }
 
-    /// Notes a command of a session at `index`, which acknowledges the responses below `first_outstanding`.
+    /// Marks a session as used at `index`, and acknowledges its responses below `first_outstanding`.
     fn touch(
         &mut self,
         id: SessionId,
@@ -295,7 +288,7 @@ impl SessionTable {
         state.used = index;
         self.last_uses.insert((index, id));
         state.acknowledge(id, first_outstanding, &mut self.sizes);
-        // Many commands come within one millisecond, and most of them do not change when the session ends.
+        // Many commands arrive within the same millisecond, so most do not change the expiry time.
         if state.used_ms != self.time.now_ms {
             self.ends.remove(&(state.end_ms(), id));
             state.used_ms = self.time.now_ms;
@@ -304,8 +297,8 @@ impl SessionTable {
         Ok(state)
     }
 
-    /// Stores the response to a command of a session, or discards it. Returns whether the command had no
-    /// record yet.
+    /// Stores a command's response, or discards it if `response` is `None`. Returns whether the command had
+    /// no record yet.
     fn store(&mut self, id: SessionId, sequence: u64, response: Option<Reply>) -> bool {
         let Some(state) = self.sessions.get_mut(&id) else { return true };
         let old = state.responses.remove(&sequence);
@@ -326,7 +319,7 @@ impl SessionTable {
     }
 }
 
-/// Returns the size of a response that needs more room than its record.
+/// Returns the size of a response if it is too large to be covered by its record.
 fn large_bytes(response: &Option<Reply>) -> Option<u64> {
     response.as_ref().map(Reply::size).filter(|size| *size > SMALL_RESPONSE_BYTES).map(|size| size as u64)
 }
@@ -335,8 +328,7 @@ impl SessionState {
     /// Returns the reply to a command that was applied before, or `None` if it must be applied now.
     fn stored(&self, sequence: u64) -> Result<Option<Reply>, SessionRejection> {
         match self.responses.get(&sequence) {
-            // The responses below the first outstanding number were forgotten, so their commands would look
-            // new.
+            // Responses below `first_outstanding` were discarded, so their commands would otherwise look new.
             _ if sequence < self.first_outstanding => Err(SessionRejection::Acknowledged),
             Some(response) => response.clone().map(Some).ok_or(SessionRejection::ResponseDiscarded),
             None if sequence - self.first_outstanding >= self.window => Err(SessionRejection::WindowFull),
@@ -344,13 +336,13 @@ impl SessionState {
         }
     }
 
-    /// Returns the log's time after which the session ends.
+    /// Returns the log time after which the session expires.
     pub(super) fn end_ms(&self) -> u64 {
         self.used_ms.saturating_add(self.timeout_ms)
     }
 
-    /// Forgets the responses below `first_outstanding`. Commands may arrive in a different order than they
-    /// were sent, so only a higher number than before counts.
+    /// Discards the responses below `first_outstanding`. Commands may arrive out of order, so the number only
+    /// ever moves forward.
     fn acknowledge(&mut self, id: SessionId, first_outstanding: u64, sizes: &mut ResponseSizes) {
         if first_outstanding > self.first_outstanding {
             self.first_outstanding = first_outstanding;
@@ -392,7 +384,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_command_while_a_snapshot_is_written_copies_no_other_session() {
+    fn command_during_snapshot_copies_only_its_session() {
         let mut table = SessionTable::new();
         let ids: Vec<_> =
             (1..=100).map(|index| table.open(LogIndex(index), index, SessionOptions::default())).collect();

@@ -1,4 +1,4 @@
-//! The trait of all states that a server can replicate, in memory or on disk.
+//! The common trait for in-memory and on-disk state machines.
 
 use std::{
     any::Any,
@@ -24,66 +24,66 @@ use crate::{
     sessions::Reply,
 };
 
-/// The state of a [`Server`](crate::Server), a [`Group`](crate::Group) or a [`Client`](crate::Client):
-/// a [`Replicated`] type, or [`OnDisk`](super::OnDisk).
+/// The state machine type of a [`Server`](crate::Server), [`Group`](crate::Group) or
+/// [`Client`](crate::Client): either a [`Replicated`] type or [`OnDisk`](super::OnDisk).
 ///
 /// This trait is sealed. Every type that implements [`Replicated`] implements it too.
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` is not a state that servers can replicate",
+    message = "`{Self}` is not a state machine that servers can replicate",
     label = "this type does not implement `Replicated`",
     note = "implement `quorate::Replicated` for `{Self}`"
 )]
 pub trait State: Erase<<Self as State>::View> + Clone + Send + 'static {
     /// The commands that change the state.
     type Command: Serialize + DeserializeOwned;
-    /// The result of a command, which its sender receives.
+    /// The result of a command, returned to its sender.
     type Reply: Clone + Serialize + DeserializeOwned + Send + Sync + 'static;
     /// A read-only request, which is not written to the log. Usually an enum, or `()` if there is at most one.
     type Query: Serialize + DeserializeOwned;
     /// The result of a query.
     type Answer: Serialize + DeserializeOwned + Send + 'static;
-    /// The type that closures read: the [`Replicated`] type itself, or the
-    /// [view](super::OnDiskStateMachine::View) of a state on disk.
+    /// The type passed to read closures: the [`Replicated`] type itself, or an on-disk state machine's
+    /// [view](super::OnDiskStateMachine::View).
     type View: Send + 'static;
-    /// Whether the state is in a database.
+    /// Whether this is an on-disk state machine.
     const IS_ON_DISK: bool;
-    /// The latest version of the state that this program knows: see [`Replicated::VERSION`].
+    /// The latest state machine version that the application supports; see [`Replicated::VERSION`].
     const VERSION: u32;
 
-    /// Returns the version of the state that introduced this command: see [`Replicated::introduced_in`].
+    /// Returns the state machine version that introduced this command; see [`Replicated::introduced_in`].
     fn introduced_in(command: &Self::Command) -> u32;
 
     /// Answers a query: see [`Replicated::query`].
     ///
     /// # Errors
-    /// If the database of a state on disk has failed.
+    /// If an on-disk state machine's database fails.
     fn query(view: &Self::View, query: Self::Query) -> Result<Self::Answer, DatabaseError>;
 
     /// Returns the digest by which replicas are compared: see [`Replicated::digest`].
     ///
     /// # Errors
-    /// If the database of a state on disk has failed.
+    /// If an on-disk state machine's database fails.
     fn digest(view: &Self::View) -> Result<Option<Digest>, DatabaseError>;
 }
 
 /// The part of [`State`] that only the library calls.
 pub trait Erase<View> {
-    /// Opens the state for a replica. Only a state on disk uses `dir`.
+    /// Opens the state machine for a replica. Only on-disk state machines use `dir`.
     fn open_in(self, dir: StateDir) -> Result<Box<dyn UserState>, DatabaseError>;
 
-    /// Encodes the whole state, for a server that has no replica and wants to read it.
+    /// Encodes the entire state for a reader that has no local replica.
     fn encode_view(_view: &View, _max_bytes: usize) -> Result<Bytes, EncodingError> {
         Err(EncodingError::StaysOnDisk)
     }
 
-    /// Decodes a state that another server has encoded.
+    /// Decodes state encoded by another server.
     fn decode_view(_bytes: &[u8]) -> Result<View, EncodingError> {
         Err(EncodingError::StaysOnDisk)
     }
 }
 
-/// A state with its types erased, as a replica calls it. Commands and replies are bytes here. The methods are
-/// those of [`Replicated`] and [`OnDiskStateMachine`](super::OnDiskStateMachine).
+/// The type-erased state machine that a replica calls, with commands and replies as bytes. The methods mirror
+/// [`Replicated`] and [`OnDiskStateMachine`](super::OnDiskStateMachine).
 pub trait UserState: Send {
     /// Fails with [`UnknownCommand`](crate::node::UnknownCommand) if the command cannot be decoded.
     fn apply(&mut self, command: &[u8]) -> Result<Reply, DatabaseError>;
@@ -107,31 +107,31 @@ pub trait UserState: Send {
         None
     }
 
-    /// Returns a view that another thread can read while further commands are applied. A state in memory is
-    /// cloned. A state on disk shows its last commit.
+    /// Returns a view that another thread can read while further commands are applied: a clone of an
+    /// in-memory state machine, or the last commit of an on-disk one.
     fn view(&self) -> Result<Box<dyn Any + Send>, DatabaseError>;
 
     fn snapshot(&self, is_backup: bool) -> WriteSnapshotFn;
 
-    /// Returns the names of the fields in the snapshot whose data the state has dropped.
+    /// Restores a snapshot. Returns the names of the snapshot fields that the state machine discarded.
     fn restore(&mut self, snapshot: &mut dyn Read) -> Result<BTreeSet<String>, DatabaseError>;
 
-    /// Returns the database of a state on disk.
+    /// Returns the database if this is an on-disk state machine.
     fn database(&mut self) -> Option<&mut dyn Database> {
         None
     }
 }
 
-/// What only a state on disk does. Each commit stores a record of the library together with the changes.
+/// Operations specific to on-disk state machines. Each commit stores a library metadata record together with
+/// the changes.
 pub trait Database {
-    /// Returns whether the next entry, which has this command or none, needs a transaction of its own.
+    /// Returns whether the next entry needs its own transaction. `command` is the entry's command, if any.
     fn needs_own_commit(&mut self, command: Option<&[u8]>) -> bool;
 
-    /// Returns whether the record of the next commit replaces all earlier ones. Otherwise it is stored in
-    /// addition.
+    /// Returns whether the next commit's record replaces all earlier records instead of being appended.
     fn replaces_records(&self) -> bool;
 
-    /// Returns the records of the commits in their order. The state is that of the last one.
+    /// Returns the stored records in commit order. The database state corresponds to the last one.
     fn recover(&mut self) -> Result<Vec<Vec<u8>>, DatabaseError>;
 
     /// Commits the changes. A crash may undo the commits since the last [`sync`](Self::sync).
@@ -142,13 +142,14 @@ pub trait Database {
     fn begin_sync(&mut self) -> Result<Option<SyncFn>, DatabaseError>;
 }
 
-/// Encodes the reply of a state. The command cannot be undone, so a failure is only reported to its caller.
+/// Encodes a state machine's reply. The command cannot be undone, so an encoding failure is only reported to
+/// the caller.
 pub(super) fn encode_reply<T: Serialize + DeserializeOwned>(reply: T) -> Reply {
     match catch_unwind(AssertUnwindSafe(|| encode_to_vec::<T>(reply, usize::MAX))) {
-        // Sessions store it, so give the spare capacity back.
+        // Release spare capacity, because sessions retain the reply.
         Ok(Ok(reply)) => Reply::User(reply.into_boxed_slice().into()),
         Ok(Err(error)) => Reply::NotEncoded(error.to_string()),
-        Err(_) => Reply::NotEncoded("its serde implementation has panicked".to_owned()),
+        Err(_) => Reply::NotEncoded("its serde implementation panicked".to_owned()),
     }
 }
 

@@ -1,8 +1,8 @@
-//! States that are made of serde types: in memory ([`Replicated`]), or in a database
+//! State machines built from serde types, either in memory ([`Replicated`]) or in a database
 //! ([`OnDiskStateMachine`]).
 //!
-//! [`node::typed`](crate::node::typed) says which types can be encoded, how they may change, and what to do
-//! with a large state.
+//! [`node::typed`](crate::node::typed) describes which types can be encoded, how they may evolve, and how to
+//! handle a large state.
 
 pub(crate) mod erased;
 mod on_disk;

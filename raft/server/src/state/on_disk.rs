@@ -1,4 +1,4 @@
-//! Replicated states that store their data durably themselves, for example in an embedded database.
+//! State machines that persist their own data, for example in an embedded database.
 
 mod journal;
 mod snapshot;
@@ -30,18 +30,18 @@ use crate::{
     util::resource_errors::wait_for_descriptor,
 };
 
-/// Any error of a database. The operator `?` converts other errors into it.
+/// A boxed database error. The `?` operator converts other errors into it.
 pub type DatabaseError = crate::node::BoxError;
 
-/// The result of a commit of a state that is stored on disk.
+/// The result of an on-disk state machine's commit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[must_use]
 pub enum Commit<R> {
     /// The changes and the metadata were committed.
     Done,
-    /// The database has refused the changes of the last command, for example because of a deferred foreign
-    /// key. It has rolled them back together with the metadata. This value replaces the reply to that
-    /// command, and the library commits again. Like applying a command, this must be deterministic.
+    /// The database rejected the last command's changes, for example because of a deferred foreign key
+    /// constraint, and rolled them back together with the metadata. This value replaces the command's reply,
+    /// and the library commits again. Like applying a command, the rejection must be deterministic.
     Rejected(R),
 }
 
@@ -55,73 +55,72 @@ impl<R> Commit<R> {
     }
 }
 
-/// A replicated state that stores its data durably itself, for example in an embedded database.
+/// A replicated state machine that persists its own data, for example in an embedded database.
 ///
-/// Use this for states that do not fit into memory, or that are too large to be written to a snapshot again
-/// and again. For all others, a [`Replicated`](super::Replicated) type is simpler. The guide
-/// (`docs/guide/state_machines.md`) explains when to use which, and `examples/ledger/ledger.rs` is a complete
-/// program.
+/// Use this if the state does not fit in memory or is too large to snapshot regularly. Otherwise, a
+/// [`Replicated`](super::Replicated) type is simpler. The guide (`docs/guide/state_machines.md`) explains how
+/// to choose, and `examples/ledger/ledger.rs` is a complete example.
 ///
-/// To start a server with such a state, pass it an [`OnDisk`], which knows how to open the state.
+/// To start a server with an on-disk state machine, pass it an [`OnDisk`], which opens the state machine.
 ///
 /// # Transactions
-/// The library's log makes each command durable before it is applied, so the database need not wait for its
-/// disk:
+/// The Raft log makes each command durable before it is applied, so the database need not fsync each commit:
 ///
-/// 1. [`apply`](Self::apply) changes the database in a transaction, and leaves that open.
-/// 2. [`commit`](Self::commit) adds the library's metadata to the transaction, and commits it **without a
-///    sync**.
-/// 3. [`sync`](Self::sync) makes the commits durable. This happens about once a second
-///    ([`sync_state_after`](crate::node::Options::sync_state_after)). With [`begin_sync`](Self::begin_sync), commands go on meanwhile.
+/// 1. [`apply`](Self::apply) changes the database in a transaction, which it leaves open.
+/// 2. [`commit`](Self::commit) adds the library's metadata to the transaction, and commits it **without an
+///    fsync**.
+/// 3. [`sync`](Self::sync) makes the commits durable, about once per second
+///    ([`sync_state_after`](crate::node::Options::sync_state_after)). With [`begin_sync`](Self::begin_sync),
+///    commands continue to be applied during the sync.
 ///
-/// After a crash or a power failure, the database must be as it was after **one of its commits**, and not
-/// before the last sync. SQLite promises this with `journal_mode=WAL` and `synchronous=NORMAL`, and redb with
-/// `Durability::None`. The metadata tell the library which commit that is, and it applies the later commands
-/// again. So **only `commit` may commit**. Changes that are committed without the metadata would be applied
-/// twice.
+/// After a crash or power failure, the database must recover to **one of its commits**, no older than the
+/// last sync. SQLite guarantees this with `journal_mode=WAL` and `synchronous=NORMAL`, and redb with
+/// `Durability::None`. The library identifies that commit from the metadata and replays the later commands.
+/// Therefore **only `commit` may commit**: changes committed without the metadata would be applied twice.
 ///
 /// # Reads
-/// Reads use a [`View`](Self::View) on other threads. So a slow read delays no command, and no read can
-/// change the state.
+/// Reads use a [`View`](Self::View) on other threads, so they can neither delay commands nor change the
+/// state.
 ///
 /// # Errors
-/// If a command, a timer or a migration returns an error, or the commit that follows it, the replica [stops
-/// applying](crate::node::Failure) and names the index. If the commit of a [batch](Self::BATCH_COMMITS) fails,
-/// the replica first reopens the database, and commits those commands one at a time to find that index.
+/// If a command, a timer, a migration or the subsequent commit returns an error, the replica [stops
+/// applying](crate::node::Failure) and reports the log index. If a [batch](Self::BATCH_COMMITS) fails to
+/// commit, the replica first reopens the database and commits those commands one at a time to find that
+/// index.
 ///
-/// After any other error, the server or the group stops with
-/// [`StopReason::State`](crate::node::StopReason::State). Nothing is lost: after a restart, the state
-/// continues from the last commit, and the log has all later commands. So return only errors of the disk and
-/// the database this way. Report invalid commands in the reply.
+/// Any other error stops the server or the group with [`StopReason::State`](crate::node::StopReason::State).
+/// No data is lost: after a restart, the state machine resumes from its last commit, and the log has all
+/// later commands. Return errors only for disk and database failures, and report invalid commands in the
+/// reply.
 pub trait OnDiskStateMachine: Send + Sized + 'static {
     /// The commands that change the state. Usually this is an enum.
     type Command: Serialize + DeserializeOwned;
-    /// The result of a command, which its sender receives.
+    /// The result of a command, returned to its sender.
     type Reply: Clone + Serialize + DeserializeOwned + Send + Sync + 'static;
     /// A read-only request, which is not written to the log. Usually an enum, or `()` if there is at most one.
     type Query: Serialize + DeserializeOwned;
     /// The result of a query.
     type Answer: Serialize + DeserializeOwned + Send + 'static;
-    /// A consistent view of the state, usually a read transaction. The closures of
-    /// [`Group::read`](crate::Group::read) get a reference to it.
+    /// A consistent view of the state, usually a read transaction. Closures passed to
+    /// [`Group::read`](crate::Group::read) receive a reference to it.
     type View: Send + 'static;
 
-    /// The latest version of the state that this program knows: see
+    /// The latest state machine version that the application supports; see
     /// [`Replicated::VERSION`](super::Replicated::VERSION).
     const VERSION: u32 = 1;
 
-    /// Whether the commands of a batch share one transaction. Under load, that is several times as fast.
+    /// Whether the commands in a batch share one transaction, which is several times faster under load.
     ///
-    /// Batches end at different commands on each replica. So `apply` may undo only its own changes, for
-    /// example with a savepoint, and no command may depend on a check that is made at the commit. Name the
-    /// exceptions with [`needs_own_commit`](Self::needs_own_commit).
+    /// Batch boundaries differ between replicas. `apply` may therefore undo only its own changes, for example
+    /// with a savepoint, and no command may depend on a commit-time check. Use
+    /// [`needs_own_commit`](Self::needs_own_commit) for commands that cannot follow these rules.
     ///
-    /// By default, each command has a transaction of its own, without any other changes in it. Then `apply`
-    /// may roll the transaction back, and `commit` may [reject](Commit::Rejected) the command.
+    /// By default, each command runs alone in its own transaction. In that case, `apply` may roll the
+    /// transaction back, and `commit` may [reject](Commit::Rejected) the command.
     const BATCH_COMMITS: bool = false;
 
-    /// Whether each backup is restored into a temporary directory while it is written, to verify that
-    /// this is possible. The server's disk needs room for one more copy of the state meanwhile.
+    /// Whether to verify each backup by restoring it into a temporary directory as it is written. This
+    /// temporarily needs disk space on the server for another copy of the state.
     ///
     /// If you turn this off, test your backups yourself, by restoring them and starting a server.
     const VERIFY_BACKUPS: bool = true;
@@ -129,154 +128,158 @@ pub trait OnDiskStateMachine: Send + Sized + 'static {
     /// Applies one command, like [`Replicated::apply`](super::Replicated::apply). It must be just as
     /// **deterministic**.
     ///
-    /// Begin a transaction if none is open, and do not commit it. The same goes for the next two methods.
+    /// Begin a transaction if none is open, and do not commit it. This also applies to
+    /// [`begin_version`](Self::begin_version) and [`advance_time`](Self::advance_time).
     ///
     /// # Errors
-    /// If the database has failed.
+    /// If the database fails.
     fn apply(&mut self, command: Self::Command) -> Result<Self::Reply, DatabaseError>;
 
-    /// With [`BATCH_COMMITS`](Self::BATCH_COMMITS), returns whether the next command must have a transaction
-    /// of its own after all. This is called before it is applied. It must be deterministic, whatever the
-    /// open transaction contains. And it must be fast: an operator cannot skip a command that hangs here.
+    /// With [`BATCH_COMMITS`](Self::BATCH_COMMITS), returns whether a command needs its own transaction.
+    /// Called before the command is applied. The result must be deterministic regardless of what the open
+    /// transaction contains. The method must also be fast: an operator cannot skip a command that hangs here.
     fn needs_own_commit(&self, _command: &Self::Command) -> bool {
         false
     }
 
-    /// Switches to a new version of the state: see
+    /// Switches to a new state machine version; see
     /// [`Replicated::begin_version`](super::Replicated::begin_version).
     ///
     /// # Errors
-    /// If the database has failed.
+    /// If the database fails.
     fn begin_version(&mut self, _version: u32) -> Result<(), DatabaseError> {
         Ok(())
     }
 
-    /// Tells the state that `passed` has gone by since the last call: see
+    /// Notifies the state machine that `passed` has elapsed since the last call; see
     /// [`Replicated::advance_time`](super::Replicated::advance_time).
     ///
     /// # Errors
-    /// If the database has failed.
+    /// If the database fails.
     fn advance_time(&mut self, _passed: Duration) -> Result<(), DatabaseError> {
         Ok(())
     }
 
-    /// Returns the time until something happens in the state without a command: see
-    /// [`Replicated::time_until_deadline`](super::Replicated::time_until_deadline). It is called after each batch of
-    /// commands, so keep the answer in memory.
+    /// Returns the time until the state machine's next deadline; see
+    /// [`Replicated::time_until_deadline`](super::Replicated::time_until_deadline). Called after each batch
+    /// of commands, so cache the value in memory.
     fn time_until_deadline(&self) -> Option<Duration> {
         None
     }
 
-    /// Tells the state the current epoch: see [`Replicated::begin_epoch`](super::Replicated::begin_epoch).
-    /// The library stores it, and calls this again whenever it has opened the state. So keep it in a field,
-    /// and do not change the database here.
+    /// Notifies the state machine of the current epoch; see
+    /// [`Replicated::begin_epoch`](super::Replicated::begin_epoch). The library persists the epoch and calls
+    /// this each time it opens the state machine, so keep the value in a field and do not modify the database
+    /// here.
     fn set_epoch(&mut self, _epoch: u64) {}
 
-    /// Returns the version of the state that introduced this command: see
+    /// Returns the state machine version that introduced this command; see
     /// [`Replicated::introduced_in`](super::Replicated::introduced_in).
     fn introduced_in(_command: &Self::Command) -> u32 {
         1
     }
 
-    /// Stores `metadata` under `key`, in place of any earlier value, and commits that together with all
-    /// changes since the last commit. This should not wait for the disk. There may be no other changes, and
-    /// so no open transaction.
+    /// Stores `metadata` under `key`, replacing any previous value, and commits it together with all changes
+    /// since the last commit. This should not fsync. There may be no other changes, and therefore no open
+    /// transaction.
     ///
-    /// The metadata contain the index up to which the log was applied, and what has changed in the sessions
-    /// of clients. The keys count up from 0, and from time to time they begin there again. Never delete any.
+    /// The metadata contains the applied index and the changes to client sessions. Keys count up from 0 and
+    /// periodically restart at 0. Never delete a key.
     ///
-    /// **Accept a value of any size**, and split it if the database limits values. It usually has about 100 bytes
-    /// per command, but also contains all replies since the last commit. Key 0 holds the whole session table,
-    /// with up to 64 MiB of replies.
+    /// **Accept a value of any size**, and split it if the database limits value sizes. A value is typically
+    /// about 100 bytes per command, plus all replies since the last commit. Key 0 holds the whole session
+    /// table, with up to 64 MiB of replies.
     ///
     /// # Errors
-    /// If the database has failed. Nothing of the transaction may be visible then. If only the command is at
-    /// fault, roll back and return [`Commit::Rejected`].
+    /// If the database fails, in which case no part of the transaction may be visible. If only the command is
+    /// at fault, roll back and return [`Commit::Rejected`].
     fn commit(&mut self, key: u32, metadata: &[u8]) -> Result<Commit<Self::Reply>, DatabaseError>;
 
-    /// Returns the metadata that were last committed under `key`, or `None` if there are none.
+    /// Returns the metadata last committed under `key`, or `None` if there is none.
     ///
     /// # Errors
-    /// If the database has failed.
+    /// If the database fails.
     fn metadata(&self, key: u32) -> Result<Option<Vec<u8>>, DatabaseError>;
 
-    /// Makes all commits durable, also while views are open. Everything is committed when this is called.
+    /// Makes all commits durable, even while views are open. There are no uncommitted changes when this is
+    /// called.
     ///
-    /// The library calls this when the server stops, before a snapshot, and after a restore. Unless there is a
-    /// [`begin_sync`](Self::begin_sync), it also calls it a second after a commit, and before it deletes the
-    /// commands from its log. No command is applied meanwhile.
+    /// The library calls this at shutdown, before a snapshot, and after a restore. Unless
+    /// [`begin_sync`](Self::begin_sync) is implemented, it also calls this one second after a commit and
+    /// before compacting the log. No commands are applied during the call.
     ///
     /// # Errors
-    /// If the database has failed.
+    /// If the database fails.
     fn sync(&mut self) -> Result<(), DatabaseError>;
 
-    /// Returns a function that makes all commits so far durable. The library calls it on another thread, and
-    /// goes on applying commands. Everything is committed when this is called.
+    /// Returns a function that makes all commits so far durable. The library runs it on another thread while
+    /// it continues to apply commands. There are no uncommitted changes when this is called.
     ///
-    /// Until the function has returned, the library does not call `begin_sync`, `sync` or `snapshot`, and does
-    /// not drop the state. With `None`, which is the default, it calls [`sync`](Self::sync) instead.
+    /// Until the function returns, the library does not call `begin_sync`, `sync` or `snapshot`, and does not
+    /// drop the state machine. If this returns `None`, as it does by default, the library calls
+    /// [`sync`](Self::sync) instead.
     ///
     /// # Errors
-    /// If the database has failed. An error of the function has the same effect.
+    /// If the database fails. An error from the returned function has the same effect.
     fn begin_sync(&mut self) -> Result<Option<SyncFn>, DatabaseError> {
         Ok(None)
     }
 
-    /// Returns a view of the last commit, which must not see later ones. Everything is committed when this is
-    /// called.
+    /// Returns a view of the last commit, isolated from later commits. There are no uncommitted changes when
+    /// this is called.
     ///
-    /// This is called for each read, so it must be fast. The view is used on another thread, and may outlive
-    /// the state.
+    /// This is called for each read, so it must be fast. The view is used on another thread and may outlive
+    /// the state machine.
     ///
     /// # Errors
-    /// If the database has failed. Only this read fails then.
+    /// If the database fails. The error affects only this read.
     fn view(&self) -> Result<Self::View, DatabaseError>;
 
     /// Answers a query: see [`Replicated::query`](super::Replicated::query).
     ///
     /// # Errors
-    /// If the database has failed. Only this read fails then.
+    /// If the database fails. The error affects only this read.
     fn query(view: &Self::View, query: Self::Query) -> Result<Self::Answer, DatabaseError>;
 
-    /// Returns the digest by which servers compare their replicas (`docs/guide/state_machines.md`). It is
-    /// called on another thread, and may take long. By default there is none, and the replicas are reported
-    /// as **unchecked**.
+    /// Returns the digest that servers use to compare their replicas (`docs/guide/state_machines.md`). Runs
+    /// on another thread and may be slow. By default there is no digest, and the replicas are reported as
+    /// **unchecked**.
     ///
-    /// The digest must be logical: [add up](Digest) the digests of all rows, without the metadata of the
-    /// library. The files of equal databases usually differ. Equal states must have equal digests in all
-    /// programs with the same [`VERSION`](Self::VERSION).
+    /// Compute the digest from the logical contents, because equal databases usually have different files:
+    /// [add up](Digest) the digests of all rows, excluding the library's metadata. Equal states must have
+    /// equal digests in all builds with the same [`VERSION`](Self::VERSION).
     ///
     /// # Errors
-    /// If the database has failed. The replica is then left out of this comparison.
+    /// If the database fails. The replica is then excluded from this comparison.
     fn digest(_view: &Self::View) -> Result<Option<Digest>, DatabaseError> {
         Ok(None)
     }
 
-    /// Returns a consistent copy of the state, for another server or a backup. It may contain the metadata,
-    /// but need not. Everything is committed and synced when this is called.
+    /// Returns a consistent snapshot for another server or a backup. Including the metadata is optional. All
+    /// changes are committed and durable when this is called.
     ///
-    /// This must be fast. The copy is read later on another thread, while commands continue to be applied. It
-    /// may be read more than once, and must have the same bytes each time. It is dropped when its transfer
-    /// has ended.
+    /// This must be fast. The snapshot is read later on another thread while commands continue to be applied.
+    /// It may be read more than once and must yield the same bytes each time. It is dropped when its transfer
+    /// finishes.
     ///
     /// # Errors
-    /// If the database has failed.
+    /// If the database fails.
     fn snapshot(&self) -> Result<DatabaseSnapshot, DatabaseError>;
 
-    /// Fills this state from a [`DatabaseSnapshot::Stream`]. The state was just opened in an empty directory.
-    /// A state whose snapshots are [files](DatabaseSnapshot::Files) does not need this method.
+    /// Restores this state machine, freshly opened in an empty directory, from a
+    /// [`DatabaseSnapshot::Stream`]. Not needed if snapshots are [files](DatabaseSnapshot::Files).
     ///
-    /// This method may commit without metadata, as often as it likes. If the process ends before the next
+    /// This method may commit without metadata any number of times. If the process exits before the next
     /// sync, the library empties the directory and restores the snapshot again.
     ///
     /// # Errors
-    /// If the database has failed, or the snapshot is not valid.
+    /// If the database fails or the snapshot is invalid.
     fn restore(&mut self, _snapshot: &mut dyn Read) -> Result<(), DatabaseError> {
-        Err("the snapshot is a stream, so the state must implement `OnDiskStateMachine::restore`".into())
+        Err("cannot restore a stream snapshot; implement `OnDiskStateMachine::restore`".into())
     }
 }
 
-/// Starts a server or a group whose state is an [`OnDiskStateMachine`].
+/// Opens an [`OnDiskStateMachine`]. Pass it to `start` when starting a server or a group.
 ///
 /// ```no_run
 /// # use std::path::Path;
@@ -312,21 +315,21 @@ impl<D> fmt::Debug for OnDisk<D> {
     }
 }
 
-/// The user's function that opens the state in a directory.
+/// The application's function for opening the state machine in a directory.
 type Open<D> = dyn Fn(&Path) -> Result<D, DatabaseError> + Send + Sync;
 
 impl<D: OnDiskStateMachine> OnDisk<D> {
-    /// Creates an `OnDisk` with the function `open`, which opens the state in the given directory. If the
-    /// directory is empty, `open` creates a new state, which must be the same on all servers.
+    /// Creates an `OnDisk` from a function that opens the state machine in a given directory. If the
+    /// directory is empty, `open` creates the initial state, which must be the same on all servers.
     ///
-    /// The directory is inside the server's data directory, and each replica of a group has its own. It must
-    /// contain all files of the state, and no other files. The library deletes its contents when the replica
-    /// leaves this server, or receives a new state from another server. To [verify a
-    /// backup](OnDiskStateMachine::VERIFY_BACKUPS), it opens a second state in another directory, while the
-    /// first one is in use.
+    /// Each replica has its own directory inside the server's data directory. It must contain all of the
+    /// state machine's files and nothing else. The library deletes its contents when the replica leaves this
+    /// server or receives a snapshot from another server. To [verify a
+    /// backup](OnDiskStateMachine::VERIFY_BACKUPS), the library opens a second instance in another directory
+    /// while the first is in use.
     ///
-    /// If `open` fails while the server is running, because the process has no free file descriptor, it is
-    /// called again later.
+    /// If `open` fails on a running server because the process is out of file descriptors, it is retried
+    /// later.
     pub fn new<E: Into<DatabaseError>>(open: impl Fn(&Path) -> Result<D, E> + Send + Sync + 'static) -> Self {
         let open = move |directory: &Path| {
             let as_io = |error: DatabaseError| error.downcast().map_or_else(io::Error::other, |error| *error);
@@ -335,10 +338,10 @@ impl<D: OnDiskStateMachine> OnDisk<D> {
         Self { open: Arc::new(open) }
     }
 
-    /// Opens the state in `directory` without a server, for example in a test.
+    /// Opens the state machine in `directory` without a server, for example in a test.
     ///
     /// # Errors
-    /// The error of the function that [`new`](Self::new) was given.
+    /// Any error from the function passed to [`new`](Self::new).
     pub fn open(&self, directory: &Path) -> Result<D, DatabaseError> {
         (self.open)(directory)
     }
@@ -378,19 +381,19 @@ impl<D: OnDiskStateMachine> Erase<D::View> for OnDisk<D> {
     }
 }
 
-/// The error of all calls after the state could not be opened again.
-const NOT_OPEN: &str = "the state could not be opened again";
+/// The error returned by all calls after reopening the state machine failed.
+const NOT_OPEN: &str = "the state machine could not be reopened";
 
-/// Passes the calls of a replica to an [`OnDiskStateMachine`], and manages its directory.
+/// Forwards a replica's calls to an [`OnDiskStateMachine`] and manages its directory.
 struct OnDiskAdapter<D> {
     open: OnDisk<D>,
     dir: StateDir,
-    /// `None` after the state could not be opened again. The node has stopped then.
+    /// `None` if reopening the state machine failed, in which case the node has stopped.
     state: Option<D>,
     journal: Journal,
-    /// Whether the state was created again and not synced since then.
+    /// Whether the state machine was recreated and has not been synced since.
     is_unfinished: bool,
-    /// Whether the entry that is being applied has a transaction of its own.
+    /// Whether the entry being applied has its own transaction.
     has_own_commit: bool,
     /// Whether the open transaction contains one command and nothing else, so that its commit may be
     /// rejected.
@@ -416,12 +419,12 @@ impl<D: OnDiskStateMachine> OnDiskAdapter<D> {
         Ok(self.state.as_mut().ok_or(NOT_OPEN)?)
     }
 
-    /// Deletes the state, and replaces it with the one that `create` makes in the empty directory.
+    /// Deletes the state machine's data and calls `create` to build a replacement in the empty directory.
     fn replace(
         &mut self,
         create: impl FnOnce(&OnDisk<D>, &StateDir) -> Result<D, DatabaseError>,
     ) -> Result<(), DatabaseError> {
-        // Drop the state first, so that it closes its files.
+        // Drop the state machine first, so that it closes its files.
         self.state = None;
         self.is_unfinished = true;
         self.dir.empty()?;
@@ -437,7 +440,7 @@ impl<D: OnDiskStateMachine> Database for OnDiskAdapter<D> {
             (Some(state), Some(Ok(command))) => state.needs_own_commit(&command),
             _ => false,
         };
-        // A transaction of its own is always safe.
+        // On a panic, fall back to a separate transaction, which is always safe.
         self.has_own_commit = !D::BATCH_COMMITS || catch_unwind(AssertUnwindSafe(ask)).unwrap_or(true);
         self.has_own_commit
     }
@@ -450,7 +453,7 @@ impl<D: OnDiskStateMachine> Database for OnDiskAdapter<D> {
         let (journal, records) = Journal::read(self.state()?)?;
         self.journal = journal;
         if records.is_empty() {
-            // The directory may contain a part of a snapshot that was not restored completely.
+            // The directory may contain a partially restored snapshot.
             self.replace(|open, dir| open.open(&dir.path))?;
         }
         Ok(records)
@@ -477,7 +480,7 @@ impl<D: OnDiskStateMachine> Database for OnDiskAdapter<D> {
     }
 
     fn begin_sync(&mut self) -> Result<Option<SyncFn>, DatabaseError> {
-        // `restore` may have committed in ways that only `sync` knows.
+        // `restore` may have made commits that only `sync` can make durable.
         if self.is_unfinished {
             return Ok(None);
         }
@@ -544,7 +547,7 @@ impl<D: OnDiskStateMachine> UserState for OnDiskAdapter<D> {
             };
             write_and_verify(output, &write, restore)?.map_err(|error| {
                 io::Error::other(format!(
-                    "the copy of the state, a {}, cannot be restored: {error}",
+                    "the snapshot of state machine {} cannot be restored: {error}",
                     type_name::<D>()
                 ))
             })
@@ -552,7 +555,8 @@ impl<D: OnDiskStateMachine> UserState for OnDiskAdapter<D> {
     }
 
     fn restore(&mut self, input: &mut dyn Read) -> Result<BTreeSet<String>, DatabaseError> {
-        // Keep the old state if the snapshot belongs to a state in memory.
+        // Check the format first, so that a snapshot of an in-memory state machine does not destroy the old
+        // state.
         let format = read_format(input)?;
         self.replace(|open, dir| open.restore(format, &*dir.states.files, &dir.path, input))?;
         Ok(BTreeSet::new())

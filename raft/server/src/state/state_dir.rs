@@ -1,8 +1,8 @@
-//! The directories in which the replicas of a server store states that are durable by themselves.
+//! Manages the directories of a server's on-disk state machines.
 //!
 //! ```text
-//! states/7-4294967298/              the state of group 7's replica 4294967298, in a format that only the user's code knows
-//! states/7-4294967298.unfinished    exists while the state in that directory is incomplete: until its first sync
+//! states/7-4294967298/              the state of group 7's replica 4294967298, in an application-defined format
+//! states/7-4294967298.unfinished    exists while the state in that directory is incomplete (until its first sync)
 //! states/7-4294967298-temporary-0/  a copy that is restored to verify a backup
 //! ```
 
@@ -23,14 +23,14 @@ use crate::{
     util::{atomic_file, resource_errors::wait_for_descriptor},
 };
 
-/// The directory with the states of a server's replicas.
+/// The parent of all state machine directories on a server.
 #[derive(Clone)]
 pub(crate) struct StateDirs {
     pub(super) files: Arc<dyn FileSystem>,
     path: PathBuf,
 }
 
-/// The directory of one replica's state.
+/// One replica's state machine directory.
 #[derive(Clone)]
 pub struct StateDir {
     pub(super) states: StateDirs,
@@ -40,7 +40,7 @@ pub struct StateDir {
     unfinished: PathBuf,
 }
 
-/// An empty directory beside a [`StateDir`], which is removed when this is dropped.
+/// An empty sibling directory of a [`StateDir`], removed on drop.
 pub(super) struct TemporaryDirectory {
     pub(super) files: Arc<dyn FileSystem>,
     pub(super) path: PathBuf,
@@ -53,7 +53,7 @@ impl StateDirs {
         Self { files, path }
     }
 
-    /// Returns the directory for the state of a replica.
+    /// Returns a replica's state machine directory.
     #[must_use]
     pub(crate) fn dir(&self, group: GroupId, node: NodeId) -> StateDir {
         let path = self.path.join(format!("{}-{}", group.0, node.0));
@@ -61,7 +61,7 @@ impl StateDirs {
         StateDir { states: self.clone(), group, path, unfinished }
     }
 
-    /// Removes the states of all replicas of a group, except for the one at `kept`.
+    /// Removes all of a group's state machine directories except `kept`.
     pub(crate) fn remove(&self, group: GroupId, kept: Option<&Path>) -> io::Result<()> {
         let names = match self.files.list(&self.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -84,22 +84,21 @@ impl StateDirs {
 }
 
 impl StateDir {
-    /// Creates the directory if it does not exist. If the state in it is not [finished](Self::finish),
-    /// empties it.
+    /// Creates the directory if it does not exist, and empties it if its state is not marked as
+    /// [complete](Self::finish).
     pub(super) fn enter(&self) -> io::Result<()> {
         let Self { states: StateDirs { files, path }, group, .. } = self;
         files.create_directories(&self.path)?;
         // The log relies on the state in the directory, so the directory must survive a power failure.
         sync_directories_above(&**files, &self.path).map_err(|(_, error)| error)?;
-        // A replica that comes back to this server is a new one, and must not use the state of an earlier
-        // replica.
+        // A replica that returns to this server is a new node, and must not reuse an earlier replica's state.
         self.states.remove(*group, Some(&self.path))?;
         let name = self.unfinished.strip_prefix(path).unwrap_or(&self.unfinished);
         if files.list(path)?.iter().any(|found| found == name) { self.empty() } else { Ok(()) }
     }
 
-    /// Empties the directory, and marks its state as incomplete until it is [finished](Self::finish). If the
-    /// process ends before that, [`enter`](Self::enter) empties the directory again.
+    /// Empties the directory and marks its state as incomplete until [`finish`](Self::finish) is called. If
+    /// the process exits before then, [`enter`](Self::enter) empties the directory again.
     pub(super) fn empty(&self) -> io::Result<()> {
         let files = &self.states.files;
         wait_for_descriptor(|| atomic_file::write(&**files, &self.unfinished, &[]))?;
@@ -108,7 +107,7 @@ impl StateDir {
         wait_for_descriptor(|| files.sync_directory(&self.states.path))
     }
 
-    /// Has the next [`enter`](Self::enter) empty the directory, if there is one.
+    /// Marks the directory, if it exists, to be emptied by the next [`enter`](Self::enter).
     pub(crate) fn discard(&self) -> io::Result<()> {
         match self.states.files.list(&self.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -122,8 +121,8 @@ impl StateDir {
         wait_for_descriptor(|| self.states.files.sync_directory(&self.states.path))
     }
 
-    /// Creates a temporary directory. If the process ends before it is removed, [`enter`](Self::enter)
-    /// removes it.
+    /// Creates a temporary directory. If the process exits without removing it, [`enter`](Self::enter) cleans
+    /// it up.
     pub(super) fn temporary_directory(&self) -> io::Result<TemporaryDirectory> {
         // Several backups may be written at the same time.
         static CREATED: PerProcess<AtomicU64> = PerProcess::new();
@@ -134,7 +133,7 @@ impl StateDir {
         Ok(directory)
     }
 
-    /// Makes the names of the files in the directory durable, because not every database does this itself.
+    /// Fsyncs the directory to make its entries durable, because not every database does so itself.
     pub(super) fn sync(&self) -> io::Result<()> {
         wait_for_descriptor(|| self.states.files.sync_directory(&self.path))
     }
@@ -142,7 +141,7 @@ impl StateDir {
 
 impl Drop for TemporaryDirectory {
     fn drop(&mut self) {
-        // If this fails, the directory only uses disk space until the replica is started again.
+        // A failure only wastes disk space until the replica restarts.
         let _removed = self.files.remove_directory(&self.path);
     }
 }

@@ -1,4 +1,4 @@
-//! Tests of the encoding: documented bytes, damaged bytes, and outputs that fail.
+//! Encoding tests: the documented format, corrupt input, and I/O errors.
 
 use std::{
     collections::BTreeMap,
@@ -24,7 +24,7 @@ enum Command {
     Set { number: i32, tags: Vec<(char, bool)>, ratio: f64, note: Option<Box<[u8]>> },
 }
 
-/// A type that is decoded from a borrowed string, as the types of some crates are.
+/// A type that deserializes from a borrowed string, as some third-party types do.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 struct Name(String);
 
@@ -79,9 +79,9 @@ fn snapshot<S: StateMachine>(state_machine: &S) -> Vec<u8> {
     bytes
 }
 
-/// Logs and snapshots on disks contain these bytes, and a change here would make them unreadable.
+/// Existing logs and snapshots contain these bytes, so any change here would make them unreadable.
 #[test]
-fn the_bytes_of_commands_and_states_stay_as_they_are() {
+fn command_and_state_encoding_is_stable() {
     let set = Command::Set {
         number: -3,
         tags: vec![('a', true), ('ß', false)],
@@ -108,7 +108,7 @@ fn the_bytes_of_commands_and_states_stay_as_they_are() {
 }
 
 #[test]
-fn a_command_takes_no_more_memory_than_its_bytes() {
+fn encoded_command_has_no_spare_capacity() {
     let tags = vec![('a', true); 100];
     let command = encode(&Command::Set { number: 0, tags, ratio: 0.0, note: None }).unwrap();
     let length = command.len();
@@ -128,7 +128,7 @@ fn truncated_overlong_or_unknown_format_bytes_are_an_error() {
     }
     assert_eq!(decode::<Command>(&[&command[..], &[0]].concat()), Err(EncodingError::TrailingBytes));
     let error = restore(&[&state[..], &[0]].concat()).unwrap_err().to_string();
-    assert!(error.contains("bytes follow the value"), "{error}");
+    assert!(error.contains("trailing bytes after the value"), "{error}");
     assert_eq!(decode::<Command>(&[1, 0]), Err(EncodingError::UnknownFormat(1)));
     assert!(restore(&[&[1], &state[1..]].concat()).is_err());
     let error = decode::<Command>(b"\x02\x63Get").unwrap_err().to_string();
@@ -191,7 +191,7 @@ fn sessions_keep_replies_and_report_unknown_commands() {
     let check = restored.setup(&Options::default()).unwrap().check.unwrap();
     for newer in [apply(3, Bytes::from_static(b"\x02\x63Get")), SessionCommand::Plain("?".into()).encode()] {
         restored.restore(EntryId::new(1, 3), &mut &machine.snapshot_bytes()[..]).unwrap();
-        assert_eq!(restored.apply_next(second.clone()).unwrap(), before, "the same reply, and nothing done");
+        assert_eq!(restored.apply_next(second.clone()).unwrap(), before, "the retry is deduplicated");
         assert_eq!(restored.view::<Names>(), machine.view());
         assert!(check(&newer).is_err());
         assert_eq!(restored.apply_next(newer).unwrap(), None);
@@ -209,6 +209,6 @@ proptest! {
         prop_assert_eq!(applied.is_ok(), known);
         let mut restored = Typed::<Names>::default();
         let streamed = restored.restore(EntryId::ZERO, &mut &bytes[..]).is_ok().then(|| restored.state().clone());
-        prop_assert_eq!(streamed, decode(&bytes).ok(), "read in pieces as in one");
+        prop_assert_eq!(streamed, decode(&bytes).ok(), "streaming and in-memory decoding agree");
     }
 }

@@ -1,7 +1,8 @@
-//! Polls a future on whichever thread wakes it. Only the requests of a [`LocalGroup`](crate::LocalGroup) do this.
+//! Polls a future on whichever thread wakes it. Used only for [`LocalGroup`](crate::LocalGroup) requests.
 //!
-//! They must make progress while their caller does not wait. A task set would need a thread of its own, and add
-//! two hand-offs to the three of a local read (caller, main loop, applier, caller).
+//! These requests must make progress even while the caller is not waiting on them. A task set would need a
+//! dedicated thread, adding two thread handoffs to the three that a local read takes (caller, main loop,
+//! applier, caller).
 
 use std::{
     sync::Arc,
@@ -11,18 +12,18 @@ use std::{
 use super::BoxFuture;
 use crate::env::sync::{Mutex, unlocked};
 
-/// A future that runs by itself, until it ends or is cancelled.
+/// A self-polling future that runs until it completes or is canceled.
 pub(crate) struct InlineTask(Mutex<TaskState>);
 
 struct TaskState {
-    /// `None` while a thread polls it, and after its end.
+    /// `None` while a thread is polling the future, and after it finishes.
     future: Option<BoxFuture<()>>,
     is_woken: bool,
     has_ended: bool,
 }
 
-/// Starts a future, which has no thread of its own: the thread that wakes it also polls it. That may be a
-/// main loop or an applier, so each poll must be short, and must not block.
+/// Spawns a future that is polled by whichever thread wakes it. That thread may be a main loop or an applier,
+/// so each poll must be short and must not block.
 pub(crate) fn spawn_inline(future: impl Future<Output = ()> + Send + 'static) -> Arc<InlineTask> {
     let state = TaskState { future: Some(Box::pin(future)), is_woken: false, has_ended: false };
     let task = Arc::new(InlineTask(Mutex::new(state)));
@@ -45,13 +46,13 @@ impl Wake for InlineTask {
         if !state.has_ended {
             state.future = Some(future);
         }
-        // A future that is dropped may wake itself, so the lock must be released first.
+        // Dropping the future may wake it, so release the lock first.
         drop(state);
     }
 }
 
 impl InlineTask {
-    /// Drops the future, at once or after the poll that is in progress.
+    /// Drops the future immediately, or after the current poll if one is in progress.
     pub(crate) fn cancel(&self) {
         let mut state = self.0.lock();
         state.has_ended = true;
@@ -69,7 +70,7 @@ mod tests {
     use crate::node::{Completion, Outcome};
 
     #[test]
-    fn a_task_continues_when_it_is_woken_unless_it_was_cancelled() {
+    fn woken_task_resumes_unless_canceled() {
         for is_cancelled in [false, true] {
             let (input, start) = Completion::ticket();
             let (output, mut result) = Completion::ticket();
@@ -83,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn a_task_that_is_woken_while_it_is_polled_is_polled_again() {
+    fn task_woken_during_poll_is_repolled() {
         let polls = Arc::new(Mutex::new(0));
         let own = Arc::clone(&polls);
         spawn_inline(poll_fn(move |context| {

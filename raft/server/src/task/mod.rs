@@ -1,8 +1,8 @@
 //! Futures without an async runtime.
 //!
-//! A thread runs one future with [`block_on`], and many with a [`TaskSet`]. Both poll a future only on that thread,
-//! and only when it is woken. Periodic work waits for a [timer](sleep), or is woken by the tick of its thread. The
-//! one exception is in [`inline`].
+//! A thread runs one future with [`block_on`], or many with a [`TaskSet`]. Both poll a future only on that
+//! thread, and only when it is woken; [`inline`] is the one exception. Periodic work either waits on a
+//! [timer](sleep) or is woken by its thread's tick.
 
 mod inline;
 mod set;
@@ -25,12 +25,12 @@ use crate::env::{Instant, thread};
 
 pub(crate) type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// Waits for `future`, at most for `limit`.
+/// Waits up to `limit` for `future`.
 pub(crate) async fn timeout<T>(limit: Duration, future: impl Future<Output = T>) -> Option<T> {
     until(sleep(limit), future).await
 }
 
-/// Waits for `future`, at most until `end` is ready.
+/// Waits for `future`, or returns `None` if `end` completes first.
 pub(crate) async fn until<T>(end: impl Future<Output = ()>, future: impl Future<Output = T>) -> Option<T> {
     let mut future = pin!(future);
     let mut end = pin!(end);
@@ -41,8 +41,8 @@ pub(crate) async fn until<T>(end: impl Future<Output = ()>, future: impl Future<
     .await
 }
 
-/// Waits for all futures at the same time, and passes each output to `on_output` as it arrives. Returns
-/// early, and returns `true`, if that returns `true`.
+/// Runs the futures concurrently and passes each output to `on_output` as it arrives. Short-circuits with
+/// `true` as soon as `on_output` returns `true`.
 pub(crate) async fn any<T>(
     futures: impl IntoIterator<Item = impl Future<Output = T>>,
     mut on_output: impl FnMut(T) -> bool,
@@ -97,7 +97,7 @@ pub(crate) fn waker_of(wake: impl Fn() + Send + Sync + 'static) -> Waker {
     Waker::from(Arc::new(FnWaker(wake)))
 }
 
-/// Polls all futures together, and returns their results in the order in which they have ended.
+/// Runs the futures concurrently and returns their results in completion order.
 pub(crate) async fn join_all<F: Future>(futures: impl IntoIterator<Item = F>) -> Vec<F::Output> {
     let mut results = Vec::new();
     any(futures, |result| {

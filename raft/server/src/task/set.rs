@@ -1,4 +1,4 @@
-//! The task set, with which one thread runs many futures.
+//! A task set that runs many futures on one thread.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -12,8 +12,8 @@ use std::{
 use super::waker_of;
 use crate::env::sync::Mutex;
 
-/// Futures by key. Each is polled only after it was woken, in the order of the wakeups, and only by the owner of
-/// the set. Dropping the set cancels them.
+/// A keyed set of futures. Futures are polled only when woken, in wakeup order, and only by the set's owner.
+/// Dropping the set cancels them.
 ///
 /// `FuturesUnordered` has no keys, and cannot stop after each poll, which an RPC thread needs for fairness.
 pub(crate) struct TaskSet<K, F> {
@@ -28,7 +28,7 @@ struct Task<F> {
     waker: Waker,
 }
 
-/// The part of a set that its wakers share.
+/// State shared between a set and its wakers.
 struct Wakeups<K> {
     keys: VecDeque<K>,
     /// Taken by the first wakeup, so that a burst of them wakes the owner once.
@@ -55,7 +55,7 @@ impl<K: Copy + Ord + Send + Sync + 'static, F: Future + Unpin> TaskSet<K, F> {
         self.due.push_back(key);
     }
 
-    /// Adds a task, which the caller must [poll](Self::poll_task) for the first time.
+    /// Adds a task without scheduling it. The caller must perform the first [poll](Self::poll_task).
     pub(crate) fn insert(&mut self, key: K, future: F) {
         let wakeups = Arc::clone(&self.wakeups);
         let waker = waker_of(move || {
@@ -68,10 +68,10 @@ impl<K: Copy + Ord + Send + Sync + 'static, F: Future + Unpin> TaskSet<K, F> {
             }
         });
         let replaced = self.tasks.insert(key, Task { future, waker });
-        debug_assert!(replaced.is_none(), "each task has its own key");
+        debug_assert!(replaced.is_none(), "task keys must be unique");
     }
 
-    /// Schedules a poll of the matching tasks, unless the owner is still behind with earlier polls.
+    /// Schedules a poll of the matching tasks, unless earlier polls are still queued.
     pub(crate) fn wake_matching(&mut self, matches: impl Fn(&F) -> bool) {
         if self.due.is_empty() {
             self.due.extend(self.tasks.iter().filter(|(_, task)| matches(&task.future)).map(|(key, _)| *key));

@@ -1,8 +1,8 @@
-//! Timers for futures, without an async runtime. One thread wakes all tasks of the process whose pauses have
-//! ended.
+//! Timers for futures, without an async runtime. One thread per process wakes tasks when their deadlines
+//! pass.
 //!
-//! The crate `futures-timer` does the same, but it is hardly maintained any more, and panics if the system
-//! cannot create a thread.
+//! The `futures-timer` crate does the same, but it is barely maintained and panics if it cannot spawn a
+//! thread.
 
 use std::{
     collections::BTreeMap,
@@ -25,17 +25,17 @@ use crate::{
     util::panics::call,
 };
 
-/// A future that completes when the pause has ended.
+/// A future that completes at a deadline.
 pub(crate) struct Sleep {
     end: End,
-    /// The timer that has the waker of this pause.
+    /// The timer with which this future's waker is registered.
     timer: Option<Arc<Timer>>,
 }
 
-/// The thread ends after this time without a pause.
+/// The timer thread exits after being idle for this long.
 const IDLE: Duration = Duration::from_millis(100);
 
-/// The end of a pause, and a unique number.
+/// A deadline and a unique tie-breaker.
 type End = (Instant, u64);
 
 static TIMER: PerProcess<Timer> = PerProcess::new();
@@ -43,15 +43,15 @@ static TIMER: PerProcess<Timer> = PerProcess::new();
 #[derive(Default)]
 struct Timer {
     state: Mutex<TimerState>,
-    /// Notified when a pause begins that ends before all others, and when the last one is dropped.
+    /// Notified when a new earliest deadline is added, and when the last one is removed.
     sooner: IdleThreads,
 }
 
 #[derive(Default)]
 struct TimerState {
-    /// The task to wake at the end of each pause.
+    /// The task to wake at each deadline.
     tasks: BTreeMap<End, Waker>,
-    /// Whether the thread is running. It ends when there are no tasks to wake.
+    /// Whether the timer thread is running. It exits when there are no tasks to wake.
     is_running: bool,
 }
 
@@ -60,7 +60,7 @@ pub(crate) fn wake_after(length: Duration, wake: impl Fn() + Send + Sync + 'stat
     TIMER.get().wake_at(sleep(length).end, super::waker_of(wake));
 }
 
-/// Begins a pause.
+/// Returns a future that completes after `length`.
 pub(crate) fn sleep(length: Duration) -> Sleep {
     static NUMBER: AtomicU64 = AtomicU64::new(0);
     let end = (Instant::now() + length.min(WAIT_MAX), NUMBER.fetch_add(1, Ordering::Relaxed));
@@ -88,14 +88,14 @@ impl Drop for Sleep {
         if task.is_some() && state.tasks.is_empty() {
             timer.sooner.notify_one();
         }
-        // A waker may own a task with another pause.
+        // Unlock before dropping the waker, which may own a task with another `Sleep`.
         drop(state);
     }
 }
 
 impl Timer {
     fn wake_at(self: &Arc<Self>, end: End, task: Waker) {
-        // Is declared first, so that it is dropped after the lock was released.
+        // Declared first, so that it is dropped after the lock is released.
         let _replaced;
         let mut state = self.state.lock();
         _replaced = state.tasks.insert(end, task);
@@ -108,8 +108,8 @@ impl Timer {
         let own = Arc::clone(self);
         state.is_running = thread::spawn("quorate-timer", move || own.run()).is_ok();
         if !state.is_running {
-            // The system cannot create a thread. Wake the task at once. It checks the time and comes back
-            // here, until the pause has ended or a thread can be created.
+            // Spawning failed, so fall back to busy polling: wake the task now. It will check the time and
+            // come back here until the deadline passes or a thread can be spawned.
             let task = state.tasks.remove(&end);
             drop(state);
             if let Some(task) = task {
@@ -118,7 +118,7 @@ impl Timer {
         }
     }
 
-    /// Wakes tasks until there is none left.
+    /// Wakes tasks at their deadlines until none are left.
     fn run(&self) {
         let mut state = self.state.lock();
         while let Some((&end, _)) = state.tasks.first_key_value() {

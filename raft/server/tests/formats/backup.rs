@@ -1,4 +1,4 @@
-//! Backups.
+//! Compatibility tests for the backup format.
 
 use std::fs;
 
@@ -6,8 +6,8 @@ use quorate::{Server, ServerBuilder, logging, recovery};
 
 use crate::{files, server::Counter};
 
-/// The oldest first. Each is of a server that was alone, and has counted to seven, in its own state and in
-/// the group `more`.
+/// Golden backups, oldest first. Each is from a single-server cluster whose counter is 7 in both the main
+/// group and the `more` group.
 const FILES: [&str; 1] = ["backup-1"];
 
 fn server(directory: &std::path::Path) -> ServerBuilder<Counter> {

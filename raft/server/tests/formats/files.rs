@@ -1,12 +1,12 @@
-//! The files in `files/`: lines with a name and bytes in hexadecimal.
+//! Reads and checks the golden files in `files/`. Each line holds a name and hex-encoded bytes.
 
 use std::{
     fs,
     path::{Path, PathBuf},
 };
 
-/// If this variable is set, examples that are missing are added to the latest files. Existing ones are never
-/// changed.
+/// Set this environment variable to add missing examples to the latest golden files. Existing examples are
+/// never changed.
 const ADD: &str = "QUORATE_ADD_FORMATS";
 
 pub(crate) fn path(name: &str) -> PathBuf {
@@ -17,7 +17,7 @@ pub(crate) fn may_add() -> bool {
     std::env::var_os(ADD).is_some()
 }
 
-/// The bytes of each line of a file, by their names.
+/// Returns the name and bytes of each line in a golden file.
 pub(crate) fn read(file: &str) -> Vec<(String, Vec<u8>)> {
     let text = fs::read_to_string(path(file)).unwrap_or_default();
     let line = |line: &str| {
@@ -31,7 +31,7 @@ pub(crate) fn read(file: &str) -> Vec<(String, Vec<u8>)> {
     text.lines().map(line).collect()
 }
 
-/// Checks that `file`, the latest of its format, contains the bytes that are written today.
+/// Checks that the current encoding matches `file`, the latest golden file for its format.
 pub(crate) fn expect_today(file: &str, today: &[(&str, Vec<u8>)]) {
     let known = read(file);
     let mut added = String::new();

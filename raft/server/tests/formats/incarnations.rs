@@ -1,4 +1,4 @@
-//! The file in which a transport remembers the stores of its peers.
+//! Compatibility tests for the file in which a transport records its peers' incarnations.
 
 use std::{
     fs,
@@ -14,7 +14,7 @@ use quorate::{
 
 use crate::files;
 
-/// Each knows node 2 with the incarnation 1002.
+/// Golden files, each of which records incarnation 1002 for node 2.
 const FILES: [&str; 1] = ["incarnations-1"];
 
 fn bind(node: u64, incarnation: u64, mut options: TcpOptions) -> TcpTransport {

@@ -1,4 +1,4 @@
-//! A whole log on disk: segments, the snapshot in effect, and what each kind of frame looks like.
+//! Compatibility tests for the on-disk log: segments, the current snapshot, and every frame type.
 
 use std::{collections::BTreeMap, ffi::OsString, fs, path::Path};
 
@@ -14,10 +14,10 @@ use quorate::{
 
 use crate::{files, server::copy};
 
-/// The oldest first. Each holds the log that [`write`] makes.
+/// Golden logs produced by [`write`], oldest first.
 const DIRECTORIES: [&str; 1] = ["log-4"];
 
-/// Logs of several groups. Each is what [`write_groups`] makes.
+/// Golden multi-group logs produced by [`write_groups`].
 const GROUPS: [&str; 1] = ["groups-4"];
 
 fn initial_members() -> Membership {
@@ -37,8 +37,8 @@ fn open_log(directory: &Path) -> DiskLog {
     DiskLog::open(directory, options, logging::discard()).unwrap()
 }
 
-/// Entries from the first index to the last: every fifth is none of a client, and all others are commands of
-/// some 250 bytes.
+/// Returns entries `first..=last`. Every fifth is a no-op or a membership change, and the rest are commands
+/// of about 250 bytes.
 fn entries(term: u64, first: u64, last: u64) -> Entries {
     let entry = |index| {
         let id = EntryId::new(term, index);
@@ -65,8 +65,7 @@ fn ready(entries: Entries, hard_state: HardState) -> Ready {
     Ready { entries: vec![entries], hard_state: Some(hard_state), must_sync: true, ..Ready::default() }
 }
 
-/// A log over several segments, whose tail was replaced by that of another leader, with a snapshot up to
-/// entry 30.
+/// Writes a multi-segment log with a snapshot at index 30 and a tail overwritten by a later leader.
 fn write(directory: &Path) {
     let mut storage = open(directory);
     for first in [1, 11, 21, 31] {
@@ -96,15 +95,15 @@ fn expect_log(storage: &DiskStorage) {
     assert!(held.iter().eq(expected.iter().flat_map(|run| run.iter())), "{held:?}");
 }
 
-/// What the files of a log hold, without those that hold nothing of it.
+/// Returns the contents of a log's files, excluding the lock and spare files.
 fn contents(directory: &Path) -> BTreeMap<OsString, Vec<u8>> {
     let files = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap());
     let files = files.map(|entry| (entry.file_name(), fs::read(entry.path()).unwrap()));
     files.filter(|(name, _)| name != "lock" && !name.to_string_lossy().starts_with("spare")).collect()
 }
 
-/// Of three groups, the second was removed. The first one has filled so many segments that the others were
-/// written again.
+/// Writes three groups and removes the second. The first fills so many segments that the others' data is
+/// rewritten.
 fn write_groups(directory: &Path) {
     let log = open_log(directory);
     let group = |id| log.group(GroupId(id), NodeId(1), initial_members()).unwrap();
@@ -150,7 +149,7 @@ fn logs_of_several_groups_hold_what_was_written() {
 }
 
 #[test]
-fn groups_begin_in_logs_of_every_version() {
+fn groups_can_be_created_in_logs_of_every_version() {
     for name in DIRECTORIES {
         let directory = tempfile::tempdir().unwrap();
         copy(&files::path(name), directory.path());
@@ -172,7 +171,7 @@ fn logs_of_every_version_hold_what_was_written() {
         copy(&files::path(name), directory.path());
         let mut storage = open(directory.path());
         expect_log(&storage);
-        // And it goes on.
+        // The old log must also accept new writes.
         let ready = Ready { entries: vec![entries(3, 61, 99)], must_sync: true, ..Ready::default() };
         storage.write(&ready).unwrap();
         drop(storage);
@@ -180,7 +179,7 @@ fn logs_of_every_version_hold_what_was_written() {
     }
 }
 
-/// Today's bytes are those of the latest version.
+/// Checks that the current encoding matches the latest golden log.
 fn check_log(latest: &str, write: impl Fn(&Path)) {
     let (made, latest) = (tempfile::tempdir().unwrap(), files::path(latest));
     write(made.path());

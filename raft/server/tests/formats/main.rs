@@ -1,9 +1,8 @@
 //! Every format that was ever written can still be read.
 //!
-//! `files/` holds an example of each version of each format. The tests read all of them, and check that
-//! today's bytes equal those of the latest version. `tests/README.md` explains how to add a version. The
-//! formats that only servers know are tested in `raft/server/src/server/format_tests.rs`, and in the modules that
-//! use it.
+//! `files/` holds a golden file for each version of each format. The tests read all of them, and check that
+//! the current encoding matches the latest version. `tests/README.md` explains how to add a version. Formats
+//! private to the server are tested in `raft/server/src/server/format_tests.rs` and the modules that use it.
 
 #![expect(clippy::unwrap_used, clippy::panic, reason = "a test that cannot go on has failed")]
 

@@ -12,14 +12,14 @@ use quorate::{
 
 use crate::files;
 
-/// The oldest first.
+/// Golden files, oldest first.
 const FILES: [&str; 1] = ["messages-1"];
 
 fn bytes(text: &'static str) -> Bytes {
     Bytes::from_static(text.as_bytes())
 }
 
-/// Entries of each kind, with a context and without.
+/// Entries of each kind, with and without a context.
 fn entries() -> Entries {
     let change = ConfChange {
         transition: Transition::Explicit,
@@ -114,7 +114,7 @@ fn messages_of_every_version_decode_unchanged() {
     }
 }
 
-/// Today's bytes are those of the latest version.
+/// Checks that the current encoding matches the latest golden file.
 fn check_messages() {
     let encode = |(name, message)| {
         let mut bytes = BytesMut::new();

@@ -1,4 +1,4 @@
-//! The directory of a whole server.
+//! Compatibility tests for a server's entire data directory.
 
 use std::{fs, path::Path};
 
@@ -6,7 +6,7 @@ use quorate::{Replicated, Server, ServerBuilder, log::DiskOptions, logging};
 
 use crate::files;
 
-/// The oldest first. Each is of a server that was alone, and has counted to seven.
+/// Golden data directories, oldest first. Each is from a single-server cluster whose counter is 7.
 const DIRECTORIES: [&str; 1] = ["server-1"];
 
 #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
@@ -53,7 +53,7 @@ fn server_starts_from_data_directories_of_every_version() {
         let made = tempfile::tempdir().unwrap();
         let server = server(made.path()).start(Counter::default()).unwrap();
         assert_eq!((server.call(3).unwrap(), server.call(4).unwrap()), (3, 7));
-        // Until the log holds a snapshot, with commands after it.
+        // Send commands until the log holds a snapshot followed by more commands.
         while server.status().unwrap().counters.snapshots_created == 0 {
             server.call(0).unwrap();
         }

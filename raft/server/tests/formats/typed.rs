@@ -12,10 +12,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::files;
 
-/// The oldest first.
+/// Golden files, oldest first.
 const FILES: [&str; 1] = ["typed-2"];
 
-/// Has a variant of each kind that serde knows.
+/// Covers every kind of enum variant in serde's data model.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 enum Command {
     Clear,
@@ -71,7 +71,7 @@ fn values_of_every_version_decode_unchanged() {
     }
 }
 
-/// Today's bytes are those of the latest version.
+/// Checks that the current encoding matches the latest golden file.
 fn check_values() {
     let encode = |(name, command)| (name, state::encode(&command).unwrap().to_vec());
     let mut today: Vec<_> = commands().into_iter().map(encode).collect();

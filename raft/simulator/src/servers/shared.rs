@@ -249,12 +249,12 @@ impl Drain for TraceDrain {
         if warning.contains("cannot be read, and") {
             self.context.lock().corruption_warnings.insert(host);
         }
-        if let Some((_, advice)) = warning.split_once("of its state, and the program on") {
+        if let Some((_, advice)) = warning.split_once(", but the application on") {
             self.context.lock().update_advice = Some(advice.to_owned());
         }
         // The type is only named if the state is the problem. Without snapshots, a simulation would test much
         // less.
-        if warning.starts_with("cannot make a snapshot") && warning.contains("Ledger") {
+        if warning.starts_with("cannot create a snapshot") && warning.contains("Ledger") {
             self.context.report(0, Err(BrokenGuarantee::new("snapshots of the state", warning)));
         }
         while self.process.is_alive() && self.context.lock().blocked_logs.contains(&host) {

@@ -7,21 +7,21 @@
 //!   `fresh_volumes_count_as_empty_and_all_data_and_backups_are_private`.
 //! - M8: A restore refused a new volume as not empty, because it contained `lost+found`. See the test of M7.
 //! - M9: A server kept a record of each removed group in memory and in a file, so both grew while groups came
-//!   and went. See `the_file_does_not_grow_while_groups_come_and_go`.
+//!   and went. See `records_of_removed_groups_are_reused`.
 //! - M10: A recovery ignored every log with a damaged byte. It continued with an outdated survivor, or gave
 //!   up, although each entry was intact somewhere. See
 //!   `nothing_is_lost_while_each_entry_is_intact_somewhere`.
 //! - M11: A recovery dropped committed entries or a whole group, and reported success. See
 //!   `a_recovery_that_loses_entries_needs_consent`.
 //! - M12: A recovery was refused as needless when exactly half of the voters had survived, although these
-//!   cannot elect a leader. See `the_voters_include_a_change_that_only_another_survivor_can_read`.
+//!   cannot elect a leader. See `membership_change_is_read_from_other_survivor`.
 //! - M13: The last write of a server was damaged, and was taken for one that a crash had cut off. The server
 //!   then elected a leader without it, and an acknowledged command was lost. See
 //!   `a_server_whose_last_write_is_corrupt_waits_for_the_one_that_has_it` and
-//!   `an_idle_log_confirms_its_last_write`.
+//!   `idle_log_confirms_last_write`.
 //! - M14: Each server had one damaged entry, and refused to start, although every entry was intact on two
 //!   others. See `three_servers_with_different_corrupt_entries_repair_each_other` and
-//!   `entries_with_an_intact_copy_heal_and_the_others_stay_as_they_are`.
+//!   `only_entries_with_intact_copy_are_repaired`.
 
 use std::{
     io::{self, Read},

@@ -1,4 +1,4 @@
-//! Tests of connections over real sockets.
+//! Connection tests using real sockets.
 
 use std::thread;
 
@@ -7,7 +7,7 @@ use crate::{Secret, dial::connect_tcp, env::net::TcpListener};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Returns the two ends of a connection, the caller's first.
+/// Returns both ends of a connection, initiator first.
 fn connections(options: &TcpOptions) -> (Connection, Connection) {
     let options = &TcpOptions { timeout: TIMEOUT, ..options.clone() };
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();

@@ -1,5 +1,5 @@
-//! The thread that shakes hands with one caller. It passes the connection on to the poller or to the acceptor
-//! of clients, but receives a snapshot itself.
+//! The thread that performs the handshake for one incoming connection. It then passes the connection to the
+//! poller or the client acceptor, except for snapshots, which it receives itself.
 
 use std::{
     cell::OnceCell,
@@ -43,8 +43,8 @@ fn refuse(shared: &Shared, socket: &Socket, error: &ConnectError) {
         // Load balancers and port scanners connect without sending anything.
         return;
     }
-    // These are normal while this server starts, when a client exits during its handshake, and while servers
-    // change their addresses. If one of them lasts, the caller reports it.
+    // These errors are expected during startup, when a client exits mid-handshake, and while server addresses
+    // change. If one persists, the remote side reports it.
     let is_transient = matches!(reason, ConnectionRefusal::NotReady | ConnectionRefusal::Broken);
     if is_transient || matches!(error, ConnectError::Misdirected(_)) {
         return debug!(shared.logger, "refused a connection: {error}");
@@ -95,7 +95,7 @@ fn serve(
     if let Some(peer) = accepted.peer(shared).filter(|peer| !peer.is_connected()) {
         peer.retry_now();
     }
-    debug!(shared.logger, "{node} has connected to this node -> receive its messages"; "peer" => %node, "purpose" => ?caller.purpose);
+    debug!(shared.logger, "accepted a connection from {node}"; "peer" => %node, "purpose" => ?caller.purpose);
     if caller.purpose == Purpose::Messages {
         shared.poller.add(Link::incoming(shared, accepted, connection, entered)?);
     } else if let Err(error) = snapshots::receive(shared, &accepted, connection) {
@@ -107,27 +107,26 @@ fn serve(
 /// An accepted caller.
 pub(crate) struct AcceptedCaller {
     pub(crate) node: NodeId,
-    /// Where its connection comes from.
+    /// The connection's source IP address.
     pub(crate) ip: IpAddr,
     peer: OnceCell<Arc<Peer>>,
 }
 
-/// Why the connection of an accepted caller was closed.
+/// An error that closes an accepted connection.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ReceiveError {
     #[error(transparent)]
     Frame(#[from] FrameError),
-    #[error("it sent an invalid message: {0}")]
+    #[error("the peer sent an invalid message: {0}")]
     Message(#[from] WireError),
-    #[error("it sent a message from {from} to {to}, which it must not send")]
+    #[error("the peer is not allowed to send a message from {from} to {to}")]
     Forged { from: NodeId, to: NodeId },
-    #[error("a snapshot of {bytes} bytes is above the {max} allowed: raise max_snapshot_bytes")]
+    #[error("a snapshot of {bytes} bytes exceeds the limit of {max}; raise max_snapshot_bytes")]
     SnapshotTooLarge { bytes: u64, max: u64 },
-    #[error("an arriving snapshot cannot be stored: {0}; check the free space in snapshot_directory")]
+    #[error("cannot store an incoming snapshot: {0}; check the free space in snapshot_directory")]
     Spool(io::Error),
     #[error(
-        "the checksum of a snapshot does not match: the received data is dropped, and the snapshot is sent \
-         again"
+        "snapshot checksum mismatch; discarding the received data, which will be retransmitted"
     )]
     SnapshotCorrupt,
 }
@@ -139,13 +138,12 @@ impl From<io::Error> for ReceiveError {
 }
 
 impl AcceptedCaller {
-    /// Returns the peer with its statistics, if the caller is one of the peers. The caller may become one
-    /// while it is connected.
+    /// Returns the caller's [`Peer`], if it is a known peer. It may become one while connected.
     pub(crate) fn peer(&self, shared: &Shared) -> Option<&Peer> {
         if self.peer.get().is_none()
             && let Some(peer) = shared.peer(self.node)
         {
-            // Setting this cannot fail, because it was just empty, and only this thread uses it.
+            // Cannot fail: the cell was just empty, and only this thread uses it.
             let _set = self.peer.set(peer);
         }
         self.peer.get().map(|peer| &**peer)
@@ -173,7 +171,7 @@ impl AcceptedCaller {
         let logger = &shared.logger;
         let is_broken = |cause: &io::Error| cause.kind() != io::ErrorKind::InvalidData;
         if matches!(error, ReceiveError::Frame(FrameError::Broken(cause)) if is_broken(cause)) {
-            return debug!(logger, "{error} -> wait until the peer connects again"; "peer" => %self.node);
+            return debug!(logger, "{error}; waiting for the peer to reconnect"; "peer" => %self.node);
         }
         let count = shared.counters.malformed.fetch_add(1, Ordering::Relaxed) + 1;
 

@@ -1,4 +1,4 @@
-//! The thread that reloads the secret or the certificates, and warns of their expiry.
+//! The thread that reloads credentials and warns about certificate expiry.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -6,8 +6,8 @@ use slog::info;
 
 use crate::{health::Kind, state::Shared};
 
-/// The interval at which the files are read. Unlike notifications, this works on all file systems, and for
-/// the symbolic links with which Kubernetes replaces files.
+/// The polling interval for credential files. Unlike change notifications, polling works on all file systems
+/// and with the symlink swaps that Kubernetes uses to update files.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Starts the thread, if there are files to read or a certificate that can expire.
@@ -32,16 +32,16 @@ fn run(shared: &Shared) {
     }
 }
 
-/// Raises and clears the conditions of the credentials. A server's watchdog calls this too, because the
-/// thread that reads the files cannot while it hangs.
+/// Raises or clears the credential conditions. A server's watchdog also calls this, in case the reload thread
+/// hangs on a read.
 pub(crate) fn check(shared: &Shared) {
     let Some(status) = shared.options.credential_status() else { return };
-    // A certificate and its key are not replaced at the same moment, so this kind has a delay.
+    // A certificate and its key are not replaced atomically, so this condition is raised only after a delay.
     let unusable =
-        |error| format!("cannot reload the credentials, and keeps using the earlier ones: {error}");
+        |error| format!("cannot reload the credentials (still using the previous ones): {error}");
     shared.conditions.set(Kind::CredentialsUnusable, status.error.map(unusable));
     let expiring = |expiry| {
-        format!("the certificate of this server {expiry}: replace its files, which needs no restart")
+        format!("this server's certificate {expiry}; replace the certificate files (no restart needed)")
     };
     shared.conditions.set(Kind::CertificateExpiring, status.expiry.filter(|it| it.is_near()).map(expiring));
 }

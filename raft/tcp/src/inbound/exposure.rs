@@ -1,4 +1,4 @@
-//! Checks who can reach a transport, and whether that is dangerous.
+//! Checks whether a transport is unsafely exposed.
 
 use std::net::SocketAddr;
 
@@ -6,13 +6,13 @@ use slog::{Logger, warn};
 
 use crate::{error::TcpError, options::TcpOptions};
 
-/// Returns an error if unauthorized callers could reach the transport and pretend to be nodes, unless the
+/// Returns an error if unauthorized callers could reach the transport and impersonate nodes, unless the
 /// options allow it. Warns about settings that are allowed but dangerous.
 pub(crate) fn check(listen: &[SocketAddr], options: &TcpOptions, logger: &Logger) -> Result<(), TcpError> {
     if let Some(path) = options.secret.as_ref().and_then(|secret| secret.readable_by_others()) {
         warn!(
             logger,
-            "other users of this machine can read the cluster's secret: run `chmod 600 {}`",
+            "other users of this machine can read the cluster's secret; run `chmod 600 {}`",
             path.display()
         );
     }
@@ -26,8 +26,8 @@ pub(crate) fn check(listen: &[SocketAddr], options: &TcpOptions, logger: &Logger
     }
     warn!(
         logger,
-        "everybody who can reach {exposed} can read and change all data, because neither a secret nor TLS is set \
-         up: make sure that only the servers and clients of this cluster can reach it"
+        "anyone who can reach {exposed} can read and change all data, because neither a secret nor TLS is \
+         configured; restrict access to this cluster's servers and clients"
     );
     Ok(())
 }
@@ -45,7 +45,7 @@ mod tests {
     }
 
     #[test]
-    fn without_protection_a_transport_listens_on_loopback_only() {
+    fn unsecured_transport_listens_on_loopback_only() {
         let secret = Secret::from_bytes("0123456789abcdef").unwrap();
         let secured = TcpOptions { secret: Some(secret), ..TcpOptions::default() };
         let insecure = TcpOptions { insecure: true, ..TcpOptions::default() };

@@ -24,13 +24,13 @@ use crate::{
 /// How long to wait for the connection that wakes the listening thread.
 const WAKE_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// How long an address may be in use before that is an error, and the pause between two attempts.
+/// How long, and at what interval, to retry binding an address that is in use.
 const BIND_TIMEOUT: Duration = Duration::from_secs(1);
 const BIND_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Listens at one of these addresses. This process may have closed the same address a moment ago. If another
-/// thread was starting a child process just then, that has a copy of the socket until it runs its own
-/// program.
+/// Binds to one of `addresses`, retrying briefly if it is in use. This process may have just closed a socket
+/// on that address, and a child process forked by another thread holds a copy of the socket until it calls
+/// `exec`.
 pub(crate) fn bind(addresses: &[SocketAddr]) -> io::Result<TcpListener> {
     let deadline = Deadline::after(BIND_TIMEOUT);
     loop {
@@ -56,8 +56,7 @@ pub(crate) fn run(shared: &Arc<Shared>, listener: &TcpListener) {
             Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
             Err(error) => {
                 if lacks_descriptor(&error) {
-                    // Close connections whose caller has not introduced itself, because a peer may need their
-                    // file descriptors.
+                    // Close some unauthenticated connections, because a peer may need their file descriptors.
                     let closed = shared.unauthenticated.close_beyond(shared.unauthenticated.len() / 2);
                     add(&shared.counters.unauthenticated_closed, closed);
                 }
@@ -65,7 +64,8 @@ pub(crate) fn run(shared: &Arc<Shared>, listener: &TcpListener) {
                 raise!(
                     shared.conditions,
                     Kind::NotListening,
-                    "other nodes cannot connect to this one: {error}; raise the limits of this process (`ulimit -n`, `ulimit -u`)"
+                    "other nodes cannot connect to this one: {error}; raise the process limits (`ulimit \
+                     -n`, `ulimit -u`)"
                 );
                 shared.threads.sleep(backoff.next());
             }
@@ -81,8 +81,8 @@ fn take(shared: &Arc<Shared>, socket: TcpStream, from: IpAddr) -> io::Result<()>
     add(&shared.counters.accepted, 1);
     let socket = Socket::new(socket);
     let unauthenticated = shared.unauthenticated.add_from(&socket, from)?;
-    // Close an old connection instead of refusing the new one. A real caller has introduced itself by then,
-    // even if it shares its address with a stranger.
+    // Evict an old connection instead of refusing the new one. A legitimate caller completes its handshake
+    // before it becomes the oldest, even if it shares its address with an attacker.
     let closed = shared.unauthenticated.close_beyond(shared.options.max_unauthenticated());
     add(&shared.counters.unauthenticated_closed, closed);
     let own = Arc::clone(shared);
@@ -97,6 +97,6 @@ pub(crate) fn wake(listens_at: SocketAddr) {
         IpAddr::V4(_) => Ipv4Addr::LOCALHOST.into(),
         IpAddr::V6(_) => Ipv6Addr::LOCALHOST.into(),
     };
-    // This fails if the thread has already ended, which is fine.
+    // This fails if the thread has already exited, which is fine.
     let _woken = TcpStream::connect_timeout(&SocketAddr::new(ip, listens_at.port()), WAKE_TIMEOUT);
 }

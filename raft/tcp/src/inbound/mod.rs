@@ -1,4 +1,4 @@
-//! The threads that accept connections, shake hands with callers, and receive their snapshots.
+//! The threads that accept connections, perform handshakes and receive snapshots.
 
 pub(crate) mod caller;
 pub(crate) mod credentials;

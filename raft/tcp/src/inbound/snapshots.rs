@@ -1,8 +1,8 @@
-//! Receives a snapshot, which has its own connection.
+//! Receives a snapshot over a dedicated connection.
 //!
-//! The received data is kept when the connection breaks. At the beginning of the next connection, the
-//! receiver sends the size and the checksum of the data that it has. If the sender's data begins with the
-//! same bytes, it continues from there. Otherwise, it starts from the beginning.
+//! Received data is kept if the connection breaks. On the next connection, the receiver first sends the
+//! length and checksum of the data it has. If they match a prefix of the sender's data, the transfer resumes
+//! from there. Otherwise it starts over.
 
 use std::io;
 
@@ -41,12 +41,12 @@ pub(crate) fn receive(
         None => conversation.begin(id.size)?,
     };
     if let Err(error) = conversation.receive_chunks(id.size, &mut spool) {
-        // This is an error of the connection, so the data that was received before is still valid.
+        // Only the connection failed, so the data received so far is still valid.
         if matches!(error, ReceiveError::Frame(FrameError::Broken(_) | FrameError::Corrupt)) {
             let sender = caller.node;
             let arrived = spool.arrived().bytes;
-            info!(shared.logger, "a snapshot from {sender} was interrupted after {arrived} of {} bytes, and will \
-                continue when {sender} connects again", id.size; "peer" => %sender);
+            info!(shared.logger, "a snapshot from {sender} was interrupted after {arrived} of {} bytes and will resume when \
+                 {sender} reconnects", id.size; "peer" => %sender);
             *unfinished = Some(SnapshotTransfer::new(id, spool));
         }
         return Err(error);
@@ -56,7 +56,7 @@ pub(crate) fn receive(
         snapshot.data = spool.finish().map_err(ReceiveError::Spool)?;
     }
     if !shared.deliver(group, envelope) {
-        // The sender must not take it for delivered.
+        // Do not acknowledge, or the sender would consider the snapshot delivered.
         return Ok(());
     }
     if let Some(peer) = caller.peer(shared) {
@@ -80,7 +80,7 @@ impl SnapshotConnection<'_> {
         Ok(frame)
     }
 
-    /// Reads the group, the message without the snapshot's data, and the identity of the snapshot.
+    /// Reads the group ID, the snapshot message without its data, and the snapshot ID.
     fn head(&mut self) -> Result<(GroupId, Envelope, SnapshotId), ReceiveError> {
         let mut frame = self.next()?;
         let kind = frame.kind;
@@ -96,7 +96,7 @@ impl SnapshotConnection<'_> {
         Ok((group, envelope, id))
     }
 
-    /// Starts to receive a new snapshot. Refuses it if it is too large.
+    /// Starts receiving a new snapshot, or rejects it if it is too large.
     fn begin(&mut self, size: u64) -> Result<Spool, ReceiveError> {
         let max = self.shared.options.max_snapshot_bytes;
         if size > max {
@@ -106,8 +106,8 @@ impl SnapshotConnection<'_> {
         self.shared.spools.spool(size).map_err(ReceiveError::Spool)
     }
 
-    /// Receives the missing part of `size` bytes. Acknowledges each piece, so that the sender can measure the
-    /// link.
+    /// Receives the rest of a snapshot of `size` bytes. Acknowledges each chunk, so that the sender can
+    /// measure the link.
     fn receive_chunks(&mut self, size: u64, spool: &mut Spool) -> Result<(), ReceiveError> {
         self.acknowledge(spool)?;
         loop {
@@ -125,12 +125,12 @@ impl SnapshotConnection<'_> {
         }
     }
 
-    /// Adds a piece. It must begin at the end of the received data, or at the first byte.
+    /// Appends a chunk, which must start at the end of the received data or at offset 0.
     fn take_chunk(&self, size: u64, spool: &mut Spool, mut chunk: Bytes) -> Result<(), ReceiveError> {
         let misplaced = || ReceiveError::from(FrameError::Misplaced(Kind::SnapshotChunk));
         let position = chunk.try_get_u64().map_err(|_short| misplaced())?;
         if position == 0 && spool.arrived().bytes > 0 {
-            // The sender has different data, so start again.
+            // The sender has different data, so start over.
             *spool = self.shared.spools.spool(size).map_err(ReceiveError::Spool)?;
         }
         let arrived = spool.arrived().bytes;

@@ -1,5 +1,5 @@
-//! Connects to peers. A thread does that, and ends when it has passed the connection to the
-//! [poller](super::poller).
+//! Outgoing connections. A temporary thread dials each peer, passes the connection to the
+//! [poller](super::poller), and exits.
 
 pub(crate) mod snapshots;
 
@@ -24,8 +24,8 @@ use super::{
 };
 use crate::{consensus::NodeId, group::GroupId};
 
-/// The maximum number of peers up to which this node adds a peer that it knows only from an incoming
-/// connection. Without this limit, a caller that invents node ids could start any number of threads here.
+/// Once this node has this many peers, it stops learning new ones from incoming connections. Otherwise a
+/// caller that makes up node IDs could make it spawn an unbounded number of threads.
 const MAX_LEARNED_PEERS: usize = 32;
 
 /// Connects to `peer`, and also returns its hello, which contains its limits. The address is resolved each
@@ -49,16 +49,16 @@ fn dial(
     Ok((connection, limits, open))
 }
 
-/// Tries to connect to `peer` until that succeeds, or it is closed. `has_failed` says whether a connection
-/// has just ended.
+/// Dials `peer` until it connects or the peer is closed. `has_failed` indicates that a previous connection
+/// just broke.
 fn connect(shared: &Shared, peer: &Arc<Peer>, mut has_failed: bool) -> Option<Link> {
     while !peer.is_closed() {
         if std::mem::replace(&mut has_failed, true) {
-            // The waiting messages are old, and Raft will send them again. Drop them, so that the next
-            // connection starts with new ones.
+            // The queued messages are stale, and Raft will retransmit them. Drop them, so that the next
+            // connection starts with fresh ones.
             let mut dropped = peer.drop_waiting();
-            // Group 0 always gets a report. Other groups get one only if they had messages to send, because
-            // there may be thousands of them.
+            // Always notify group 0. Notify other groups only if they had queued messages, because there may
+            // be thousands of groups.
             dropped.retain(|it| matches!(it, Queued::Message(message) if message.group != GroupId::DEFAULT));
             shared.report_lost(dropped);
             shared.report_unreachable(GroupId::DEFAULT, peer.id);
@@ -80,7 +80,7 @@ fn connect(shared: &Shared, peer: &Arc<Peer>, mut has_failed: bool) -> Option<Li
             Err(_) => {}
         }
     }
-    // The last attempt may have failed while the peer was closed.
+    // The last attempt may have raised a condition while the peer was being closed.
     peer.conditions.forget();
     None
 }
@@ -88,13 +88,14 @@ fn connect(shared: &Shared, peer: &Arc<Peer>, mut has_failed: bool) -> Option<Li
 impl Shared {
     /// Sets the address of `node`, and connects to it if it is new. Does nothing for a node that is refused.
     pub(super) fn set_peer(self: &Arc<Self>, node: NodeId, address: String) -> Option<Arc<Peer>> {
-        // Under this lock, the node cannot be refused meanwhile, and the transport cannot close its peers.
+        // Holding this lock prevents the node from being refused, or the transport from closing its peers,
+        // concurrently.
         let mut peers = self.peers.write();
         if node == self.identity.node || self.threads.are_stopping() || self.removed.read().contains(&node) {
             return None;
         }
         if peers.get(&node).is_none_or(|peer| peer.address() != address) {
-            // Other messages name only the id.
+            // Log the address here, because other log messages show only the ID.
             info!(self.logger, "{node} is at {address}"; "peer" => %node, "address" => &address);
         }
         let peer = Arc::clone(peers.entry(node).or_insert_with(|| self.new_peer(node, address.clone())));
@@ -116,8 +117,9 @@ impl Shared {
         }
     }
 
-    /// Adds a caller whose address is not known at all, with the one at which it listens. Otherwise a node
-    /// that has missed its join could not answer it. The guess is wrong behind a NAT, so it replaces nothing.
+    /// Adds a caller with no known address as a peer, using its listen address. Otherwise a node that missed
+    /// the caller's join could not respond to it. The guess is wrong behind a NAT, so it never replaces a
+    /// known address.
     pub(super) fn guess_address(self: &Arc<Self>, node: NodeId, listens_at: &[u8], calls_from: IpAddr) {
         let Ok(mut address) = String::from_utf8_lossy(listens_at).parse::<SocketAddr>() else { return };
         if address.ip().is_unspecified() {
@@ -128,7 +130,7 @@ impl Shared {
         if is_known || peers.len() >= MAX_LEARNED_PEERS || self.threads.are_stopping() {
             return;
         }
-        info!(self.logger, "{node} seems to be at {address}"; "peer" => %node);
+        info!(self.logger, "assuming that {node} is reachable at {address}"; "peer" => %node);
         let peer = self.new_peer(node, address.to_string());
         peers.insert(node, Arc::clone(&peer));
         drop(peers);
@@ -140,8 +142,8 @@ impl Shared {
         Arc::new(Peer::new(node, address, &self.options, &self.conditions, self.backoff(node.0), counters))
     }
 
-    /// Starts the thread that connects to `peer`, unless there is one, or a connection. If that fails, the
-    /// poller tries again.
+    /// Spawns a thread to dial `peer`, unless it is already connected or being dialed. If spawning fails, the
+    /// poller retries.
     pub(super) fn connect(self: &Arc<Self>, peer: &Arc<Peer>, has_failed: bool) {
         if peer.is_served.swap(true, Ordering::SeqCst) {
             return;
@@ -157,7 +159,7 @@ impl Shared {
             peer.is_served.store(false, Ordering::SeqCst);
             peer.record_failure(
                 &ConnectionRefusal::ConnectFailed
-                    .error(format!("no thread can be started for it: {error}; raise the limit on threads")),
+                    .error(format!("cannot start a thread: {error}; raise the thread limit")),
             );
         }
     }

@@ -1,9 +1,9 @@
-//! The thread that sends snapshots to one peer, and exists only while there are some. Each snapshot has its
-//! own connection, so that heartbeats never have to wait for it.
+//! The thread that sends snapshots to one peer. It runs only while snapshots are pending. Each snapshot uses
+//! its own connection, so that it never blocks heartbeats.
 //!
-//! The thread continues to send a snapshot as long as the receiver accepts more of it, however slowly. If the
-//! connection breaks, the thread reports that to the node, which offers the same snapshot again. The receiver
-//! then says how much of it has already arrived.
+//! A transfer continues as long as the receiver makes progress, however slowly. If the connection breaks, the
+//! thread reports the failure to the node, which offers the same snapshot again. The receiver then reports
+//! how much it already has.
 
 use std::{
     io,
@@ -40,16 +40,16 @@ use crate::{
     util::backoff::Backoff,
 };
 
-/// The minimum time between two reports of progress to the node and to the receiver.
+/// The minimum interval between progress reports to the node and to the receiver.
 const REPORT_INTERVAL: Duration = Duration::from_millis(100);
 /// The size of the offset that precedes the data of each piece.
 const POSITION_BYTES: usize = 8;
 /// See [`FlowControl::new`].
 const INITIAL_WINDOW: u64 = 16 << 10;
-/// The size of one read, when the sender skips the data that the receiver already has.
+/// The read size for skipping data that the receiver already has.
 const SKIP_BYTES: usize = 256 << 10;
 
-/// Has `snapshot` sent to `peer`, unless one of the same group is already being sent.
+/// Queues `snapshot` for `peer`, unless a snapshot for the same group is already being sent.
 pub(crate) fn start(shared: &Arc<Shared>, peer: &Arc<Peer>, snapshot: GroupMessage) {
     peer.drop_messages(Dropped::Superseded, peer.snapshot.put(snapshot).into());
     if !peer.snapshot.needs_thread() {
@@ -59,8 +59,8 @@ pub(crate) fn start(shared: &Arc<Shared>, peer: &Arc<Peer>, snapshot: GroupMessa
     let backoff = shared.backoff(peer.id.0);
     let own = (Arc::clone(shared), Arc::clone(peer));
     if let Err(error) = shared.threads.supervise(name, backoff, move || run(&own.0, &own.1)) {
-        // After a report, the node would offer them again at once. Without one, it does that after its
-        // timeout.
+        // Drop the snapshots without a failure report, which would make the node retry immediately. It
+        // retries after its timeout instead.
         while peer.snapshot.take().is_some() {}
         record_failure(peer, &SendError::Thread(error));
     }
@@ -73,13 +73,14 @@ fn record_failure(peer: &Peer, error: &SendError) {
     event!(
         peer.conditions,
         "snapshot_not_sent",
-        "cannot send a snapshot to {id} at {address}, trying again: {error}"
+        "cannot send a snapshot to {id} at {address}, retrying: {error}"
     );
 }
 
-/// Sends snapshots to `peer` until none waits, or it is closed.
+/// Sends snapshots to `peer` until none are pending or the peer is closed.
 fn run(shared: &Arc<Shared>, peer: &Peer) {
-    // A snapshot is still marked as being sent, so sending it made this thread panic. Report it as lost.
+    // If a snapshot is still marked as in progress, this thread panicked while sending it. Report it as
+    // failed.
     if let Some(snapshot) = peer.snapshot.finish() {
         shared.report_snapshot(&snapshot, SnapshotStatus::Failure);
     }
@@ -93,17 +94,16 @@ fn run(shared: &Arc<Shared>, peer: &Peer) {
             Ok(bytes) => {
                 add(&peer.counters.snapshots_sent, 1);
 
-                info!(peer.logger, "{} has received a snapshot of {bytes} bytes", peer.id);
+                info!(peer.logger, "{} received a snapshot of {bytes} bytes", peer.id);
                 shared.report_snapshot(&snapshot, SnapshotStatus::Finish);
             }
             Err(SendError::Superseded) => {
-                debug!(peer.logger, "this node leads a newer term -> send the snapshot that it offers there");
+                debug!(peer.logger, "abandoning snapshot transfer in favor of a snapshot from a newer term");
             }
             Err(_) if peer.is_closed() => {}
             Err(error) => {
                 record_failure(peer, &error);
-                // Wait before reporting, because the node offers the snapshot again as soon as it gets this
-                // report.
+                // Back off before reporting, because the node retries as soon as it gets the report.
                 shared.threads.sleep(backoff.next());
                 shared.report_snapshot(&snapshot, SnapshotStatus::Failure);
             }
@@ -111,10 +111,10 @@ fn run(shared: &Arc<Shared>, peer: &Peer) {
     }
 }
 
-/// Why a snapshot could not be sent.
+/// An error sending a snapshot.
 #[derive(Debug, thiserror::Error)]
 enum SendError {
-    #[error("it cannot be read: {0}; check this node's disk")]
+    #[error("the snapshot cannot be read: {0}; check this node's disk")]
     Unreadable(io::Error),
     #[error("cannot connect: {0}")]
     Dial(#[from] ConnectError),
@@ -122,11 +122,11 @@ enum SendError {
     Frame(#[from] FrameError),
     #[error(transparent)]
     TooLarge(#[from] TooLarge),
-    #[error("the peer has no room for {0} bytes: raise max_snapshot_bytes there")]
+    #[error("a snapshot of {0} bytes exceeds the peer's limit; raise max_snapshot_bytes on the peer")]
     NoRoom(u64),
-    #[error("no thread can be started for it: {0}; raise the limit on threads")]
+    #[error("cannot start a thread: {0}; raise the thread limit")]
     Thread(io::Error),
-    #[error("it is of an earlier term")]
+    #[error("the snapshot is from an earlier term")]
     Superseded,
 }
 
@@ -136,8 +136,8 @@ impl From<io::Error> for SendError {
     }
 }
 
-/// Sends one snapshot, or the part that the receiver does not have, and waits for the acknowledgement.
-/// Returns the size of the snapshot's data in bytes.
+/// Sends one snapshot, or the part that the receiver lacks, and waits for the acknowledgment. Returns the
+/// snapshot's data size in bytes.
 fn send(
     shared: &Arc<Shared>,
     peer: &Peer,
@@ -176,14 +176,14 @@ fn send(
             }
         };
         let name = shared.thread_name(&format!("ping-{}", peer.id));
-        // Without this thread, the transfer fails only if the source is slow.
+        // Ignore a spawn failure: without pings, the transfer fails only if the source is slow.
         let pinger = thread::spawn(name, ping).map(thread::JoinGuard::new);
-        // The sender is dropped first, which ends the thread.
+        // The channel sender is dropped first, which stops the thread before it is joined.
         let _running = (running, pinger);
         output.while_reading(|| skip(&mut source, held))?;
         if source.prefix() == held {
             if held.bytes > 0 {
-                debug!(peer.logger, "the peer has a part of the snapshot -> go on from there"; "bytes" => held.bytes);
+                debug!(peer.logger, "resuming a partial snapshot transfer"; "bytes" => held.bytes);
             }
         } else {
             source = output.while_reading(|| Source::open(&snapshot.data))?;
@@ -205,15 +205,15 @@ fn skip(source: &mut Source, held: Prefix) -> io::Result<()> {
     Ok(())
 }
 
-/// The sending direction of the connection. A disk or a state machine may need long to produce the next
-/// piece. A second thread sends pings meanwhile, so that the receiver does not time out.
+/// The write half of a snapshot connection. The disk or state machine may take a long time to produce the
+/// next chunk, so a second thread sends pings to keep the receiver from timing out.
 struct Output {
     writing: Mutex<WriteHalf>,
     is_reading_source: AtomicBool,
 }
 
 impl Output {
-    /// Calls `read`, which reads the snapshot's data.
+    /// Calls `read` to read snapshot data, with pings enabled until it returns.
     fn while_reading<T>(&self, read: impl FnOnce() -> io::Result<T>) -> Result<T, SendError> {
         self.is_reading_source.store(true, Ordering::Relaxed);
         let result = read();
@@ -221,7 +221,7 @@ impl Output {
         result.map_err(SendError::Unreadable)
     }
 
-    /// Sends a ping if the snapshot's data are being read. Returns whether it has done so.
+    /// Sends a ping if snapshot data is being read. Returns whether one was sent.
     fn ping_if_reading(&self) -> bool {
         self.is_reading_source.load(Ordering::Relaxed)
             && self.writing.lock().send_frame(Kind::Ping, &[0; 8]).is_ok()
@@ -242,7 +242,7 @@ struct Stream<'a> {
 }
 
 impl Stream<'_> {
-    /// Sends the head of the snapshot.
+    /// Sends the `SnapshotHead` frame.
     fn head(&mut self, size: u64, max: usize) -> Result<(), SendError> {
         let start = frame::begin(&mut self.buffer);
         self.buffer.put_u32(self.message.group.0);
@@ -296,7 +296,7 @@ impl Stream<'_> {
         if answer == Kind::SnapshotReceived { Ok(()) } else { Err(FrameError::Misplaced(answer).into()) }
     }
 
-    /// Reports progress to the node, unless it has just done so.
+    /// Reports progress to the node, at most once per [`REPORT_INTERVAL`].
     fn report_progress(&mut self) {
         if self.next_report.has_passed() {
             self.next_report = Deadline::after(REPORT_INTERVAL);
@@ -312,7 +312,7 @@ impl Stream<'_> {
         Ok(())
     }
 
-    /// Waits for the receiver's message that says how much data it has.
+    /// Waits for the receiver to report how much data it has.
     fn receive(&mut self, size: u64) -> Result<Prefix, SendError> {
         let Frame { kind, body } = self.answers.read_next()?;
         match Prefix::decode(&body) {

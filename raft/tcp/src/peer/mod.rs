@@ -1,4 +1,4 @@
-//! A node to which this one sends messages.
+//! Per-peer state for outgoing messages.
 
 pub(crate) mod queue;
 pub(crate) mod writer;
@@ -34,49 +34,49 @@ use crate::{
 use queue::{GroupMessage, Queue, Queued};
 use writer::{BATCH_BYTES, PeerWriter};
 
-/// A node to which this one sends messages, with its address, its queue and its statistics.
+/// A remote node that this node sends messages to, with its address, queue and statistics.
 pub(crate) struct Peer {
     pub(super) id: NodeId,
     addresses: Mutex<Addresses>,
     pub(super) queue: Mutex<Queue>,
     max_queue_bytes: usize,
-    /// The open connection, or `None`. A thread that writes holds the lock.
+    /// The open connection, if any. The lock is held while writing.
     pub(super) writer: Mutex<Option<PeerWriter>>,
     /// Whether the poller has to write.
     pub(super) needs_write: AtomicBool,
-    /// Whether a thread connects to the peer, or the poller has the connection.
+    /// Whether a thread is dialing the peer or the poller owns a connection to it.
     pub(super) is_served: AtomicBool,
-    /// The pauses between attempts to connect.
+    /// The backoff between connection attempts.
     pub(super) backoff: Mutex<Backoff>,
-    /// The pauses after snapshots that could not be sent.
+    /// The backoff after failed snapshot transfers.
     pub(super) snapshot_backoff: Mutex<Backoff>,
-    /// Ends the current pause, or skips the next one.
+    /// Interrupts the current backoff, or skips the next one.
     retry: (Sender<()>, Receiver<()>),
     pub(super) snapshot: SnapshotSlot,
     pub(super) base_delay: Mutex<BaseDelay>,
     /// The open connections to the peer.
     pub(super) sockets: Sockets<()>,
-    /// Whether a connection from the peer has ended since it was last reported as down.
+    /// Whether a connection from the peer has closed since it was last reported as down.
     pub(super) has_disconnected: AtomicBool,
     pub(super) is_connected: AtomicBool,
     /// The round-trip time in microseconds, or 0 if it is not known.
     pub(super) round_trip: AtomicU64,
     pub(super) counters: Arc<PeerCounters>,
     pub(super) conditions: Conditions,
-    /// The maximum time until the next attempt to connect.
+    /// The maximum delay between connection attempts.
     max_backoff: Duration,
     pub(super) logger: Logger,
 }
 
-/// The addresses at which a peer may be reached. They differ if this node learns of two moves in the wrong
-/// order: first the peer connects and announces its latest address, and then the directory contains the one
-/// before.
+/// The candidate addresses for a peer. They differ if this node learns of two address changes out of order:
+/// the peer connects and announces its latest address, and then the address directory supplies the previous
+/// one.
 struct Addresses {
     /// The address that was [set](Peer::move_to).
     set: String,
-    /// The latest address that the peer has announced itself.
+    /// The address that the peer most recently announced.
     announced: Option<String>,
-    /// Whether the announced address is used, and not the one that was set.
+    /// Whether `announced` is used instead of `set`.
     uses_announced: bool,
 }
 
@@ -89,7 +89,7 @@ impl Addresses {
     }
 }
 
-/// The snapshot that is being sent, and the waiting ones, at most one for each group.
+/// The snapshot being sent and the queued snapshots, at most one per group.
 #[derive(Default)]
 pub(super) struct SnapshotSlot(Mutex<SlotState>);
 
@@ -97,7 +97,7 @@ pub(super) struct SnapshotSlot(Mutex<SlotState>);
 struct SlotState {
     waiting: VecDeque<GroupMessage>,
     in_progress: Option<GroupMessage>,
-    /// Whether a thread sends them. It ends when none is left.
+    /// Whether a sender thread is running. It exits when the queue is empty.
     has_thread: bool,
 }
 
@@ -154,14 +154,13 @@ impl Peer {
         self.retry_now();
     }
 
-    /// Records the address that the peer has announced itself. It is tried too if the peer is not reached at
-    /// another one.
+    /// Records the peer's announced address, which serves as a fallback if the peer is unreachable at the
+    /// configured one.
     pub(super) fn record_announced(&self, address: String) {
         self.addresses.lock().announced = Some(address);
     }
 
-    /// Has the next attempt to connect use the other address, if there is one, because this attempt has
-    /// failed.
+    /// Switches to the other address, if there is one, after a failed connection attempt.
     pub(super) fn try_other_address(&self) {
         let mut addresses = self.addresses.lock();
         addresses.uses_announced = !addresses.uses_announced && addresses.announced.is_some();
@@ -185,16 +184,16 @@ impl Peer {
         dropped
     }
 
-    /// Sends the queued messages if they are few, and the connection is free. Returns `false` if the poller
-    /// has to be woken for them.
+    /// Sends the queued messages directly if they fit in one batch and the connection is not busy. Returns
+    /// `false` if the caller must wake the poller to send them.
     pub(super) fn send_queued(&self) -> bool {
         let (count, bytes) = self.queue.lock().length();
         let is_done = count == 0
             || match self.writer.try_lock().as_deref_mut() {
-                // The poller writes when it has a new connection.
+                // Not connected. The poller sends the queue after reconnecting.
                 Some(None) => true,
                 Some(Some(writer)) if bytes <= BATCH_BYTES && !writer.is_busy() => {
-                    // After an error, the poller gets one too, and closes the connection.
+                    // If the write fails, the poller hits an error too and closes the connection.
                     writer.write(self).is_ok_and(|has_more| !has_more)
                 }
                 // A thread that is writing may have missed the new messages.
@@ -203,7 +202,7 @@ impl Peer {
         is_done || self.needs_write.swap(true, Ordering::SeqCst)
     }
 
-    /// Removes the waiting messages, because there is no connection, and returns them.
+    /// Drains and returns the queued messages, counting them as dropped for lack of a connection.
     pub(super) fn drop_waiting(&self) -> Vec<Queued> {
         let mut queue = mem::take(&mut *self.queue.lock());
         let dropped: Vec<_> = iter::from_fn(|| queue.pop(true)).collect();
@@ -211,13 +210,13 @@ impl Peer {
         dropped
     }
 
-    /// Waits before the next attempt to connect.
+    /// Backs off before the next connection attempt.
     pub(super) fn pause(&self) {
         let wait = self.backoff.lock().next();
         let _is_early = self.retry.1.recv_timeout(wait);
     }
 
-    /// Ends the current pause, or skips the next one.
+    /// Interrupts the current backoff, or skips the next one.
     pub(super) fn retry_now(&self) {
         let _is_new = self.retry.0.try_send(());
     }
@@ -228,7 +227,7 @@ impl Peer {
         }
     }
 
-    /// Records a failed attempt to connect.
+    /// Records a failed connection attempt.
     pub(super) fn record_failure(&self, error: &ConnectError) {
         let reason = error.refusal();
         add(&self.counters.failed_attempts, 1);
@@ -244,19 +243,19 @@ impl Peer {
         );
     }
 
-    /// Records a successful attempt to connect.
+    /// Records a successful connection attempt.
     pub(super) fn record_connected(&self) {
         let is_first = self.counters.connections.fetch_add(1, Ordering::Relaxed) == 0;
         self.is_connected.store(true, Ordering::Relaxed);
         let peer = self.id;
         let address = self.address();
         let is_logged = self.conditions.clear(Kind::Disconnected);
-        // In a healthy cluster, every server connects to every other, so the first connection is not worth a
-        // message at a higher level.
+        // Every server connects to every other in a healthy cluster, so log the first connection only at
+        // debug level.
         if is_first || is_logged {
             debug!(self.logger, "connected to {peer} at {address}");
         } else {
-            info!(self.logger, # "resolved", "connected to {peer} at {address} again");
+            info!(self.logger, # "resolved", "reconnected to {peer} at {address}");
         }
     }
 
@@ -264,7 +263,7 @@ impl Peer {
         self.sockets.is_closed()
     }
 
-    /// Stops sending to the peer, and ends the threads that connect to it or send it snapshots.
+    /// Stops sending to the peer, and stops its dial and snapshot threads.
     pub(super) fn close(&self) {
         self.sockets.close();
         self.retry_now();
@@ -277,12 +276,12 @@ impl Peer {
 }
 
 impl SnapshotSlot {
-    /// Adds a snapshot, unless one of its group is being sent. If a newer one replaced it, the transfer would
-    /// have to start again, and might never finish. When the current transfer ends, the transport reports
-    /// that to the node, which then offers another snapshot if the peer still needs one.
+    /// Queues a snapshot, unless one for the same group is being sent. Replacing that one would restart the
+    /// transfer, which might then never finish. The transport notifies the node when the current transfer is
+    /// over, and the node offers another snapshot if the peer still needs one.
     ///
-    /// Returns whether the new snapshot replaces another one. That happens to one that is being sent if it is
-    /// from an earlier term, because the receiver would ignore it.
+    /// Returns whether the new snapshot supersedes another. An in-progress snapshot is superseded only if it
+    /// is from an earlier term, because the receiver would ignore it.
     pub(super) fn put(&self, snapshot: GroupMessage) -> bool {
         let mut state = self.0.lock();
         let in_progress = state.in_progress.as_ref().filter(|other| other.group == snapshot.group);
@@ -322,7 +321,7 @@ impl SnapshotSlot {
         state.waiting.iter().any(is_of_group)
     }
 
-    /// Ends the current transfer, whether it was successful or not. Returns its snapshot, if there was one.
+    /// Marks the current transfer as finished, whether or not it succeeded. Returns its snapshot, if any.
     pub(super) fn finish(&self) -> Option<GroupMessage> {
         self.0.lock().in_progress.take()
     }
@@ -337,7 +336,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_connection_to_the_old_address_is_not_used_if_the_peer_has_moved_meanwhile() {
+    fn connection_to_stale_address_is_discarded() {
         let logger = Logger::root(Discard, o!());
         let peer = Peer::new(
             NodeId(2),

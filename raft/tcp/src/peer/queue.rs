@@ -1,13 +1,13 @@
-//! The messages that wait for one peer. Because of the queue, a slow peer delays neither the node nor the
-//! other peers.
+//! The per-peer send queue, which keeps a slow peer from delaying the node or other peers.
 //!
-//! Entries may need seconds to cross a link, so all other messages overtake them. Otherwise one group that
-//! catches up would delay the votes and heartbeats of all groups. Forwarded proposals soon time out, so they
-//! overtake appends, but take no more than about half of the link from them.
+//! Entries can take seconds to transmit, so all other messages have priority over them. Otherwise one group
+//! catching up would delay every group's votes and heartbeats. Forwarded proposals time out quickly, so they
+//! have priority over appends, but get at most about half the bandwidth when the two compete.
 //!
-//! If several groups catch up, their windows together exceed the queue, and some appends are dropped. The
-//! follower would reject the appends after such a gap, and the leader repeats those before it. They could
-//! fill most of the link, so the queue allows neither gaps nor duplicates in the appends for a follower.
+//! If several groups are catching up, their combined windows exceed the queue's capacity and some appends are
+//! dropped. The follower would reject the appends after such a gap, and the leader retransmits those before
+//! it. This wasted traffic could use most of the bandwidth, so the queue allows neither gaps nor duplicates
+//! in a follower's appends.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -24,20 +24,21 @@ use crate::{
 /// The approximate size of a message in memory, without its entries.
 const OVERHEAD: usize = 128;
 
-/// Proposals overtake the waiting appends until they are ahead by so many bytes.
+/// Proposals have priority over queued appends until they are this many bytes ahead.
 const AHEAD_MAX: usize = 1 << 20;
 
-/// A message, and the group of its sender and its receiver.
+/// A message and the group it belongs to.
 #[derive(Clone)]
 pub(crate) struct GroupMessage {
     pub(crate) group: GroupId,
     pub(crate) envelope: Envelope,
 }
 
-/// What waits in a queue.
+/// An item in a send queue.
 pub(crate) enum Queued {
     Message(GroupMessage),
-    /// Queued even if the queue is full. A lost one would wake up all quiesced groups that the two servers share.
+    /// Queued even if the queue is full, because losing a server heartbeat would wake all quiesced groups
+    /// that the two servers share.
     ServerHeartbeat(Bytes),
 }
 
@@ -47,16 +48,16 @@ pub(crate) struct Queue {
     control: Lane,
     proposals: Lane,
     appends: Lane,
-    /// The bytes of proposals that were sent while appends waited, less those of the appends.
+    /// Proposal bytes sent while appends were queued, minus append bytes sent.
     proposals_ahead: usize,
-    /// The last entry of the appends that wait for each follower.
+    /// The index of the last queued entry for each follower.
     last_entries: BTreeMap<Follower, LogIndex>,
 }
 
-/// The receiver of an append, and the term of its leader.
+/// An append's recipient and the leader's term.
 type Follower = (GroupId, NodeId, Term);
 
-/// Messages that are sent in their order.
+/// A FIFO queue of messages.
 #[derive(Default)]
 struct Lane {
     waiting: VecDeque<Queued>,
@@ -65,7 +66,7 @@ struct Lane {
 
 impl Queue {
     /// Adds a message, or returns it if there is no room within `max_bytes`. An append is ignored unless it
-    /// continues those that wait for its follower.
+    /// extends those already queued for its follower.
     pub(crate) fn push(&mut self, queued: Queued, max_bytes: usize) -> Option<Queued> {
         let append = queued.as_append();
         if let Some((follower, span)) = &append
@@ -80,7 +81,7 @@ impl Queue {
             _ => &mut self.control,
         };
         let bytes = queued.bytes();
-        // A large message may exceed the limit. Otherwise, smaller ones could always take its room.
+        // Let a large message exceed the limit. Otherwise smaller messages could starve it.
         let needed = bytes.min(max_bytes / 32);
         if lane.bytes + needed > max_bytes && message.is_some() {
             return Some(queued);
@@ -93,8 +94,7 @@ impl Queue {
         None
     }
 
-    /// Removes the message that is to be sent next. Messages with entries stay, unless there is room for
-    /// them.
+    /// Removes the next message to send. Appends and proposals stay queued unless `has_room` is set.
     pub(crate) fn pop(&mut self, has_room: bool) -> Option<Queued> {
         if !self.control.waiting.is_empty() || !has_room {
             return self.control.pop();
@@ -118,7 +118,7 @@ impl Queue {
         Some(queued)
     }
 
-    /// Returns the number of waiting messages, and their size in bytes.
+    /// Returns the number of queued messages and their total size in bytes.
     pub(crate) fn length(&self) -> (usize, usize) {
         let lanes = [&self.control, &self.proposals, &self.appends];
         (lanes.iter().map(|lane| lane.waiting.len()).sum(), lanes.iter().map(|lane| lane.bytes).sum())

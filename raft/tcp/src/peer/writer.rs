@@ -1,14 +1,14 @@
-//! Writes messages to the connection of a peer.
+//! Writes messages to a peer connection.
 //!
-//! The thread that holds the [`PeerWriter`] writes. Usually this is a main loop, which avoids waking another
-//! thread. What is too large for that, or what the socket does not accept at once, is left to the
-//! [poller](super::super::poller). Only the thread that holds the writer takes messages from the queue, so
-//! they are sent in order.
+//! Whichever thread holds the [`PeerWriter`] does the writing. Usually this is a main loop, which avoids
+//! waking another thread. Large writes, and data that the socket does not accept immediately, are left to the
+//! [poller](super::super::poller). Only the thread holding the writer dequeues messages, so they are sent in
+//! order.
 //!
-//! Heartbeats must not wait long behind entries, here or in the network. So large messages are cut into
-//! fragments, and entries are subject to [flow control](FlowControl): each piece ends with a ping, and the
-//! pong acknowledges it. All of it uses one connection, so a link that loses large packets stops heartbeats
-//! too.
+//! Heartbeats must not be stuck behind entries for long, locally or in the network. Large messages are
+//! therefore split into fragments, and entries are subject to [flow control](FlowControl): each piece ends
+//! with a ping, and the pong acknowledges it. All of this traffic shares one connection, so a link that drops
+//! large packets also stops heartbeats.
 
 use std::{collections::VecDeque, io, sync::atomic::Ordering};
 
@@ -29,33 +29,33 @@ use crate::{
 };
 use quorate_node::{Completion, Outcome};
 
-/// Messages are taken from the queue until they have this size. Until they are sent, nothing can overtake
-/// them.
+/// Messages are dequeued in batches of about this size. Higher-priority messages cannot overtake a dequeued
+/// batch.
 pub(super) const BATCH_BYTES: usize = 64 << 10;
 
-/// See [`FlowControl::new`]. At 10 Mbit/s, this takes 52 ms.
+/// See [`FlowControl::new`]. Sending this much takes 52 ms at 10 Mbit/s.
 const INITIAL_WINDOW: u64 = 64 << 10;
 
-/// The sending direction of a connection to a peer.
+/// The write half of a connection to a peer.
 pub(crate) struct PeerWriter {
     writing: WriteHalf,
     /// The frames that are not encrypted yet.
     frames: BytesMut,
-    /// The size of all frames so far.
+    /// The total size of all frames written so far.
     position: u64,
     /// The body of the message that is being encoded.
     body: BytesMut,
-    /// What is left of the message that is being sent in fragments.
+    /// The remainder of the message being sent in fragments.
     rest: Bytes,
     flow_control: FlowControl,
-    /// The positions of the unanswered [probes](super::super::pacer), and who waits for them.
+    /// The positions of outstanding [probes](super::super::pacer), with their completions.
     probes: VecDeque<(u64, Completion<Instant>)>,
     max_message_bytes: usize,
 }
 
 /// A message that is larger than the peer accepts.
 #[derive(Debug, thiserror::Error)]
-#[error("a message of {bytes} bytes is above the peer's limit of {max}: raise max_message_bytes there")]
+#[error("a message of {bytes} bytes exceeds the peer's limit of {max}; raise max_message_bytes on the peer")]
 pub(crate) struct TooLarge {
     pub(crate) bytes: usize,
     pub(crate) max: usize,
@@ -95,7 +95,7 @@ impl PeerWriter {
         self.put(Kind::Ping, &self.position.to_be_bytes());
     }
 
-    /// Handles the answer to the ping at `position`.
+    /// Handles the pong for the ping at `position`.
     pub(crate) fn on_pong(&mut self, peer: &Peer, position: u64) {
         let now = Instant::now();
         let answered = self.probes.partition_point(|(sent, _)| *sent <= position);
@@ -108,12 +108,12 @@ impl PeerWriter {
         }
     }
 
-    /// Returns whether a write has begun, which the poller continues.
+    /// Returns whether a write is in progress, which the poller will finish.
     pub(super) fn is_busy(&self) -> bool {
         !self.frames.is_empty() || self.writing.unsent_bytes() > 0
     }
 
-    /// Writes one batch without blocking. Returns whether the next one can follow at once.
+    /// Writes one batch without blocking. Returns whether another can follow immediately.
     pub(crate) fn write(&mut self, peer: &Peer) -> io::Result<bool> {
         if !self.writing.try_flush()? {
             return Ok(false);

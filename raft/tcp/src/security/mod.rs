@@ -1,5 +1,4 @@
-//! Encrypts connections with a secret or with TLS. Each of the two has a handshake, which returns a
-//! [`Codec`].
+//! Connection encryption with a shared secret or TLS. Each mode has a handshake that produces a [`Codec`].
 
 pub(crate) mod noise;
 pub(crate) mod reload;
@@ -27,16 +26,16 @@ pub trait Codec: Send + Sync {
     /// Encrypts `plain`, and appends the result to `raw`. The results must be sent in order.
     fn seal(&self, plain: &[u8], raw: &mut Vec<u8>) -> io::Result<()>;
 
-    /// Returns whether [`open`](Self::open) is known to wait for the rest of a record.
+    /// Returns whether [`open`](Self::open) is known to be waiting for the rest of a record.
     fn has_incomplete_record(&self) -> bool {
         false
     }
 
-    /// Returns the role that the other side has proved.
+    /// Returns the peer's authenticated role.
     fn role(&self) -> Role;
 
-    /// Checks that the other side may be the node `claimed`. Unless a certificate names its node, every
-    /// server may.
+    /// Checks that the peer is allowed to act as the node `claimed`. Unless certificates name individual
+    /// nodes, any peer with the server role is.
     fn check_identity(&self, _claimed: &Identity) -> Result<(), ConnectError> {
         require_server(self.role())
     }
@@ -49,11 +48,11 @@ fn require_server(role: Role) -> Result<(), ConnectError> {
     let role = role.name();
     let needed = Role::Server.credential();
     Err(ConnectionRefusal::Role.error(format!(
-        "it has only the role `{role}`, and has tried to connect as a server: that needs {needed}"
+        "the peer has only the role `{role}` but tried to connect as a server, which requires {needed}"
     )))
 }
 
-/// The codec of a connection without encryption.
+/// The codec for unencrypted connections.
 pub(super) struct PlainCodec;
 
 impl Codec for PlainCodec {
@@ -67,7 +66,7 @@ impl Codec for PlainCodec {
         Ok(())
     }
 
-    /// Any caller could claim to be a server, so a weaker role would protect nothing.
+    /// Any caller could claim to be a server, so a less privileged role would protect nothing.
     fn role(&self) -> Role {
         Role::Server
     }

@@ -1,17 +1,17 @@
-//! The handshake and the codec of connections that are protected by a secret.
+//! The handshake and codec for connections secured with a shared secret.
 //!
-//! The handshake is the pattern `NKpsk0` of the Noise protocol, with X25519, ChaChaPoly and BLAKE2s. The
-//! caller proves its role with the pre-shared key of that role. The other side proves that it is a server
-//! with the servers' private key. So a client can neither pose as a server, nor read the connection of
-//! another client that has the same secret.
+//! The handshake uses the Noise `NKpsk0` pattern with X25519, ChaChaPoly and BLAKE2s. The initiator proves
+//! its role with that role's pre-shared key. The responder proves that it is a server with the servers'
+//! private key. A client can therefore neither impersonate a server nor eavesdrop on another client that has
+//! the same secret.
 //!
-//! Each connection has its own keys, which depend on random numbers that both sides delete afterwards. So an
-//! attacker who gets a secret later cannot decrypt recorded connections (forward secrecy).
+//! Each connection has its own keys, derived from ephemeral keys that both sides discard afterward. An
+//! attacker who later obtains a secret therefore cannot decrypt recorded traffic (forward secrecy).
 //! `docs/wire-format.md` specifies the format.
 //!
-//! After the handshake, the data is sent in records, which consist of a length and one message of the Noise
-//! protocol. The number of a record is part of its encryption. So if a record is changed, left out, repeated
-//! or reordered on the way, decrypting it fails, and the connection is closed.
+//! After the handshake, data is sent in records, each consisting of a length and one Noise message. The
+//! record number is the nonce, so if a record is modified, dropped, replayed or reordered in transit,
+//! decryption fails and the connection is closed.
 
 use std::{
     io::{self, Write as _},
@@ -43,33 +43,33 @@ const ROLE_OFFSET: usize = 11;
 const LENGTH_BYTES: usize = 2;
 /// The number of bytes that encryption adds to the contents of a record.
 const TAG_BYTES: usize = 16;
-/// The maximum size of the contents of a record that is sent. The protocol allows more, but the receiver can
-/// only decrypt complete records, so smaller ones arrive sooner.
+/// The maximum plaintext size of an outgoing record. The protocol allows more, but the receiver can decrypt
+/// only complete records, so smaller records reduce latency.
 const MAX_PLAIN_BYTES: usize = 32 << 10;
-/// The maximum size of the first record that is received. Until it is decrypted, the other side could be a
-/// stranger who replays a recorded handshake.
+/// The maximum size of the first incoming record. Until it is decrypted, the peer could be an attacker
+/// replaying a recorded handshake.
 const MAX_FIRST_RECORD_BYTES: usize = 256;
 
-/// The codec of a connection whose two sides have proved their roles.
+/// The codec for a connection on which both sides have proved their roles.
 pub(crate) struct NoiseCodec {
-    /// The role of the other side.
+    /// The peer's role.
     role: Role,
     session: StatelessTransportState,
-    /// The number of the next record that is sent.
+    /// The number of the next outgoing record.
     next_sent: AtomicU64,
     incoming: Mutex<IncomingRecord>,
 }
 
-/// The next record that is received.
+/// The record currently being received.
 #[derive(Default)]
 struct IncomingRecord {
     number: u64,
-    /// The part that has arrived, beginning with the length field.
+    /// The bytes received so far, starting with the length field.
     bytes: Vec<u8>,
 }
 
 impl NoiseCodec {
-    /// Performs the handshake as the caller of a server.
+    /// Performs the handshake as the initiator.
     pub(crate) fn initiate(secret: &Secret, socket: &mut SocketWithDeadline) -> Result<Self, ConnectError> {
         let list = secret.list.current();
         let mut hello = first_bytes(SECRET_MAGIC, ACCEPTED);
@@ -87,16 +87,16 @@ impl NoiseCodec {
         Self::new(noise, Role::Server)
     }
 
-    /// Performs the handshake with a caller. Its first message can be replayed, so only its hello, which is
-    /// encrypted with the keys of this connection, completes the proof.
+    /// Performs the handshake as the responder. The caller's first message can be replayed, so the caller is
+    /// not fully authenticated until it sends its hello, which is encrypted with this connection's keys.
     pub(crate) fn respond(secret: &Secret, socket: &mut SocketWithDeadline) -> Result<Self, ConnectError> {
         let hello = read_first_bytes(socket, SecurityMode::Secret);
         let list = secret.list.current();
         let (mut noise, caller) =
             hello.and_then(|hello| check_caller(&list, &hello)).inspect_err(|error| {
                 if error.is_permanent() {
-                    // The caller speaks this protocol, but has another secret, protection or version. Tell it
-                    // which.
+                    // The caller speaks this protocol, but has a different secret, security mode or version.
+                    // Tell it which.
                     let _told = socket.write_all(&first_bytes(SECRET_MAGIC, error.refusal().code()));
                 }
             })?;
@@ -113,8 +113,8 @@ impl NoiseCodec {
     }
 }
 
-/// Checks that the caller has the role that it names, with one of the accepted secrets. Returns the caller's
-/// keys too.
+/// Verifies the caller's claimed role against each accepted secret. Returns the handshake state and the
+/// caller's keys.
 fn check_caller(list: &SecretList, hello: &[u8; LENGTH]) -> Result<(HandshakeState, Keys), ConnectError> {
     let (header, message) = hello.split_at(HEADER_LENGTH);
     let role = *Role::ALL.get(usize::from(header[ROLE_OFFSET])).ok_or_else(wrong_secret)?;
@@ -130,12 +130,12 @@ fn check_caller(list: &SecretList, hello: &[u8; LENGTH]) -> Result<(HandshakeSta
 
 fn wrong_secret() -> ConnectError {
     ConnectionRefusal::Secret.error(
-        "it does not know this node's secret: give all servers the same one, and derive those of admins and clients \
-         from it",
+        "the peer does not know this node's secret; use the same secret on all servers, and derive admin \
+         and client secrets from it",
     )
 }
 
-/// Creates the handshake. The proofs fail if the two sides have not seen the same `header`.
+/// Creates the handshake builder. Authentication fails unless both sides saw the same `header`.
 fn builder<'a>(key: &'a Key, header: &'a [u8]) -> io::Result<Builder<'a>> {
     let parameters = NOISE.parse().map_err(io::Error::other)?;
     let builder = Builder::new(parameters).prologue(header).map_err(io::Error::other)?;
@@ -187,7 +187,7 @@ impl Codec for NoiseCodec {
 }
 
 impl IncomingRecord {
-    /// Returns how many bytes of the length field are missing, or, after that, how many of the record.
+    /// Returns the number of bytes needed to complete the length field or, once that is known, the record.
     fn missing_bytes(&self) -> io::Result<usize> {
         let Some(length) = self.bytes.first_chunk() else { return Ok(LENGTH_BYTES - self.bytes.len()) };
         let length = usize::from(u16::from_be_bytes(*length));
@@ -203,10 +203,10 @@ impl IncomingRecord {
 mod tests {
     use super::*;
 
-    /// The size of a record with four bytes.
+    /// The size of a record with a four-byte payload.
     const RECORD_BYTES: usize = LENGTH_BYTES + 4 + TAG_BYTES;
 
-    /// Returns the records with these contents, and the codec of their receiver.
+    /// Encrypts `contents` into records, and returns them with the receiver's codec.
     fn records(contents: &[&[u8]]) -> (Vec<u8>, NoiseCodec) {
         let builder = || Builder::new("Noise_NN_25519_ChaChaPoly_BLAKE2s".parse().unwrap());
         let mut one = builder().build_initiator().unwrap();
@@ -249,7 +249,7 @@ mod tests {
         for at in 0..3 * RECORD_BYTES {
             let ((mut sealed, receiver), mut opened) = (records(&[b"one ", b"two ", b"six "]), Vec::new());
             sealed[at] ^= 1;
-            // If the length has grown, the receiver notices it only when more bytes arrive.
+            // If the flip increased the length field, the receiver detects it only when more bytes arrive.
             sealed.extend([0; 256]);
             assert!(receiver.open(&sealed, &mut opened).is_err(), "byte {at}");
             assert_eq!(opened, b"one two six "[..at / RECORD_BYTES * 4], "byte {at}");
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn dropped_replayed_or_reordered_records_are_refused() {
+    fn dropped_replayed_or_reordered_records_are_rejected() {
         for order in [&[1_usize][..], &[0, 0], &[1, 0]] {
             let (sealed, receiver) = records(&[b"one ", b"two "]);
             let moved: Vec<u8> =
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_first_record_is_refused_before_its_contents_arrive() {
+    fn oversized_first_record_is_rejected_early() {
         let (sealed, receiver) = records(&[&[0; MAX_FIRST_RECORD_BYTES]]);
         assert!(receiver.open(&sealed[..LENGTH_BYTES], &mut Vec::new()).is_err());
     }

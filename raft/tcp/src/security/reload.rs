@@ -1,8 +1,8 @@
-//! Replaces a secret or certificates while they are in use.
+//! Hot reloading of secrets and certificates.
 //!
-//! New credentials are checked before they replace the current ones, so a damaged or half-written file
-//! changes nothing. After a replacement, the connections that the new credentials would not have accepted are
-//! closed. Otherwise an attacker who has stolen a key could stay connected for ever.
+//! New credentials are validated before they replace the current ones, so a corrupt or half-written file has
+//! no effect. After a reload, connections that the new credentials would not have accepted are closed.
+//! Otherwise an attacker with a stolen key could stay connected indefinitely.
 
 use std::{
     fmt, io, mem,
@@ -16,14 +16,14 @@ use crate::{
     sockets::{Socket, WeakSocket},
 };
 
-/// A reload counts as failed if it has not ended after this time. A read from a network file system can block
-/// for ever.
+/// A reload is reported as failed if it takes longer than this. A read from a network file system can block
+/// indefinitely.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The keys of a secret, or the certificates of TLS.
+/// A secret's keys, or a set of TLS certificates.
 pub(super) trait Credentials: Sized {
     type Error: fmt::Display;
-    /// What the other side of a connection has presented in its handshake.
+    /// The credential that a peer presented in its handshake.
     type Proof;
 
     fn unreadable(path: &Path, cause: io::Error) -> Self::Error;
@@ -31,22 +31,20 @@ pub(super) trait Credentials: Sized {
     /// Parses the contents of the files at `paths`.
     fn parse(paths: &[PathBuf], contents: &[Vec<u8>]) -> Result<Self, Self::Error>;
 
-    /// Fails if `next` is valid by itself, but cannot be what the operator has meant to replace these
-    /// credentials with.
+    /// Fails if `next`, though valid on its own, cannot be the intended replacement for these credentials.
     fn check_successor(&self, next: &Self) -> Result<(), Self::Error>;
 
     fn accepts(&self, proof: &Self::Proof) -> bool;
 
-    /// Describes the credentials for the log, without any secret part.
+    /// Describes the credentials for logging, without revealing secrets.
     fn summary(&self) -> String;
 }
 
 /// Credentials that can be replaced, and the connections that depend on them.
 pub(super) struct Reloadable<C: Credentials> {
-    /// The files that are read again. Empty if the credentials have not come from regular files.
+    /// The files to reload from. Empty if the credentials did not come from regular files.
     paths: Vec<PathBuf>,
-    /// The last contents of the files that could be used. Locked during a whole replacement, which handshakes
-    /// never wait for.
+    /// The last valid file contents. This lock is held throughout a reload, and handshakes never take it.
     contents: Mutex<Vec<Vec<u8>>>,
     state: Mutex<State<C>>,
 }
@@ -56,28 +54,28 @@ struct State<C: Credentials> {
     connections: Vec<(WeakSocket, C::Proof)>,
     reloads: u64,
     error: Option<String>,
-    /// When the reload that is in progress began.
+    /// When the current reload started.
     reloading_since: Option<Instant>,
 }
 
-/// What an operator must know about the credentials of a server.
+/// The status of a server's credentials, for operators.
 pub(crate) struct CredentialStatus {
     pub(crate) summary: String,
     pub(crate) has_files: bool,
-    /// How often the credentials were replaced.
+    /// The number of times the credentials were replaced.
     pub(crate) reloads: u64,
-    /// Why the present contents of the files cannot be used.
+    /// The reason the current file contents cannot be used, if any.
     pub(crate) error: Option<String>,
     /// `None` for a secret, which does not expire.
     pub(crate) expiry: Option<Expiry>,
 }
 
-/// The end of a certificate's validity.
+/// A certificate's expiry.
 #[derive(Clone, Copy)]
 pub(crate) struct Expiry {
-    /// The time since 1970.
+    /// The expiry time, relative to the Unix epoch.
     pub(crate) at: Duration,
-    /// How long before that operators are warned.
+    /// How long before expiry to start warning.
     pub(crate) notice: Duration,
 }
 
@@ -108,16 +106,16 @@ impl<C: Credentials> Reloadable<C> {
         Arc::clone(&self.state.lock().current)
     }
 
-    /// Reads the files again, and uses their contents if they have changed.
+    /// Rereads the files and applies their contents if they have changed.
     pub(super) fn reload(&self) -> Result<(), C::Error> {
         if self.paths.is_empty() {
             return Ok(());
         }
         let mut contents = self.contents.lock();
         self.state.lock().reloading_since = Some(Instant::now());
-        // Reading a pipe could block for ever, and then no later change would be noticed.
+        // Reading a pipe could block forever, which would prevent all later reloads.
         let new = match self.paths.iter().find(|path| !fs::is_regular_file(path)) {
-            Some(path) => Err(C::unreadable(path, io::Error::other("there is no regular file"))),
+            Some(path) => Err(C::unreadable(path, io::Error::other("missing or not a regular file"))),
             None => read::<C>(&self.paths),
         };
         let reloaded = new.and_then(|new| {
@@ -157,8 +155,8 @@ impl<C: Credentials> Reloadable<C> {
         Ok(())
     }
 
-    /// Records a connection whose handshake has `used` some credentials. Fails if these were replaced
-    /// meanwhile by ones that do not accept it.
+    /// Registers a connection that was authenticated with the credentials `used`. Fails if they have since
+    /// been replaced by credentials that do not accept it.
     pub(super) fn register(&self, used: &Arc<C>, socket: &Socket, proof: C::Proof) -> io::Result<()> {
         let mut state = self.state.lock();
         if !Arc::ptr_eq(used, &state.current) && !state.current.accepts(&proof) {
@@ -167,7 +165,7 @@ impl<C: Credentials> Reloadable<C> {
         let connections = &mut state.connections;
         if connections.len() == connections.capacity() {
             connections.retain(|(socket, _)| socket.is_open());
-            // This keeps the next search as far away as this one was long.
+            // Reserve as many slots as remain in use, to amortize the cost of the scan.
             connections.reserve(connections.len());
         }
         connections.push((socket.downgrade(), proof));
@@ -181,7 +179,7 @@ impl<C: Credentials> Reloadable<C> {
         let describe_stall = |lasted: Duration| {
             let paths: Vec<_> = self.paths.iter().map(|path| path.display().to_string()).collect();
             format!(
-                "reading {} has not finished in {lasted:.0?}: check whether the file system hangs",
+                "reading {} has not finished in {lasted:.0?}; check for a hung file system",
                 paths.join(", ")
             )
         };
@@ -212,7 +210,7 @@ impl Expiry {
 
 impl fmt::Display for Expiry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let verb = if self.has_passed() { "has expired" } else { "expires" };
+        let verb = if self.has_passed() { "expired" } else { "expires" };
         write!(f, "{verb} at {}", humantime::format_rfc3339_seconds(UNIX_EPOCH + self.at))
     }
 }
@@ -252,10 +250,10 @@ mod tests {
         }
     }
 
-    /// L8: Reading the file of the secret blocked on a file system that hung. The server ignored all later
-    /// changes of the secret, and did not say so.
+    /// L8: Reading the secret file blocked on a hung file system, and the server silently ignored all later
+    /// changes to the secret.
     #[test]
-    fn l8_reload_that_hangs_is_an_error_until_it_ends() {
+    fn hung_reload_is_reported_until_it_completes() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let credentials = Arc::new(Reloadable::<Blocking>::from_files(vec![file.path().to_owned()]).unwrap());
         std::fs::write(&file, "new").unwrap();

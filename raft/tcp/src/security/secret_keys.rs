@@ -1,13 +1,13 @@
-//! The keys that one secret contains, how they are derived, and their form as a line of text.
+//! The keys in a secret, their derivation and their text encoding.
 //!
 //! ```text
 //! cluster's secret ─┬─► the servers' private key ──► the servers' public key
 //!                   └─► servers' pre-shared key ──► admins' pre-shared key ──► clients' pre-shared key
 //! ```
 //!
-//! No arrow can be followed backwards. The public key is computed by X25519, and all others by the HKDF
-//! (RFC 5869) of the Noise protocol. The secret of an admin or a client consists of its pre-shared key and
-//! the servers' public key.
+//! Every derivation is one-way. The public key is computed with X25519, and all other keys with the Noise
+//! protocol's HKDF (RFC 5869). An admin or client secret consists of the role's pre-shared key and the
+//! servers' public key.
 
 use std::io;
 
@@ -26,7 +26,7 @@ pub(super) struct Keys {
     pub(super) role: Role,
     /// The pre-shared key, which proves the role.
     pub(super) shared: Key,
-    /// The public key of the servers, by which a caller recognizes them. It also identifies the cluster's
+    /// The servers' public key, which callers use to authenticate them. It also identifies the cluster's
     /// secret.
     pub(super) public: Key,
     /// The cluster's secret. Only servers have it.
@@ -34,7 +34,7 @@ pub(super) struct Keys {
 }
 
 impl Keys {
-    /// Returns the keys of a new cluster.
+    /// Generates keys for a new cluster.
     pub(super) fn generate() -> io::Result<Self> {
         let mut random = DefaultResolver.resolve_rng().ok_or(io::ErrorKind::Unsupported)?;
         let mut root = Key::default();
@@ -51,19 +51,19 @@ impl Keys {
         #[expect(clippy::expect_used, reason = "this depends only on the build")]
         let mut curve = DefaultResolver
             .resolve_dh(&DHChoice::Curve25519)
-            .expect("`Cargo.toml` selects this curve of `snow`");
+            .expect("`Cargo.toml` enables this curve in `snow`");
         let mut public = Key::default();
         curve.set(&private_key(&root));
         public.copy_from_slice(curve.pubkey());
         Self { role: Role::Server, shared: derive(Role::Server.name(), &root), public, root: Some(root) }
     }
 
-    /// Returns the private key of the servers, if these are the keys of one.
+    /// Returns the servers' private key, if this is a server secret.
     pub(super) fn private(&self) -> Option<Key> {
         self.root.as_ref().map(private_key)
     }
 
-    /// Returns the keys of `role`, unless that is stronger than the role of these.
+    /// Derives the keys for `role`. Returns `None` if `role` is more privileged than `self.role`.
     pub(super) fn for_role(&self, role: Role) -> Option<Self> {
         let weaker = Role::ALL.into_iter().rev().filter(|weaker| (role..self.role).contains(weaker));
         let shared = weaker.fold(self.shared, |key, weaker| derive(weaker.name(), &key));
@@ -71,14 +71,14 @@ impl Keys {
         (role <= self.role).then_some(Self { role, shared, public: self.public, root })
     }
 
-    /// Returns the keys as a line of a file, without a line feed.
+    /// Encodes the keys as a line of a secret file, without a trailing newline.
     pub(super) fn to_line(&self) -> String {
         let keys = self.root.map_or_else(|| [self.shared, self.public].concat(), Vec::from);
         let line = format!("{}{}", prefix(self.role), hexadecimal(&keys));
         format!("{line}-{:08x}", crc32fast::hash(line.as_bytes()))
     }
 
-    /// Parses a line. Returns `None` if it is damaged.
+    /// Parses a line. Returns `None` if it is corrupt.
     pub(super) fn from_line(line: &str) -> Option<Self> {
         let (role, digits) =
             Role::ALL.into_iter().find_map(|role| Some((role, line.strip_prefix(&prefix(role))?)))?;
@@ -97,12 +97,12 @@ impl Keys {
         (keys.to_line() == line).then_some(keys)
     }
 
-    /// Returns whether a part of `text` looks like the beginning of a [line](Self::to_line).
+    /// Returns whether `text` contains the prefix of an encoded [line](Self::to_line).
     pub(super) fn appear_in(text: &str) -> bool {
         Role::ALL.into_iter().any(|role| text.contains(&prefix(role)))
     }
 
-    /// Returns the first digits of the public key. They tell secrets apart, and need not be kept secret.
+    /// Returns the first hex digits of the public key, which identify a secret and are safe to disclose.
     pub(super) fn fingerprint(&self) -> String {
         hexadecimal(&self.public[..4])
     }
@@ -116,11 +116,11 @@ fn private_key(root: &Key) -> Key {
     derive("private key", root)
 }
 
-/// Derives a key with HKDF. The salt names its purpose, so that no two keys are related.
+/// Derives a key with HKDF. The salt includes `purpose` for domain separation.
 fn derive(purpose: &str, input: &[u8]) -> Key {
     #[expect(clippy::expect_used, reason = "this depends only on the build")]
     let mut hash =
-        DefaultResolver.resolve_hash(&HashChoice::Blake2s).expect("`Cargo.toml` selects this hash of `snow`");
+        DefaultResolver.resolve_hash(&HashChoice::Blake2s).expect("`Cargo.toml` enables this hash in `snow`");
     let mut key = Key::default();
     hash.hkdf(format!("quorate {purpose}").as_bytes(), input, 1, &mut key, &mut [], &mut []);
     key

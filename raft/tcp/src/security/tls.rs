@@ -1,9 +1,9 @@
 //! The certificates for mutual TLS 1.3, with which servers, admins and clients prove their roles.
 //!
-//! Each of them has a certificate that is signed by the cluster's certificate authority. A DNS name in it
-//! gives the role, or else the node and the cluster: [`Tls::name`]. Both sides of a connection check the
-//! certificate of the other. So a process without a valid certificate learns nothing, and a process with one
-//! cannot pretend to have another name.
+//! Every participant has a certificate signed by the cluster's certificate authority (CA). A DNS name in the
+//! certificate identifies either the role, or the node and cluster ([`Tls::name`]). Each side of a connection
+//! verifies the other's certificate, so a process without a valid certificate learns nothing, and a process
+//! with one cannot claim a different name.
 
 use std::{
     fmt, io,
@@ -24,18 +24,18 @@ use rustls::{
 use super::reload::{CredentialStatus, Credentials, Expiry, Reloadable};
 use crate::{Role, consensus::NodeId, util::resource_errors::remedy};
 
-/// The default for the time before the expiry of its certificate at which a server begins to warn.
+/// The default for how long before its certificate expires a server starts warning.
 const EXPIRY_NOTICE: Duration = Duration::from_secs(28 * 24 * 3600);
 
-/// The certificates and the key of a server, an admin or a client, and the certificate authority with which
-/// it checks others.
+/// The certificate chain and key of a server, admin or client, and the certificate authority it uses to
+/// verify peers.
 ///
-/// If they have come [from files](Self::from_pem_files), a server reads these again every second, and a
-/// client whenever it connects. Clones share the certificates, so they change for all of them.
+/// If loaded [from files](Self::from_pem_files), the certificates are reloaded every second by a server, and
+/// on every connect by a client. Clones share the certificates, so a change applies to all of them.
 #[derive(Clone)]
 pub struct Tls {
     pub(super) certificates: Arc<Reloadable<Certificates>>,
-    /// Whether each certificate names its node. Otherwise, they all have the name of a server.
+    /// Whether each certificate names its node. If not, all nodes use the name [`SERVER`](Self::SERVER).
     pub(super) names_nodes: bool,
     expiry_notice: Duration,
 }
@@ -49,34 +49,35 @@ pub(super) struct Certificates {
     roots: Arc<RootCertStore>,
     verifier: Arc<dyn ClientCertVerifier>,
     role: Role,
-    /// The earliest end of validity in the own chain, as the time since 1970.
+    /// The earliest expiry in the local certificate chain, relative to the Unix epoch.
     expires_at: Duration,
-    /// Why a server with the same authority would have refused the own certificate when it was read.
+    /// The error, if any, with which a server trusting the same CA would have rejected the local certificate
+    /// at load time.
     refusal: Option<rustls::Error>,
 }
 
-/// The certificates that the other side of a connection has presented.
+/// The certificate chain that a peer presented.
 pub(super) struct PeerChain {
     chain: Vec<CertificateDer<'static>>,
     is_caller: bool,
-    /// The time of the handshake. A reload does not close a connection only because its certificate has
-    /// expired since then, because that would cut off the first server that is renewed late.
+    /// The time of the handshake. A reload does not close a connection merely because the peer's certificate
+    /// has since expired, as that would disconnect the first server to be renewed after expiry.
     time: UnixTime,
 }
 
-/// Why certificates or a key cannot be used.
+/// An error loading certificates or a key.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum TlsError {
     /// A file cannot be read.
     #[error(
         "cannot read {path}: {cause}; {remedy}",
-        remedy = remedy(.cause, "check the path and who may read it")
+        remedy = remedy(.cause, "check the path and its permissions")
     )]
     Unreadable {
         /// The file.
         path: String,
-        /// The error of the operating system.
+        /// The underlying I/O error.
         cause: io::Error,
     },
     /// The data is not valid PEM, or contains something else.
@@ -98,8 +99,8 @@ impl Tls {
     /// The DNS name in the certificates of all servers that are started as a `Server`.
     pub const SERVER: &str = "server.quorate";
 
-    /// The DNS name in the certificates of [admins](Role::Admin). A certificate with neither this name nor
-    /// [`SERVER`](Self::SERVER) is that of a client.
+    /// The DNS name in [admin](Role::Admin) certificates. A certificate with neither this name nor
+    /// [`SERVER`](Self::SERVER) has the client role.
     pub const ADMIN: &str = "admin.quorate";
 
     /// Returns the DNS name that the certificate of a node must have, such as `node-2.cluster-7.quorate`.
@@ -111,9 +112,8 @@ impl Tls {
         format!("node-{}.cluster-{cluster}.quorate", node.0)
     }
 
-    /// Reads PEM data: the certificates of the cluster's certificate authority, the node's own certificate
-    /// with any intermediate certificates, and the node's key. While you replace the authority, pass the
-    /// certificates of both.
+    /// Parses PEM data: the cluster's CA certificates, the node's certificate with any intermediates, and the
+    /// node's key. During a CA rotation, pass both the old and the new CA certificates.
     ///
     /// # Errors
     /// Returns a [`TlsError`] if any of the data is not valid.
@@ -121,8 +121,8 @@ impl Tls {
         Ok(Self::new(Reloadable::new(Certificates::from_pem(authority, certificates, key)?)))
     }
 
-    /// Does the same as [`from_pem`](Self::from_pem), with PEM files. They are [reloaded](Self::reload) when
-    /// they change.
+    /// Like [`from_pem`](Self::from_pem), but reads PEM files, which are [reloaded](Self::reload) when they
+    /// change.
     ///
     /// # Errors
     /// Returns a [`TlsError`] if a file cannot be read or is not valid.
@@ -139,46 +139,46 @@ impl Tls {
         Self { certificates: Arc::new(certificates), names_nodes: true, expiry_notice: EXPIRY_NOTICE }
     }
 
-    /// Sets how long before the expiry of its certificate a server begins to warn. Default: 28 days. Choose
-    /// less if your certificates are renewed automatically at a later time.
+    /// Sets how long before its certificate expires a server starts warning. Default: 28 days. Lower this if
+    /// your certificates are renewed automatically closer to expiry.
     #[must_use]
     pub fn with_expiry_notice(self, expiry_notice: Duration) -> Self {
         Self { expiry_notice, ..self }
     }
 
-    /// Returns when the own certificate expires, or an intermediate one if that is earlier.
+    /// Returns the earliest expiry time of the local certificate and its intermediates.
     #[must_use]
     pub fn expires_at(&self) -> SystemTime {
         UNIX_EPOCH + self.certificates.current().expires_at
     }
 
-    /// Reads the files again now, if the certificates have come from files. Open connections stay open,
-    /// unless the certificate of their other side is from an authority that is no longer trusted.
+    /// Reloads the certificates now, if they came from files. Existing connections stay open, unless the
+    /// peer's certificate was issued by a CA that is no longer trusted.
     ///
     /// # Errors
-    /// Returns a [`TlsError`] if the files are not valid, or if the new certificate has expired, is for
-    /// another role, or is no longer from a trusted authority. The earlier certificates then stay in use.
+    /// Returns a [`TlsError`] if the files are invalid, or if the new certificate has expired, is for a
+    /// different role, or is no longer from a trusted CA. The previous certificates then stay in use.
     pub fn reload(&self) -> Result<(), TlsError> {
         self.certificates.reload()
     }
 
-    /// Like [`reload`](Self::reload), for certificates that are not in files: replaces them by those of
-    /// `other`.
+    /// Replaces the certificates with those in `other`. This is the equivalent of [`reload`](Self::reload)
+    /// for certificates that are not stored in files.
     ///
     /// # Errors
-    /// The same as [`reload`](Self::reload).
+    /// Fails under the same conditions as [`reload`](Self::reload).
     pub fn renew(&self, other: &Self) -> Result<(), TlsError> {
         self.certificates.renew(&other.certificates)
     }
 
-    /// Expects the name [`SERVER`](Self::SERVER) in the certificates of all peers. This is for servers whose
-    /// node ids are not known when the certificates are issued.
+    /// Expects the name [`SERVER`](Self::SERVER) in all peer certificates. Use this if node IDs are not known
+    /// when the certificates are issued.
     #[must_use]
     pub fn for_servers(self) -> Self {
         Self { names_nodes: false, ..self }
     }
 
-    /// Returns whether the own certificate needs the name [`SERVER`](Self::SERVER) to be that of a node, and
+    /// Returns whether nodes are required to have the name [`SERVER`](Self::SERVER) and the local certificate
     /// lacks it.
     pub(crate) fn lacks_server_name(&self) -> bool {
         !self.names_nodes && self.certificates.current().role != Role::Server
@@ -211,7 +211,7 @@ impl Certificates {
             .with_client_cert_verifier(Arc::clone(&verifier))
             .with_single_cert(chain.clone(), key.clone_key())
             .map_err(unusable)?;
-        // A caller that resumes a session would be accepted after its certificate has expired.
+        // Disable session resumption, which would accept a caller whose certificate has since expired.
         server.send_tls13_tickets = 0;
         let client = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])
@@ -225,7 +225,7 @@ impl Certificates {
             server: Arc::new(server),
             roots,
             role: role_of(&chain),
-            expires_at: expires_at.ok_or_else(|| unusable("the certificate has no period of validity"))?,
+            expires_at: expires_at.ok_or_else(|| unusable("the certificate has no validity period"))?,
             refusal: verifier.verify_client_cert(&chain[0], &chain[1..], UnixTime::now()).err(),
             verifier,
         })
@@ -259,9 +259,9 @@ impl Credentials for Certificates {
         }
         match (&self.refusal, &next.refusal) {
             (None, Some(refusal)) => {
-                Err(unusable(format!("the authority does not accept the certificate ({refusal})")))
+                Err(unusable(format!("the certificate fails verification against the CA ({refusal})")))
             }
-            // The certificates of clients may come from an authority that only the servers trust.
+            // Client certificates may come from a CA that only the servers trust.
             _ => Ok(()),
         }
     }
@@ -280,7 +280,7 @@ impl Credentials for Certificates {
 
     fn summary(&self) -> String {
         format!(
-            "the certificate {}, and the number of trusted authorities is {}",
+            "the certificate {}; trusted CAs: {}",
             self.expiry(),
             self.roots.len()
         )
@@ -308,8 +308,8 @@ pub(super) fn has_name(chain: &[CertificateDer<'_>], name: &str) -> bool {
         .is_some_and(|(own, name)| verify_server_name(&own, &name).is_ok())
 }
 
-/// Returns the end of a certificate's validity. rustls tells it only in the error for an expired certificate.
-/// Asking it to verify the certificate at the end of time spares the library a second parser of X.509.
+/// Returns a certificate's expiry time. rustls exposes it only in the error for an expired certificate, so
+/// this verifies the certificate at the maximum timestamp, which avoids depending on a second X.509 parser.
 fn not_after(verifier: &dyn ClientCertVerifier, certificate: &CertificateDer<'_>) -> Option<Duration> {
     match verifier.verify_client_cert(certificate, &[], UnixTime::since_unix_epoch(Duration::MAX)) {
         Err(rustls::Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. })) => {
@@ -327,7 +327,7 @@ fn parse(pem: &[u8], what: &'static str) -> Result<Vec<CertificateDer<'static>>,
     let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     let certificates = parsed.map_err(|error| TlsError::NotPem { what, reason: error.to_string() })?;
     if certificates.is_empty() {
-        return Err(TlsError::NotPem { what, reason: "there is none in it".to_owned() });
+        return Err(TlsError::NotPem { what, reason: "no certificate found".to_owned() });
     }
     Ok(certificates)
 }

@@ -1,4 +1,4 @@
-//! The handshake and the codec of connections that are protected by [TLS](super::tls).
+//! The handshake and codec for [TLS](super::tls) connections.
 
 use std::{
     io::{self, BufRead as _, Write as _},
@@ -24,7 +24,7 @@ pub(crate) struct TlsCodec {
 }
 
 impl TlsCodec {
-    /// Performs the TLS handshake with `peer`, which must prove its identity.
+    /// Performs the TLS handshake as the client, and verifies the peer's identity.
     pub(crate) fn initiate(
         tls: &Tls,
         socket: &mut SocketWithDeadline,
@@ -38,7 +38,7 @@ impl TlsCodec {
         Self::complete(tls, &used, connection.into(), socket)
     }
 
-    /// Performs the TLS handshake with a caller, which must have a certificate of the cluster.
+    /// Performs the TLS handshake as the server. The caller must present a certificate from the cluster's CA.
     pub(crate) fn respond(tls: &Tls, socket: &mut SocketWithDeadline) -> io::Result<Self> {
         let used = tls.certificates.current();
         let connection = ServerConnection::new(Arc::clone(&used.server)).map_err(io::Error::other)?;
@@ -63,9 +63,9 @@ impl Codec for TlsCodec {
     fn open(&self, mut raw: &[u8], plain: &mut Vec<u8>) -> io::Result<()> {
         let mut connection = self.connection.lock();
         loop {
-            // The buffer of rustls is limited, so take out the decrypted data before adding more.
+            // The rustls buffer is bounded, so drain the plaintext before feeding in more data.
             match connection.reader().into_first_chunk() {
-                // The other side has announced the end of the connection.
+                // The peer sent `close_notify`.
                 Ok([]) => return Ok(()),
                 Ok(chunk) => {
                     let length = chunk.len();
@@ -86,7 +86,7 @@ impl Codec for TlsCodec {
     fn seal(&self, mut plain: &[u8], raw: &mut Vec<u8>) -> io::Result<()> {
         let mut connection = self.connection.lock();
         while !plain.is_empty() {
-            // The buffer of rustls is limited, so it may accept only a part.
+            // The rustls buffer is bounded, so this write may be partial.
             let sealed = connection.writer().write(plain)?;
             plain = &plain[sealed..];
             while connection.wants_write() {
@@ -108,6 +108,6 @@ impl Codec for TlsCodec {
         if has_name(self.connection.lock().peer_certificates().unwrap_or_default(), &name) {
             return Ok(());
         }
-        Err(ConnectionRefusal::Certificate.error(format!("its certificate is not for {claimed}")))
+        Err(ConnectionRefusal::Certificate.error(format!("the peer's certificate is not valid for {claimed}")))
     }
 }

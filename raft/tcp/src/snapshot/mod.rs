@@ -1,4 +1,4 @@
-//! The parts of a snapshot transfer that need no connection: its source and its destination.
+//! The connection-independent parts of a snapshot transfer: reading and storing the data.
 
 pub(crate) mod partial;
 pub(crate) mod prefix;

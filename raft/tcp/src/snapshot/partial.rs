@@ -1,9 +1,9 @@
-//! Keeps partly received snapshots when their connection breaks, so that the transfer can be resumed.
+//! Keeps partially received snapshots when their connection breaks, so that the transfer can be resumed.
 //!
-//! Only leaders send snapshots, and a follower needs one at a time. So a server receives at most one snapshot
-//! for each group. A new connection with a snapshot for the same group closes the older connection, even if
-//! it comes from another server. If both carry the same snapshot, the new connection continues where the old
-//! one stopped.
+//! Only leaders send snapshots, and a follower needs only one at a time, so a server receives at most one
+//! snapshot per group. A new snapshot connection for the same group closes the older one, even if it comes
+//! from a different server. If both carry the same snapshot, the new connection resumes where the old one
+//! stopped.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -16,10 +16,10 @@ use crate::{
     sockets::{Socket, WeakSocket},
 };
 
-/// How long a partly received snapshot is kept, so that its sender can continue after a broken connection.
+/// How long a partial snapshot is kept for its sender to resume after a broken connection.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// The partly received snapshots, one for each group.
+/// Partially received snapshots, at most one per group.
 #[derive(Default)]
 pub(crate) struct PartialSnapshots {
     slots: Mutex<BTreeMap<GroupId, Slot>>,
@@ -28,18 +28,18 @@ pub(crate) struct PartialSnapshots {
 #[derive(Default)]
 struct Slot {
     unfinished: Unfinished,
-    /// The connection that receives the snapshot, or that received it last.
+    /// The current or most recent connection for the snapshot.
     socket: WeakSocket,
 }
 
-/// The partly received snapshot of a group. The thread that receives it holds the lock.
+/// A group's partially received snapshot. The receiving thread holds the lock.
 pub(crate) type Unfinished = Arc<Mutex<Option<SnapshotTransfer>>>;
 
-/// A partly received snapshot.
+/// A partially received snapshot.
 pub(crate) struct SnapshotTransfer {
     pub(crate) id: SnapshotId,
     pub(crate) spool: Spool,
-    /// When the snapshot is dropped, unless its sender continues before.
+    /// The snapshot is discarded if the transfer is not resumed by this deadline.
     deadline: Deadline,
 }
 
@@ -49,13 +49,13 @@ pub(crate) struct SnapshotId {
     pub(crate) sender: NodeId,
     /// The last entry that the snapshot contains.
     pub(crate) last: EntryId,
-    /// The size of its data, in bytes.
+    /// The size of the snapshot data, in bytes.
     pub(crate) size: u64,
 }
 
 impl PartialSnapshots {
-    /// Returns the partly received snapshot of a group, for the thread that receives one on `socket`. Closes
-    /// the connection that received it before, so that the thread of that connection ends.
+    /// Claims a group's partial snapshot for the thread receiving on `socket`. Closes the previous
+    /// connection, so that its thread exits.
     pub(crate) fn enter(&self, group: GroupId, socket: &Socket) -> Unfinished {
         let mut slots = self.slots.lock();
         let slot = slots.entry(group).or_default();
@@ -64,7 +64,7 @@ impl PartialSnapshots {
         Arc::clone(&slot.unfinished)
     }
 
-    /// Removes the snapshots that no sender has continued in time. Dropping the result deletes their files.
+    /// Removes snapshots that were not resumed in time. Dropping the result deletes their files.
     pub(crate) fn take_old(&self) -> Vec<Unfinished> {
         let mut old = Vec::new();
         self.slots.lock().retain(|_, slot| {

@@ -1,12 +1,12 @@
-//! Describes how much of a snapshot's data was read by the sender, or has arrived at the receiver.
+//! Tracks how much snapshot data the sender has read or the receiver has received.
 
 use bytes::{Buf as _, BufMut as _};
 use crc32fast::Hasher;
 
-/// The size and the checksum of the first part of a snapshot's data.
+/// The length and checksum of a prefix of a snapshot's data.
 ///
-/// The receiver sends the prefix that it already has. If the sender's data begins with the same bytes, it
-/// continues from there.
+/// The receiver reports the prefix it already has. If it matches the sender's data, the transfer resumes from
+/// there.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Prefix {
     pub(crate) bytes: u64,

@@ -1,11 +1,11 @@
-//! Reads the data of a snapshot in order to send it.
+//! Reads snapshot data for sending.
 
 use std::io::{self, Read};
 
 use super::prefix::Prefix;
 use crate::consensus::SnapshotData;
 
-/// Reads the data of a snapshot once, from the beginning to the end.
+/// A single-pass, sequential reader of snapshot data.
 pub(crate) struct Source {
     reader: Box<dyn Read + Send>,
     size: u64,
@@ -34,13 +34,13 @@ impl Source {
     /// Fills `buffer`, which must not be larger than the rest of the data.
     ///
     /// # Errors
-    /// Returns an error if the data cannot be read, or if its size is not the announced one.
+    /// Returns an error if the data cannot be read or does not have the declared size.
     pub(crate) fn read(&mut self, buffer: &mut [u8]) -> io::Result<()> {
         self.reader.read_exact(buffer)?;
         self.read.push(buffer);
-        // Some sources report damage only at their end. So read up to the end before the last piece is sent.
+        // Some sources report corruption only at EOF, so read to EOF before sending the last chunk.
         if self.left() == 0 && self.reader.read(&mut [0])? > 0 {
-            return Err(io::Error::other("it is longer than announced"));
+            return Err(io::Error::other("the data is longer than its declared size"));
         }
         Ok(())
     }

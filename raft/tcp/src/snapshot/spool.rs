@@ -1,8 +1,8 @@
-//! Stores a snapshot while it arrives, in memory or in a file.
+//! Buffers an incoming snapshot in memory or in a file.
 //!
-//! The file is removed when the last reference to the snapshot is dropped. Files that remain after a crash
-//! are removed at the next start. The file is not synced, because the node saves the snapshot to its own
-//! storage. Its contents are still verified when they are read, in case the disk has changed them.
+//! The file is removed when the last reference to the snapshot is dropped. Files left by a crash are removed
+//! at the next startup. The file is not fsynced, because the node saves the snapshot to its own storage. Its
+//! contents are still verified on read, to detect disk corruption.
 
 use std::{
     io::{self, BufWriter, Read, Write as _},
@@ -18,7 +18,7 @@ use crate::{
 
 const SUFFIX: &str = ".arriving";
 
-/// Creates the storage for arriving snapshots.
+/// Creates spools for incoming snapshots.
 pub(crate) struct Spools {
     directory: Option<PathBuf>,
     next: AtomicU64,
@@ -47,7 +47,7 @@ impl Drop for TempFile {
 }
 
 impl Spools {
-    /// Removes the files that an earlier process has left in the directory.
+    /// Removes any spool files that a previous process left in the directory.
     pub(crate) fn open(directory: Option<PathBuf>) -> io::Result<Self> {
         if let Some(directory) = &directory {
             remove_leftovers(directory)?;
@@ -81,7 +81,7 @@ fn remove_leftovers(directory: &Path) -> io::Result<()> {
 }
 
 impl Spool {
-    /// Adds the next piece. Memory is allocated as the data arrives, not for the announced size at once.
+    /// Appends a chunk. Memory is allocated as data arrives, not up front for the announced size.
     pub(crate) fn push(&mut self, chunk: &[u8]) -> io::Result<()> {
         self.arrived.push(chunk);
         match &mut self.contents {
@@ -103,7 +103,7 @@ impl Spool {
         self.arrived
     }
 
-    /// Returns the snapshot's data, after all of it was received.
+    /// Returns the snapshot data. Call this once all of it has been received.
     pub(crate) fn finish(self) -> io::Result<SnapshotData> {
         match self.contents {
             Contents::Memory { data, .. } => Ok(data.into()),
@@ -132,7 +132,7 @@ impl SnapshotSource for Spooled {
     }
 }
 
-/// Reads a file, and returns an error at its end if the contents have changed since they were written.
+/// A file reader that fails at EOF if the contents have changed since they were written.
 struct Checked {
     file: File,
     read: Prefix,
@@ -148,7 +148,7 @@ impl Read for Checked {
         if has_ended && self.read != self.whole {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
-                "an arriving snapshot was damaged on this node's disk",
+                "an incoming snapshot was corrupted on this node's disk",
             ));
         }
         Ok(count)
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_removed_with_the_last_handle_on_it() {
+    fn spool_file_is_removed_with_last_handle() {
         let directory = Directory::new("removed");
         let spools = directory.spools();
         let data = arrived(&spools);
@@ -243,7 +243,7 @@ mod tests {
         let mut spool = Spools::open(None).unwrap().spool(1 << 40).unwrap();
         spool.push(&[0; 100]).unwrap();
         let Contents::Memory { data, .. } = spool.contents else {
-            panic!("without a directory it is in memory")
+            panic!("a spool without a directory must be in memory")
         };
         assert!(data.capacity() <= 200, "{}", data.capacity());
     }

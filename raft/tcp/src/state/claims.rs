@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::env::{Instant, sync::Mutex};
 
-/// A series of dials ends after this time without one. Nodes redial at least every 2 s.
+/// A series of dials expires after this long without a new one. Nodes redial at least every 2 s.
 const EXPIRY: Duration = Duration::from_secs(6);
 
 /// A shorter series can be harmless: the other cluster may be about to learn that its member has moved.
@@ -33,12 +33,12 @@ impl Claims {
         *latest = Some(Series { cluster, first, last: now });
     }
 
-    /// Returns the cluster that has dialed last, however long ago.
+    /// Returns the cluster that dialed most recently, however long ago.
     pub(crate) fn latest(&self) -> Option<u64> {
         self.0.lock().map(|series| series.cluster)
     }
 
-    /// Returns the cluster that has been dialing for a while, and still does.
+    /// Returns the cluster, if any, that has been dialing for a while and is still doing so.
     pub(crate) fn persistent(&self) -> Option<u64> {
         let series = (*self.0.lock())?;
         let is_persistent = series.last - series.first >= PERSISTENT_AFTER && series.last.elapsed() < EXPIRY;

@@ -1,9 +1,9 @@
-//! Detects peers that run twice: two processes with the same id and the same data. This happens, for example,
-//! when a copy of a node's directory is started on another machine.
+//! Detects duplicate nodes: two processes with the same ID and the same data. This happens, for example, when
+//! a copy of a node's data directory is started on another machine.
 //!
-//! The two processes do not know of each other, and together they can vote twice in the same term. Each
-//! process chooses a random number when it starts, and sends it in its hellos. After a restart, a node has a
-//! new number, and the old one is never used again. So if two numbers alternate, there are two processes.
+//! The two processes are unaware of each other, and together they can vote twice in the same term. Each
+//! process picks a random boot ID at startup and sends it in its hellos. A restarted node never reuses its
+//! old boot ID, so two alternating boot IDs mean that there are two processes.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -12,25 +12,25 @@ use crate::{
     statistics::ConnectionRefusal,
 };
 
-/// How often an earlier process must have returned. A single return may be a delayed hello from before a
-/// restart.
+/// How many times an earlier boot ID must reappear before the node counts as a duplicate. A single
+/// reappearance may be a delayed hello from before a restart.
 const RETURNS: u32 = 3;
 /// The maximum number of processes that are remembered for a node.
 const PROCESSES_MAX: usize = 4;
 
-/// The processes of each peer that have connected recently.
+/// Tracks the processes that recently connected as each peer.
 pub(crate) struct DuplicateDetector {
     peers: Mutex<BTreeMap<NodeId, Peer>>,
-    /// How long a process is considered running after its last hello. This is longer than the time between
-    /// two of its attempts to connect.
+    /// How long a process is considered running after its last hello. This is longer than the interval
+    /// between its connection attempts.
     memory: Duration,
 }
 
 #[derive(Default)]
 struct Peer {
-    /// The processes, latest first, and until when each is considered running.
+    /// Boot IDs, most recent first, each with the deadline until which its process is considered running.
     processes: Vec<(u64, Deadline)>,
-    /// How often a process has returned after another one.
+    /// The number of times a boot ID has reappeared after a different one.
     returns: u32,
 }
 
@@ -39,12 +39,12 @@ impl DuplicateDetector {
         Self { peers: Mutex::default(), memory }
     }
 
-    /// Records a hello of a process of `node`. Fails if another process of that node is running too.
+    /// Records a hello from `node`. Fails if another process is also running as that node.
     pub(crate) fn check(&self, node: NodeId, boot_id: u64) -> Result<(), ConnectError> {
         if self.peers.lock().entry(node).or_default().receive(boot_id, Deadline::after(self.memory)) {
             return Err(ConnectionRefusal::DuplicateNode.error(format!(
-                "{node} runs twice: two processes connect with its id and its data, perhaps from a copy of its \
-                 directory. Stop one of them; until then, both are refused"
+                "{node} is running twice (possibly from a copy of its data directory), so both processes \
+                 are refused; stop one of them"
             )));
         }
         Ok(())
@@ -60,7 +60,9 @@ impl Peer {
         }
         let before = self.processes.iter().position(|(other, _)| *other == boot_id);
         self.returns += u32::from(before.is_some_and(|before| before > 0));
-        before.map(|before| self.processes.remove(before));
+        if let Some(before) = before {
+            self.processes.remove(before);
+        }
         self.processes.insert(0, (boot_id, until));
         self.processes.truncate(PROCESSES_MAX);
         self.returns >= RETURNS
@@ -85,19 +87,19 @@ mod tests {
     }
 
     #[test]
-    fn a_hello_that_comes_late_makes_no_duplicates() {
+    fn delayed_hello_is_not_reported_as_duplicate() {
         assert_eq!(told(&DuplicateDetector::new(LONG), &[1, 2, 1, 2, 2, 2]), [false; 6]);
     }
 
     #[test]
-    fn two_processes_that_are_heard_in_turns_are_duplicates() {
+    fn alternating_boot_ids_are_reported_as_duplicates() {
         let duplicates = DuplicateDetector::new(LONG);
         assert_eq!(told(&duplicates, &[1, 2, 1, 2, 1, 2, 1]), [false, false, false, false, true, true, true]);
-        assert!(duplicates.check(NodeId(3), 1).is_ok(), "another node is another matter");
+        assert!(duplicates.check(NodeId(3), 1).is_ok(), "other nodes are unaffected");
     }
 
     #[test]
-    fn when_one_has_fallen_silent_the_other_is_heard_again() {
+    fn expired_boot_id_is_not_reported_as_duplicate() {
         let duplicates = DuplicateDetector::new(Duration::ZERO);
         assert_eq!(told(&duplicates, &[1, 2, 1, 2, 1, 2, 1]), [false; 7]);
     }

@@ -42,12 +42,12 @@ impl Inboxes {
         attached.get(&group).filter(|own| own.replica == replica).map(|own| Arc::clone(&own.inbox))
     }
 
-    /// Returns the inboxes of all groups, that of group 0 first.
+    /// Returns the inboxes of all groups, starting with group 0.
     pub(crate) fn all(&self) -> Vec<Arc<dyn Inbox>> {
         self.attached.read().values().map(|own| Arc::clone(&own.inbox)).collect()
     }
 
-    /// Returns the inbox of the group's replica on this server, whatever its id.
+    /// Returns the inbox of the group's local replica, regardless of its ID.
     pub(crate) fn of(&self, group: GroupId) -> Option<Arc<dyn Inbox>> {
         self.attached.read().get(&group).map(|own| Arc::clone(&own.inbox))
     }

@@ -1,10 +1,9 @@
-//! Remembers the incarnation that each peer had at the first contact, to recognize peers that have lost their
-//! data.
+//! Records each peer's incarnation on first contact, to detect peers that have lost their data.
 //!
-//! The incarnations are kept in memory and, optionally, in a file. The file has a line with the format, a
-//! line such as `n2 00c0ffee00c0ffee` for each node, and the checksum of everything before it. To change the
-//! file, the transport writes a new one, syncs it, renames it into place, and syncs the directory. After a
-//! crash, either the old file or the new one is there.
+//! Incarnations are kept in memory and, optionally, in a file. The file contains a format line, one line per
+//! node such as `n2 00c0ffee00c0ffee`, and a checksum of everything before it. To update it, the transport
+//! writes a new file, fsyncs it, renames it into place and fsyncs the directory, so a crash leaves either the
+//! old file or the new one.
 
 use std::{
     collections::BTreeMap,
@@ -40,29 +39,29 @@ impl Incarnations {
         Ok(Self { known: Mutex::new(known), file: file.map(fs::absolute) })
     }
 
-    /// Checks that `node` has the known incarnation. If the node is new and one of the peers, its incarnation
-    /// is stored.
+    /// Checks `incarnation` against the one recorded for `node`. If none is recorded and the node is a known
+    /// peer, records it.
     pub(crate) fn check(&self, node: NodeId, incarnation: u64, is_peer: bool) -> Result<(), ConnectError> {
         let mut known = self.known.lock();
         match known.get(&node) {
             Some(before) if *before == incarnation => Ok(()),
             Some(before) => Err(ConnectionRefusal::Incarnation.error(format!(
-                "{node} has lost its data: its incarnation is {incarnation:016x}, but was {before:016x} before. Remove \
-                 it from the cluster, and add it under a new id"
+                "{node} has lost its data (its incarnation is {incarnation:016x}, but was {before:016x}); \
+                 remove it from the cluster and add it under a new ID"
             ))),
-            // Do not store unknown callers, because they could claim any number of ids.
+            // Do not record unknown callers, because they could claim any number of IDs.
             None if !is_peer => Ok(()),
             None => {
                 known.insert(node, incarnation);
                 let written = self.file.as_ref().map_or(Ok(()), |path| {
                     atomic_file::write(&*file_system(), path, render(&known).as_bytes())
                 });
-                // If the incarnation could not be written to disk, a restart would forget it. So do not rely
-                // on it now either.
+                // An incarnation that was not persisted would be lost on restart, so do not rely on it now
+                // either.
                 written.map_err(|cause| {
                     known.remove(&node);
                     ConnectionRefusal::IncarnationNotSaved.error(format!(
-                        "the incarnation of {node} cannot be stored: {cause}; check the disk of this node"
+                        "cannot persist the incarnation of {node}: {cause}; check this node's disk"
                     ))
                 })
             }
@@ -78,13 +77,13 @@ fn read(path: &Path) -> io::Result<BTreeMap<NodeId, u64>> {
     str::from_utf8(&bytes)
         .ok()
         .and_then(parse)
-        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "it is damaged"))
+        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "the file is corrupt"))
 }
 
 fn parse(text: &str) -> Option<BTreeMap<NodeId, u64>> {
     let (body, checksum) = text.strip_suffix('\n')?.rsplit_once('\n')?;
     let mut lines = body.lines();
-    // Compare the text, because a parser would overlook the bit that turns a digit into a capital letter.
+    // Compare as strings, because parsing would miss a bit flip that changes the case of a hex digit.
     let is_valid = checksum == format!("{:08x}", crc32fast::hash(body.as_bytes()));
     if !is_valid || lines.next()? != FORMAT {
         return None;
@@ -126,7 +125,7 @@ mod tests {
         assert!(incarnations.check(NODE, 7, true).is_ok());
         assert!(incarnations.check(NODE, 7, true).is_ok());
         assert!(incarnations.check(NODE, 8, true).unwrap_err().to_string().contains("was 0000000000000007"));
-        assert!(incarnations.check(NODE, 7, true).is_ok(), "whoever lies changes nothing");
+        assert!(incarnations.check(NODE, 7, true).is_ok(), "a mismatch must not change the recorded incarnation");
     }
 
     #[test]
@@ -169,12 +168,12 @@ mod tests {
             corrupt[at] ^= 1 << bit;
             let corrupt = String::from_utf8(corrupt).unwrap();
             assert!(parse(&corrupt).is_none(), "{corrupt:?}");
-            assert!(parse(&text[..at]).is_none(), "cut to {at}");
+            assert!(parse(&text[..at]).is_none(), "truncated to {at}");
         }
     }
 
     #[test]
-    fn a_file_that_cannot_be_read_is_an_error_that_names_it() {
+    fn unreadable_file_error_includes_path() {
         let directory = directory("damaged");
         let path = directory.join("incarnations");
         fs::write(&path, "n2 7\n").unwrap();

@@ -55,22 +55,21 @@ pub(crate) struct Shared {
     /// A random number that tells this process apart from others with the same data.
     pub(super) boot_id: u64,
     pub(super) duplicates: DuplicateDetector,
-    /// Nodes that are refused.
+    /// Removed nodes, whose connections are refused.
     pub(super) removed: RwLock<BTreeSet<NodeId>>,
-    /// Current and former peers, with their counters, which must not fall when a peer is removed. A former
+    /// Current and former peers with their counters, which must not decrease when a peer is removed. A former
     /// peer may not know of its removal yet, so messages to it cause no warning, and its address is not
     /// guessed.
     pub(super) known_peers: RwLock<BTreeMap<NodeId, Arc<PeerCounters>>>,
-    /// Clusters that have ended, and whose state this cluster has taken over. Their nodes are refused.
+    /// Retired clusters whose state this cluster took over. Connections from their nodes are refused.
     pub(super) predecessors: RwLock<BTreeSet<u64>>,
     pub(super) claims: Claims,
-    /// Connections whose caller has not introduced itself yet.
+    /// Connections that have not completed the handshake.
     pub(super) unauthenticated: Sockets<IpAddr>,
     /// Connections from peers.
     pub(super) incoming: Sockets<Caller>,
-    /// Stores arriving snapshots.
+    /// Stores incoming snapshots.
     pub(super) spools: Spools,
-    /// The partly received snapshots.
     pub(super) partial_snapshots: PartialSnapshots,
     pub(super) counters: Counters,
     pub(super) conditions: Conditions,
@@ -84,13 +83,13 @@ impl Shared {
         self.client_acceptor.read().clone()
     }
 
-    /// Calls an inbox, if there is one. Returns whether that has worked. All calls go through here, so that
-    /// an inbox that panics stops neither the other groups nor the attempts to connect.
+    /// Calls `inbox`, if any, and returns whether the call succeeded. All inbox calls go through here, so
+    /// that a panicking inbox affects neither other groups nor connection attempts.
     fn call<I: ?Sized>(&self, inbox: Option<Arc<I>>, call: impl FnOnce(&I)) -> bool {
         inbox.and_then(|inbox| self.threads.catch("inbox", || call(&inbox))).is_some()
     }
 
-    /// Delivers a message to its receiver. Returns `false` if that is not attached, or has panicked.
+    /// Delivers a message to its recipient. Returns `false` if the recipient is not attached or panics.
     pub(super) fn deliver(&self, group: GroupId, envelope: Envelope) -> bool {
         let inbox = self.inboxes.of_replica(group, envelope.to);
         if inbox.is_none() {
@@ -99,7 +98,7 @@ impl Shared {
         self.call(inbox, |inbox| inbox.deliver(envelope))
     }
 
-    /// Sends the messages that are queued for `peer`, or has the poller do that.
+    /// Sends the messages queued for `peer`, or wakes the poller to send them.
     pub(super) fn send_queued(&self, peer: &Peer) {
         if !peer.send_queued() {
             self.poller.wake();
@@ -121,8 +120,8 @@ impl Shared {
         // Do not warn about other groups. They are created and removed at run time, so messages for missing
         // groups are normal.
         if group == GroupId::DEFAULT {
-            event!(self.conditions.after(Duration::from_secs(1)), "unattached", "received messages are dropped, because no node is attached: pass the handle of the \
-                node to `TcpTransport::attach`";
+            event!(self.conditions.after(Duration::from_secs(1)), "unattached", "dropping received messages because no node is attached; pass the node's handle to \
+                 `TcpTransport::attach`";
                 "from" => %from, "dropped" => count);
         }
     }
@@ -131,22 +130,22 @@ impl Shared {
     pub(super) fn record_unaddressed(&self, node: NodeId) {
         let count = self.counters.unaddressed.fetch_add(1, Ordering::Relaxed) + 1;
         if !self.known_peers.read().contains_key(&node) {
-            event!(self.conditions.after(Duration::from_secs(1)), "address_unknown", "cannot send messages to {node}, because its address is not known: pass it to \
-                `TcpTransport::set_peer`";
+            event!(self.conditions.after(Duration::from_secs(1)), "address_unknown", "cannot send messages to {node} because its address is not known; set it with \
+                 `TcpTransport::set_peer`";
                 "peer" => %node, "dropped" => count);
         }
     }
 
-    /// Reports to the group's replica on this server that messages to `node` do not arrive.
+    /// Tells the group's local replica that `node` is unreachable.
     pub(super) fn report_unreachable(&self, group: GroupId, node: NodeId) {
         self.call(self.inboxes.of(group), |inbox| inbox.report_unreachable(node));
     }
 
-    /// Reports `peer` as down to all groups, if its own connection has ended too. Call this when it cannot be
-    /// connected to.
+    /// Reports `peer` as down to all groups if the incoming connection from it has also closed. Call this
+    /// after a failed connection attempt.
     ///
-    /// That connection ends only when its last message was delivered. A message that came after the report
-    /// would make the nodes follow their dead leader again.
+    /// The incoming connection is closed only after its last message has been delivered. A message delivered
+    /// after the report would make the nodes follow their dead leader again.
     pub(super) fn report_if_down(&self, peer: &Peer) {
         if !self.incoming.has_messages_from(peer.id) && peer.has_disconnected.swap(false, Ordering::SeqCst) {
             for inbox in self.inboxes.all() {
@@ -167,7 +166,7 @@ impl Shared {
         }
     }
 
-    /// Reports the state of a snapshot to the node that has sent it.
+    /// Reports a snapshot transfer's status to the sending node.
     pub(super) fn report_snapshot(&self, snapshot: &GroupMessage, status: SnapshotStatus) {
         let inbox = self.inboxes.of_replica(snapshot.group, snapshot.envelope.from);
         self.call(inbox, |inbox| inbox.report_snapshot(snapshot.envelope.to, status));
@@ -181,8 +180,7 @@ impl Shared {
         self.peers.read().values().cloned().collect()
     }
 
-    /// Creates a backoff for repeated attempts. Different threads pass different values of `what`, so that
-    /// they do not wait in step.
+    /// Creates a retry backoff. `what` seeds the jitter, so that different threads do not retry in lockstep.
     pub(super) fn backoff(&self, what: u64) -> Backoff {
         let Identity { node, incarnation, .. } = self.identity;
         let seed = incarnation ^ node.0.rotate_left(32) ^ what.rotate_left(16);
@@ -190,14 +188,14 @@ impl Shared {
         Backoff::new(max / 40, max, seed)
     }
 
-    /// Returns the name of a thread, which begins with the node's.
+    /// Returns a thread name prefixed with the node ID.
     pub(super) fn thread_name(&self, what: &str) -> String {
         format!("{}-{what}", self.identity.node)
     }
 
     /// Stops sending to `node`, and closes its connections.
     pub(super) fn remove_peer(&self, node: NodeId) {
-        // This comes first, so that no guess adds the peer again.
+        // Do this first, so that `guess_address` cannot re-add the peer.
         self.known_peers.write().entry(node).or_default();
         if let Some(peer) = self.peers.write().remove(&node) {
             peer.close();

@@ -114,8 +114,8 @@ fn a_server_waits_while_another_thread_takes_all_descriptors() {
             Err(_) => false,
         });
         let conditions = format!("{:?}", server.server_status().conditions);
-        assert_contains(&conditions, "no free file descriptor");
-        assert!(!conditions.contains("disk is"), "{conditions}");
+        assert_contains(&conditions, "out of file descriptors");
+        assert!(!conditions.contains("disk is") && !conditions.contains("almost full"), "{conditions}");
 
         IS_STEALING.store(false, Ordering::Relaxed);
         thief();

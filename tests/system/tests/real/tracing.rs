@@ -30,7 +30,7 @@ fn the_default_logger_writes_to_tracing() {
     log::set_max_level(log::LevelFilter::Info);
     let data = tempfile::tempdir().unwrap();
     let _server = Server::builder(data.path()).start(Words::default()).unwrap();
-    let expected = format!("INFO quorate: starting a new server with its data in {}", data.path().display());
+    let expected = format!("INFO quorate: starting a new server with data directory {}", data.path().display());
     logging::flush();
     let records = RECORDS.lock().unwrap();
     assert!(records.iter().any(|record| record.starts_with(&expected)), "{records:#?}");

@@ -30,11 +30,11 @@ fn status_covers_all_servers_given_one_address_even_if_one_is_down() {
 
         third.stop().unwrap();
         let is_missed = |status: &ClusterStatus| {
-            status.health.problems.iter().any(|it| it.contains("says: n3 does not answer"))
+            status.health.problems.iter().any(|it| it.contains("says: n3 is not responding"))
                 && status.health.fault_tolerance == Some(0)
         };
         for admin in [&admin, &first.admin(), &client::<Words>(&addresses).admin()] {
-            assert_contains(&admin.wait_until(is_missed).unwrap().unreachable[&NodeId(3)], "nobody answers");
+            assert_contains(&admin.wait_until(is_missed).unwrap().unreachable[&NodeId(3)], "connection failed");
         }
         let begin = Instant::now();
         let never = admin.with_timeout(SECOND).wait_until(is_healthy);
@@ -86,7 +86,7 @@ fn admin_replaces_every_server_of_a_cluster() {
         let unknown = rejection(admin.remove("10.0.0.9:7000"));
         assert!(unknown.contains("its servers are n3 at") && unknown.contains(&addresses[3]), "{unknown}");
         let error = rejection(admin.remove("n9"));
-        assert!(error.starts_with("no server n9 belongs to the cluster; its servers are n3 at"), "{error}");
+        assert!(error.starts_with("n9 is not a server of this cluster; its servers are n3 at"), "{error}");
     });
 }
 
@@ -132,7 +132,7 @@ fn admin_says_at_once_why_no_server_can_help() {
             assert_contains(&error, "`secret_file`");
         }
         let AdminError::Unreachable(text) = error_of(admin(&addresses[1..])) else { panic!("it is reached") };
-        assert_eq!(text.matches("nobody answers there").count(), 2, "{text}");
+        assert_eq!(text.matches("connection failed").count(), 2, "{text}");
         assert!(matches!(admin(&addresses).remove("n1").wait(TIMEOUT), Err(AdminError::Rejected { .. })));
     });
 }
@@ -147,7 +147,7 @@ fn admin_reports_no_leader_right_after_the_majority_is_lost() {
             sleep(SECOND);
             [1, 2].iter().for_each(|step| servers[(last + step) % 3].process.kill());
             let error = rejection(admin(&[address]).with_timeout(5 * SECOND).group("main").transfer(address));
-            assert_contains(&error, &format!("{address}: it knows no leader"));
+            assert_contains(&error, &format!("{address}: no known leader"));
         });
     }
 }

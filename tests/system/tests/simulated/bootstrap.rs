@@ -42,7 +42,7 @@ fn a_server_alone_is_a_cluster_and_keeps_its_state() {
         let server = start_one(open());
         assert_eq!(server.call(add("a")).unwrap(), 2);
         let error = start_error(open());
-        assert!(error.starts_with("another process uses the directory"), "{error}");
+        assert!(error.starts_with("directory /data is in use by another process"), "{error}");
     });
 }
 
@@ -66,7 +66,7 @@ fn invalid_member_lists_are_rejected_with_advice() {
         for (builder, advice) in [
             (
                 server().cluster(["127.0.0.1:7000", "10.0.0.2:7000", "10.0.0.2:7000"]),
-                "names 10.0.0.2:7000 twice",
+                "contains 10.0.0.2:7000 twice",
             ),
             (server().cluster(ON_MACHINES), "does not contain 127.0.0.1:7000"),
             (server().listen("0.0.0.0:7000").cluster(ON_MACHINES), "`advertise`"),
@@ -84,7 +84,7 @@ fn a_port_in_use_and_a_name_that_does_not_resolve_are_named() {
         let [address] = addresses();
         let (_taken, begin) = (TcpListener::bind(&address).unwrap(), Instant::now());
         let error = start_error(server(&address));
-        assert!(error.starts_with(&format!("cannot listen at {address}: ")), "{error}");
+        assert!(error.starts_with(&format!("cannot listen on {address}: ")), "{error}");
         assert_between(begin.elapsed(), SECOND, 1100 * MILLISECOND);
         assert_contains(&start_error(server("no-such-host.invalid:7000")), "no-such-host.invalid:7000");
     });
@@ -111,9 +111,9 @@ fn initial_members_with_different_lists_warn_and_wait_for_a_correction() {
         let started = spawn(move || start_one(right));
         assert_contains(
             &start_error(server(&list[1]).cluster(&list).timeout(2 * SECOND)),
-            "has another list",
+            "has a different server list",
         );
-        assert_eq!(log.count("has another list"), 1);
+        assert_eq!(log.count("has a different server list"), 1);
         let _corrected = start_one(server(&list[1]).cluster(&list[..2]));
         assert_eq!(started().call(add("a")), Ok(1));
     });
@@ -129,7 +129,7 @@ fn an_initial_member_with_an_emptied_directory_creates_no_second_cluster() {
         lose_directory(&directory(&addresses[2]));
         let again = || server(&addresses[2]);
         let error = start_error(again().cluster(&addresses));
-        assert_contains(&error, "the directory of this server is new: start it with `join`");
+        assert_contains(&error, "this server's directory is new; start this server with `join`");
         assert_contains(&start_error(again().join(&addresses[0])), "`take_over`");
 
         let replaced = start_one(again().cluster(&addresses).take_over());
@@ -165,7 +165,7 @@ fn a_public_address_without_a_secret_needs_consent() {
         let (error, log) = (start_error(open()), Log::default());
         assert!(error.contains("other machines can reach") && error.contains("`secret_file`"), "{error}");
         let server = start_one(open().insecure().logger(log.logger()));
-        assert!(log.count("because neither a secret nor TLS is set up") > 0, "{:#?}", log.lines());
+        assert!(log.count("because neither a secret nor TLS is configured") > 0, "{:#?}", log.lines());
         assert_eq!(server.call(add("a")).unwrap(), 1);
     });
 }
@@ -233,7 +233,7 @@ fn initial_members_whose_clocks_are_a_day_apart_are_both_told() {
         let machines = [1, 2].map(machine);
         machines[1].set_wall_clock_offset(86_400_000);
         for start in machines.each_ref().map(|machine| start_member(machine, &ON_MACHINES[..2])) {
-            assert_contains(&cluster_id(start).unwrap_err(), "86400s apart: set both by NTP");
+            assert_contains(&cluster_id(start).unwrap_err(), "86400s apart; synchronize both with NTP");
         }
     });
 }
@@ -245,7 +245,7 @@ fn a_bootstrap_reports_a_full_disk_and_succeeds_when_there_is_room() {
         machine.disk().set_capacity(Some(0));
         assert_contains(
             &cluster_id(start_member(&machine, &ON_MACHINES[..1])).unwrap_err(),
-            "has free space",
+            "its free space",
         );
         machine.disk().set_capacity(None);
         cluster_id(start_member(&machine, &ON_MACHINES[..1])).unwrap();

@@ -166,7 +166,7 @@ fn committed_entries_that_the_leader_lacks_are_reported_and_kept() {
         sleep(7 * SECOND);
         let problems = problems();
         assert!(problems.contains(problem) && !problems.contains("invalid"), "{problems}");
-        assert!(!problems.contains("its disk and its network"), "{problems}");
+        assert!(!problems.contains("its status, disk and network"), "{problems}");
         assert_eq!(log.count("invalid message"), 0);
 
         drop(one);

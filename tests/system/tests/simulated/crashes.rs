@@ -102,7 +102,7 @@ fn a_power_failure_on_all_servers_needs_no_operator() {
                 start_all(&machines, cluster, &log);
             }
             assert_eq!(add_to_both(cluster), [3, 3]);
-            assert!(log.count("in the last write before a crash") > 0, "{:#?}", log.lines());
+            assert!(log.count("part of the last write before a crash") > 0, "{:#?}", log.lines());
         });
     }
 }

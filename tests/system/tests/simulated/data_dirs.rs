@@ -21,10 +21,10 @@ fn all_servers_log_that_a_copied_directory_runs_twice() {
         let _duplicates = [2, 3].map(|number| builder(number).start(Words::default()).unwrap());
         wait_until("the others name the server that runs twice", || {
             // The message contains the address of n3, if it is known already.
-            logs[..2].iter().all(|log| log.count("runs twice: two processes connect with its id") > 0)
+            logs[..2].iter().all(|log| log.count("is running twice (possibly from a copy") > 0)
         });
         wait_until("both duplicates are told", || {
-            logs[2..].iter().all(|log| log.count("another process runs with the same id and data") > 0)
+            logs[2..].iter().all(|log| log.count("another process is running with the same ID and data") > 0)
         });
         assert_eq!(one.call(add("a")).unwrap(), 2, "the others go on");
     });
@@ -44,7 +44,7 @@ fn emptied_members_create_no_second_cluster_beside_a_survivor() {
         }
         let again = start::<Words, 2>(emptied.each_ref().map(|address| server(address).cluster(emptied)));
         let errors = again.map(|server| server.err().unwrap().to_string());
-        assert!(errors.iter().any(|error| error.contains("it seems that its data are lost")), "{errors:?}");
+        assert!(errors.iter().any(|error| error.contains("seems to have lost its data")), "{errors:?}");
     });
 }
 
@@ -91,7 +91,7 @@ fn a_directory_that_cannot_be_used_is_named() {
     simulate(|| {
         files::write(Path::new("/file"), b"");
         let error = start_error(lone_server_in(Path::new("/file/1")));
-        assert!(error.contains("/file") && error.contains("may write there"), "{error}");
+        assert!(error.contains("/file") && error.contains("the permissions"), "{error}");
         // The log of a server that was removed from its directory, and of another one in its place.
         let addresses = addresses::<2>();
         let [own, other] = addresses.each_ref().map(|address| {
@@ -100,11 +100,11 @@ fn a_directory_that_cannot_be_used_is_named() {
         });
         lose_directory(&own);
         let error = start_error(server(&addresses[0]));
-        assert!(error.contains("its data are lost") && error.contains("`take_over`"), "{error}");
+        assert!(error.contains("its data is lost") && error.contains("`take_over`"), "{error}");
         lose_directory(&own);
         files::copy(&other, &own);
         let error = start_error(server(&addresses[0]));
-        assert!(error.contains("its data are lost"), "{error}");
+        assert!(error.contains("its data is lost"), "{error}");
     });
 }
 
@@ -173,6 +173,6 @@ fn messages_about_repairs_name_the_group() {
         assert_contains(&start_error(server(&addresses[0])), "the main group");
         let log = Log::default();
         let _servers = [1, 0].map(|at| start_one(server(&addresses[at]).logger(log.logger())));
-        assert_eq!(log.count("the data of the main group on this server were damaged"), 1);
+        assert_eq!(log.count("the data of the main group on this server was corrupt"), 1);
     });
 }

@@ -187,9 +187,9 @@ fn a_dependence_on_hash_map_order_is_found_without_an_operator() {
         let Comparison { equal_at, index, .. } = report.differences[0];
         assert!(before.index <= equal_at && equal_at < index, "{before:?}, then {report:?}");
         let entries = format!("{} to {index}", equal_at.next());
-        let text = format!("the main group differ (n1 | n2 | n3) since an entry from {entries}");
+        let text = format!("the main group differ (n1 | n2 | n3), starting in entries {entries}");
         assert!(report.conditions.iter().any(|it| it.message.contains(&text)), "{:?}", report.conditions);
-        assert!(report.events.iter().any(|it| it.kind == "warning" && it.text.contains("since an entry")));
+        assert!(report.events.iter().any(|it| it.kind == "warning" && it.text.contains("starting in entries")));
         let labels = format!(r#"group="main",servers="n1 | n2 | n3",entries="{entries}"}} 1"#);
         assert_contains(&servers[1].metrics().render(), &labels);
     });
@@ -235,7 +235,7 @@ fn a_replica_keeps_its_state_if_its_rebuild_is_rejected() {
         named[0].call(Change::AddRandom).unwrap();
         let own = state(&named[0]);
         let error = rejection(admin.group("jobs").replica("n1").rebuild_from("n3"));
-        assert!(error.contains("was not rebuilt") && error.contains("does not run the group"), "{error}");
+        assert!(error.contains("was not rebuilt") && error.contains("is not running the group"), "{error}");
         named[0].call(Change::Add(0)).unwrap();
         assert_eq!(state(&named[0]), own);
     });
@@ -298,7 +298,8 @@ fn a_replica_starts_from_its_own_data_if_the_copy_for_its_rebuild_breaks_off() {
                 return;
             };
             assert_contains(&error.to_string(), "was not rebuilt");
-            if !error.to_string().contains("gives no copy") {
+            let before_copy = ["cannot fetch the state from", "source n2"];
+            if !before_copy.iter().any(|text| error.to_string().contains(text)) {
                 copies_begun += 1;
             }
         }
@@ -334,7 +335,7 @@ fn a_new_field_raises_no_alarm_during_a_rolling_update() {
         };
         let (third, comparison) = (update(2), verify(&admin, "main"));
         assert_eq!(states(&comparison), [[1, 2]]);
-        assert_contains(&comparison.unchecked[&NodeId(3)], "another program");
+        assert_contains(&comparison.unchecked[&NodeId(3)], "a different binary");
         let updated = [update(0), update(1), third];
         assert_eq!(states(&verify(&admin, "main")), [[1, 2, 3]]);
         let events = updated.iter().flat_map(|server| server.server_status().events);
@@ -468,7 +469,7 @@ fn a_rebuild_fails_if_the_clone_takes_more_than_a_minute() {
         let named = groups(&servers, "slow", &SlowClone::default());
         named[0].call(70 * SECOND).unwrap();
         let error = admin.group("slow").replica("n2").rebuild_from("n3").wait(300 * SECOND).unwrap_err();
-        assert_contains(&error.to_string(), "n3 gives no copy");
+        assert_contains(&error.to_string(), "cannot fetch the state from n3");
         for replica in &named {
             assert_eq!(replica.with_timeout(100 * SECOND).read(|state| state.0), Ok(70 * SECOND));
         }

@@ -215,7 +215,7 @@ fn invalid_groups_are_rejected_with_a_reason() {
         assert!(matches!(error, ServerError::TypeMismatch { .. }));
         assert_contains(&error, "Words, not ()");
         let too_long = "x".repeat(201);
-        for (name, why) in [("", "cannot have the name"), (&too_long, "201 bytes")] {
+        for (name, why) in [("", "is reserved"), (&too_long, "201 bytes")] {
             let error = server.group(name).start(()).unwrap_err();
             assert!(
                 matches!(&error, ServerError::InvalidSetting { setting: "group", reason } if reason.contains(why)),
@@ -223,7 +223,7 @@ fn invalid_groups_are_rejected_with_a_reason() {
             );
         }
         let error = server.group("payments").on(["10.0.0.9:7000"]).start(()).unwrap_err();
-        assert_contains(&error, "no server 10.0.0.9:7000 belongs to the cluster; its servers are n1 at");
+        assert_contains(&error, "10.0.0.9:7000 is not a server of this cluster; its servers are n1 at");
         server.group("wrong").configure(|config| config.raft.election_ticks = 0).start(()).unwrap_err();
         assert_eq!(server.groups().len(), 1, "none of them was created");
         server.stop().unwrap();

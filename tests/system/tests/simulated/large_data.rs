@@ -125,7 +125,7 @@ mod backlog {
             becomes_true(Duration::ZERO..3 * LINK_TIME, "the leader warns", || {
                 sleep(SECOND / 4);
                 let conditions = servers[0].run(|server| server.server_status().conditions);
-                conditions.iter().any(|it| it.message.contains("makes no progress"))
+                conditions.iter().any(|it| it.message.contains("making no progress"))
             });
         });
     }

@@ -18,7 +18,7 @@ fn expect_start(log: &Log, address: &str, first: &str, second: &str) {
     let beginnings =
         [first, second, &format!("listening at {address}"), "", "", "ready for commands and reads"];
     assert!(
-        lines[3..5].iter().all(|(_, line)| line.contains("lead term") || line.contains("leads term")),
+        lines[3..5].iter().all(|(_, line)| line.contains("elected leader in term") || line.contains("following leader")),
         "{lines:#?}"
     );
     for ((level, line), beginning) in lines.iter().zip(beginnings) {
@@ -34,7 +34,7 @@ fn healthy_start_logs_six_lines() {
             |at: usize| server::<Words>(&addresses[at]).cluster(&addresses).logger(logs[at].logger());
         let servers = start([0, 1, 2].map(builder)).map(Result::unwrap);
         for (log, address) in logs.iter().zip(&addresses) {
-            let first = format!("starting a new server at {address} with its data in ");
+            let first = format!("starting a new server at {address} with data directory ");
             expect_start(log, address, &first, "created a cluster; this server is n");
         }
         assert_eq!(logs[0].count(&format!("n2 is at {}", addresses[1])), 1, "other lines name only the id");
@@ -42,7 +42,7 @@ fn healthy_start_logs_six_lines() {
         servers[0].stop().unwrap();
         let (log, address) = (Log::default(), &addresses[0]);
         let _again = server(address).logger(log.logger()).start(Words::default()).unwrap();
-        let first = format!("starting the server at {address} with the data in ");
+        let first = format!("starting the server at {address} with data directory ");
         expect_start(&log, address, &first, "opened the log in ");
     });
 }

@@ -4,7 +4,7 @@
 //!
 //! - M1: A client sent many commands with large replies, and never acknowledged them. Every replica stored all these
 //!   replies, in memory and in snapshots. See `huge_responses_are_discarded_but_their_commands_are_not_applied_again`
-//!   and `the_sizes_of_responses_never_decide_which_commands_are_applied`.
+//!   and `deduplication_is_independent_of_response_sizes`.
 //! - M2: One client opened so many sessions that other clients lost theirs. This can happen here, but no command is
 //!   applied twice. See `lru_session_is_evicted_and_its_command_is_not_applied_again`.
 //! - M3: Programs that connected for a single command left their sessions open, until these displaced the sessions of

@@ -35,7 +35,7 @@ fn a_replica_is_not_rebuilt_from_one_that_has_failed() {
         let servers = cluster(&addresses);
         servers[0].call(Command::Panic).unwrap_err();
         sleep(SECOND);
-        assert_contains(&rebuild(&addresses, 0).wait(SECOND).unwrap_err(), "because its state has failed");
+        assert_contains(&rebuild(&addresses, 0).wait(SECOND).unwrap_err(), "has failed; choose a server with the correct state");
     });
 }
 

@@ -69,7 +69,7 @@ fn a_returning_server_of_the_old_cluster_is_rejected_and_told_why() {
         let old = start_one(server(&addresses[0]).logger(old_log.logger()));
         wait_until("both sides say so", || {
             old_log.count("a new cluster has taken over the state of this node's") > 0
-                && log.count("belongs to the old cluster, whose state this one has taken over") > 0
+                && log.count("belongs to the old cluster, from which this one was restored") > 0
         });
         assert_eq!(first.call(add("main")).unwrap(), 3);
         // It asks the others about itself every second, and must not become a member by that.
@@ -156,7 +156,7 @@ fn nothing_is_lost_while_each_entry_is_intact_somewhere() {
                 copies.iter().zip(corrupt).for_each(|(copy, number)| corrupt_entry(copy, &key(*number)));
             });
             assert!(
-                plan.has_majority() && plan.to_string().contains("first start them as they are"),
+                plan.has_majority() && plan.to_string().contains("try starting them as they are"),
                 "{plan}"
             );
             expect_keys(&plan, KEYS.0);

@@ -93,7 +93,7 @@ fn transfer_to(at: usize) {
 /// Returns the number of servers that say that they must be updated.
 fn outdated() -> usize {
     let servers = admin(&ON_MACHINES).status().unwrap().servers;
-    servers.values().filter(|server| format!("{server:?}").contains("Update this server")).count()
+    servers.values().filter(|server| format!("{server:?}").contains("upgrade this server to a version that recognizes")).count()
 }
 
 /// Starts the new program, which sends the new command again and again, and records whether that succeeds.

@@ -1,4 +1,4 @@
-//! Memberships after arbitrary changes, against what must always be true of them.
+//! Property tests of membership invariants under arbitrary changes.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// So many nodes that sets overlap now and then, and so few that all their subsets can be looked at.
+/// Chosen so that random node sets sometimes overlap, and all subsets can still be enumerated.
 const NODES: u64 = 6;
 
 type Nodes = BTreeSet<NodeId>;
@@ -25,7 +25,7 @@ fn any_change() -> impl Strategy<Value = ConfChange> {
         1 => Just(Transition::Implicit),
         1 => Just(Transition::Explicit),
     ];
-    // No steps are among them: that leaves a joint configuration.
+    // Includes the empty list, which leaves a joint configuration.
     let steps = prop::collection::vec(any_step(), 0..4);
     let context = prop::collection::vec(any::<u8>(), 0..4);
     (transition, steps, context).prop_map(|(transition, steps, context)| ConfChange {
@@ -41,7 +41,7 @@ fn any_initial_members() -> impl Strategy<Value = Membership> {
         .prop_map(|voters| Membership::of_voters(voters.into_iter().map(NodeId)))
 }
 
-/// A membership that some changes have led to.
+/// Generates a membership by applying random changes.
 fn any_membership() -> impl Strategy<Value = Membership> {
     (any_initial_members(), prop::collection::vec(any_change(), 0..8)).prop_map(
         |(initial_members, changes)| {
@@ -60,7 +60,7 @@ fn is_ascending(nodes: &[NodeId]) -> bool {
     nodes.windows(2).all(|pair| pair[0] < pair[1])
 }
 
-/// Every set of nodes that could decide something.
+/// Enumerates all quorums as bitmasks.
 fn quorums(membership: &Membership) -> impl Iterator<Item = u64> + '_ {
     let has = |subset: u64, node: NodeId| subset & (1 << node.0) != 0;
     (0..1 << (NODES + 1)).filter(move |subset| membership.voters.is_quorum(|node| has(*subset, node)))
@@ -69,15 +69,15 @@ fn quorums(membership: &Membership) -> impl Iterator<Item = u64> + '_ {
 fn check(membership: &Membership) -> Result<(), TestCaseError> {
     let Membership { voters, learners, learners_next, auto_leave } = membership;
     let (incoming, outgoing) = (set(voters.incoming.nodes()), set(voters.outgoing.nodes()));
-    prop_assert!(!incoming.is_empty(), "somebody votes: {membership}");
-    prop_assert!(set(learners).is_disjoint(&incoming), "nobody votes and learns: {membership}");
-    prop_assert!(set(learners).is_disjoint(&outgoing), "whoever votes on learns later: {membership}");
-    prop_assert!(set(learners_next).is_disjoint(&incoming), "who is to learn will not vote: {membership}");
-    prop_assert!(set(learners_next).is_subset(&outgoing), "who learns later votes until then: {membership}");
-    prop_assert!(!auto_leave || voters.is_joint(), "only what is joint can be left: {membership}");
-    prop_assert!(!membership.contains(NodeId(0)), "nobody is no member: {membership}");
-    prop_assert!(is_ascending(learners) && is_ascending(learners_next), "ascending: {membership}");
-    prop_assert!(is_ascending(&membership.members().collect::<Vec<_>>()), "each once: {membership}");
+    prop_assert!(!incoming.is_empty(), "no voters: {membership}");
+    prop_assert!(set(learners).is_disjoint(&incoming), "learner is an incoming voter: {membership}");
+    prop_assert!(set(learners).is_disjoint(&outgoing), "learner is an outgoing voter: {membership}");
+    prop_assert!(set(learners_next).is_disjoint(&incoming), "demoted voter is incoming: {membership}");
+    prop_assert!(set(learners_next).is_subset(&outgoing), "demoted voter is not outgoing: {membership}");
+    prop_assert!(!auto_leave || voters.is_joint(), "auto_leave is set, but not joint: {membership}");
+    prop_assert!(!membership.contains(NodeId(0)), "node 0 is a member: {membership}");
+    prop_assert!(is_ascending(learners) && is_ascending(learners_next), "unsorted learners: {membership}");
+    prop_assert!(is_ascending(&membership.members().collect::<Vec<_>>()), "not ascending: {membership}");
     Ok(())
 }
 
@@ -101,7 +101,7 @@ proptest! {
         let Ok(next) = membership.after(&change) else { return Ok(()) };
         for before in quorums(&membership) {
             for after in quorums(&next) {
-                prop_assert_ne!(before & after, 0, "{} and {} decide apart", membership, next);
+                prop_assert_ne!(before & after, 0, "{} and {} have disjoint quorums", membership, next);
             }
         }
     }
@@ -146,7 +146,7 @@ proptest! {
 
     #[test]
     fn change_round_trips_through_its_encoding(change in crate::wire::tests::change()) {
-        // Only a single step has a choice of formats.
+        // The format is only preserved for single-step changes.
         let format = if change.single_step().is_some() { change.format } else { ChangeFormat::default() };
         prop_assert_eq!(ConfChange::from_data(&change.to_data()), Some(ConfChange { format, ..change }));
     }
@@ -182,7 +182,7 @@ fn step_for_node_0_is_rejected_or_ignored_if_committed() {
 }
 
 #[test]
-fn second_encoding_of_a_change_is_rejected() {
+fn non_canonical_change_encoding_is_rejected() {
     let single = ConfChange::single(ChangeStep::AddVoter(NodeId(2))).to_data();
     let with_default_id = [&[SINGLE_WITH_ID][..], &[0; 8], &single[1..]].concat();
     let without_step = vec![SINGLE_V2, 0, 0, 0, 0];

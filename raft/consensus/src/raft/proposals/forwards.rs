@@ -1,5 +1,5 @@
-//! Proposals that followers forward to the leader. A follower remembers them until it knows their outcome,
-//! and the leader remembers the latest one of each follower, so that it accepts them once and in order.
+//! Tracks forwarded proposals. A follower keeps each one until it knows the outcome. The leader records the
+//! latest one per follower, so that it accepts proposals in order and at most once.
 
 use alloc::{
     collections::{BTreeMap, VecDeque},
@@ -16,10 +16,10 @@ use crate::{
     types::{NodeId, Term, Tick},
 };
 
-/// The upper half of a sequence number is different each time a node starts. The lower half counts.
+/// The upper half of a sequence number changes on every boot. The lower half is a counter.
 const BOOT_SHIFT: u32 = 32;
 
-/// The proposals that a follower forwards, and whose outcome it does not know yet.
+/// A follower's forwarded proposals whose outcome is not yet known.
 pub(crate) struct PendingForwards {
     next: ForwardId,
     /// The batches that wait for the next `Ready` or for room in the window, each with its size.
@@ -27,29 +27,30 @@ pub(crate) struct PendingForwards {
     unsent_bytes: usize,
     /// The proposals that were sent, oldest first.
     sent: VecDeque<SentForward>,
-    /// Their messages, by the last sequence number in each. Without this limit, the queues on the way would
-    /// drop some under overload, and their outcomes would be unknown.
+    /// In-flight `Propose` messages, keyed by their last sequence number. Without flow control, transport
+    /// queues would drop messages under overload, leaving their outcomes unknown.
     window: Inflight<u64>,
     ended: Vec<Forward>,
 }
 
 struct SentForward {
     sequence: u64,
-    /// The only term in which it can be appended.
+    /// The only term in which the proposal can be appended.
     term: Term,
-    /// When its timeout began.
+    /// When the proposal's timeout started.
     since: Tick,
-    /// Whether this node has got a snapshot since, in which it cannot look for the proposal.
+    /// Whether this node has since received a snapshot, which may or may not cover the proposal.
     may_be_in_snapshot: bool,
 }
 
 impl PendingForwards {
-    /// After so many election timeouts without an answer, the outcome of a proposal is reported as unknown.
+    /// The number of election timeouts without a response before a proposal's outcome is reported as unknown.
     const TIMEOUT_FACTOR: u32 = 2;
-    /// It gets one more tick for so many bytes of the largest message, which has to cross a link twice.
+    /// Bytes per extra tick of timeout. The timeout scales with the largest in-flight message, whose data
+    /// must cross the network twice.
     const BYTES_PER_TICK: usize = 4 << 10;
 
-    /// `boot` is drawn from the seed, so that this node does not use the numbers of an earlier run again.
+    /// `boot` derives from the seed, so that sequence numbers are not reused after a restart.
     pub(crate) fn new(config: &Config, boot: u32) -> Self {
         Self {
             next: ForwardId { origin: config.id, sequence: u64::from(boot) << BOOT_SHIFT },
@@ -61,8 +62,8 @@ impl PendingForwards {
         }
     }
 
-    /// Gives the proposals of a batch consecutive ids, and returns the first one. One number is left out
-    /// after them, which shows the leader where the batch ends.
+    /// Assigns consecutive IDs to a batch, and returns the first. Skips one sequence number afterward to mark
+    /// the batch boundary for the leader.
     pub(crate) fn assign_ids(&mut self, batch: &mut [Proposal]) -> ForwardId {
         let first = self.next;
         self.next = first.nth(batch.len() + 1);
@@ -72,18 +73,18 @@ impl PendingForwards {
         first
     }
 
-    /// Queues a batch that has its ids.
+    /// Queues a batch whose IDs are already assigned.
     pub(crate) fn push(&mut self, batch: Vec<Proposal>, bytes: usize) {
         self.unsent.push_back((batch, bytes));
         self.unsent_bytes += bytes;
     }
 
-    /// The size of the proposals without an outcome.
+    /// The total size of the pending proposals.
     pub(crate) fn bytes(&self) -> usize {
         self.unsent_bytes + self.window.bytes()
     }
 
-    /// Whether a message is due.
+    /// Whether proposals are queued and the window has room.
     #[inline]
     pub(crate) fn can_send(&self) -> bool {
         !self.unsent.is_empty() && !self.window.is_full()
@@ -112,7 +113,7 @@ impl PendingForwards {
         Message::Propose { proposals, order }
     }
 
-    /// Refuses the proposals that were not sent, and so cannot be in any log.
+    /// Rejects all unsent proposals, which cannot be in any log.
     pub(crate) fn reject_unsent(&mut self) {
         self.unsent_bytes = 0;
         for (batch, _) in self.unsent.drain(..) {
@@ -130,14 +131,15 @@ impl PendingForwards {
             Some((id.sequence, ForwardOutcome::Appended(entry.id)))
         });
         self.on_answers(outcomes, now);
-        // The log of this leader will decide the proposals that were sent to earlier ones.
+        // Extend the timeouts of proposals sent to earlier leaders: this leader's log will reveal their
+        // outcome.
         for sent in self.sent.iter_mut().take_while(|sent| sent.term < term) {
             sent.since = now;
         }
     }
 
-    /// Ends the proposals with these sequence numbers. While answers keep arriving, later proposals do not
-    /// time out, because they are probably queued behind these.
+    /// Completes the proposals with these sequence numbers. Resets the timeouts of later proposals, which are
+    /// probably just queued behind them.
     pub(crate) fn on_answers(&mut self, outcomes: impl Iterator<Item = (u64, ForwardOutcome)>, now: Tick) {
         let mut later = self.sent.len();
         for (sequence, outcome) in outcomes {
@@ -151,15 +153,15 @@ impl PendingForwards {
         }
     }
 
-    /// A snapshot has replaced entries that this node has never seen.
+    /// Records that a snapshot replaced entries that this node never saw.
     pub(crate) fn on_snapshot(&mut self) {
         for sent in &mut self.sent {
             sent.may_be_in_snapshot = true;
         }
     }
 
-    /// An entry of `term` is committed, so no entry of an earlier term can be committed after it. A proposal
-    /// for such a term that was not among the entries before it will never take effect (§5.4).
+    /// Resolves proposals from earlier terms once an entry from `term` is committed. Any that do not precede
+    /// that entry in the log can never be committed (§5.4).
     pub(crate) fn on_committed(&mut self, term: Term) {
         while let Some(sent) = self.sent.front().filter(|sent| sent.term < term) {
             let outcome =
@@ -172,7 +174,7 @@ impl PendingForwards {
         let for_size = u32::try_from(self.window.largest() / Self::BYTES_PER_TICK).unwrap_or(u32::MAX);
         let timeout = election_ticks.saturating_mul(Self::TIMEOUT_FACTOR).saturating_add(for_size);
         while self.sent.front().is_some_and(|sent| now > sent.since + timeout) {
-            // Otherwise, the last batch would wait for one timeout after another.
+            // Fail queued batches now, or the last one would wait through several consecutive timeouts.
             if self.window.is_full() {
                 self.reject_unsent();
             }
@@ -203,30 +205,30 @@ impl PendingForwards {
     }
 }
 
-/// The latest batches that a leader has been forwarded in its term.
+/// The leader's deduplication state for proposals forwarded in its term.
 #[derive(Default)]
 pub(crate) struct AcceptedForwards {
-    /// The highest sequence number of each run of a node. Proposals of an earlier run may still arrive.
+    /// The highest sequence number per node and boot. Proposals from an earlier boot may still arrive.
     boots: BTreeMap<NodeId, BTreeMap<u64, u64>>,
 }
 
-/// What a leader does with a forwarded batch.
+/// The result of deduplicating a forwarded batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Acceptance {
-    /// It is later than all others: append it.
+    /// The batch is newer than all previous ones, and can be appended.
     New,
-    /// It is a duplicate, or the leader has stopped waiting for it and accepted a later one.
+    /// The batch is a duplicate, or the leader stopped waiting for it and accepted a later one.
     Late,
-    /// Its node has started so often in this term that the leader can remember no more runs. The batch was
-    /// surely not appended before, and never will be.
+    /// The sender has restarted too often in this term for the leader to track. The batch has not been
+    /// appended, and never will be.
     TooManyBoots,
 }
 
 impl AcceptedForwards {
-    /// For each node, a leader remembers so many runs in one term. A node that starts once a minute, and
-    /// forwards something each time, reaches this after a week under the same leader. Its proposals are then
-    /// refused until there is another leader. The leader cannot forget an old run instead: a proposal of that
-    /// run could arrive at any time, and would be taken for a new one.
+    /// The maximum number of boots tracked per node and term. A node that restarts once a minute, and
+    /// forwards a proposal each time, hits this limit after a week under the same leader. Its proposals are
+    /// then rejected until the leader changes. Old boots cannot be evicted, because a delayed duplicate would
+    /// then be mistaken for a new proposal.
     const BOOTS_MAX: usize = 10_000;
 
     /// Whether the message before the one with this `order` has been handled or skipped.
@@ -236,7 +238,7 @@ impl AcceptedForwards {
         highest.is_some_and(|highest| *highest >= previous)
     }
 
-    /// Returns whether the batch that begins with `id` is new, and remembers it.
+    /// Checks whether the batch starting with `id` is new, and records it if so.
     pub(crate) fn take(&mut self, id: ForwardId) -> Acceptance {
         let boots = self.boots.entry(id.origin).or_default();
         let boot = id.sequence >> BOOT_SHIFT;
@@ -277,8 +279,9 @@ mod tests {
     }
 
     proptest! {
+        /// Regression test for known bug I2.
         #[test]
-        fn i2_proposals_of_each_run_are_accepted_once_and_in_order(
+        fn proposals_are_accepted_once_and_in_order_per_boot(
             ids in prop::collection::vec((0_u64..4, 0_u64..50), 1..300)
         ) {
             let mut accepted = AcceptedForwards::default();
@@ -290,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn a_proposal_does_not_time_out_while_earlier_ones_arrive() {
+    fn proposal_does_not_time_out_while_earlier_ones_arrive() {
         let mut pending = PendingForwards::new(&Config::new(NodeId(3), 0), 1);
         let [lost, slow, last] = [(); 3].map(|()| queue(&mut pending));
         let id = EntryId::new(1, 1);
@@ -320,15 +323,16 @@ mod tests {
         assert_eq!(pending.bytes(), 0);
     }
 
+    /// Regression test for known bug I2.
     #[test]
-    fn i2_memory_is_bounded_for_any_number_of_boots() {
+    fn memory_is_bounded_for_any_number_of_boots() {
         let mut accepted = AcceptedForwards::default();
         let max = AcceptedForwards::BOOTS_MAX as u64;
         assert!((0..max).all(|boot| accepted.take(of_boot(boot, 0)) == Acceptance::New));
         assert_eq!(accepted.take(of_boot(max, 0)), Acceptance::TooManyBoots);
         assert_eq!(accepted.boots[&NodeId(3)].len(), AcceptedForwards::BOOTS_MAX);
-        assert_eq!(accepted.take(of_boot(0, 0)), Acceptance::Late, "and none of them is forgotten");
+        assert_eq!(accepted.take(of_boot(0, 0)), Acceptance::Late, "no boot is evicted");
         let other = ForwardId { origin: NodeId(2), ..of_boot(max, 0) };
-        assert_eq!(accepted.take(other), Acceptance::New, "nobody else pays for it");
+        assert_eq!(accepted.take(other), Acceptance::New, "other nodes are unaffected");
     }
 }

@@ -1,10 +1,10 @@
 //! Proposals: the leader appends them as long as there is room, and followers forward them to the leader.
 //!
-//! A forwarded proposal has a [`ForwardId`] in its context. It is valid for one leader in
-//! one term, and that leader accepts only ids that are later than all earlier ones. So the network can
-//! neither duplicate nor reorder proposals. Messages that arrive early wait in a [`reorder`] buffer. A
-//! **batch**, the commands that were proposed together, travels in one message, and is accepted as a whole.
-//! The follower recognizes its proposals when they come back in the log.
+//! A forwarded proposal carries a [`ForwardId`] in its context. It is valid for one leader in one term, and
+//! that leader accepts only increasing IDs, so the network can neither duplicate nor reorder proposals.
+//! Out-of-order messages wait in a [`reorder`] buffer. Commands proposed together form a **batch**, which
+//! travels in one message and is accepted atomically. The follower recognizes its proposals when they are
+//! replicated back to it.
 
 pub(crate) mod forwards;
 pub(crate) mod reorder;
@@ -36,8 +36,7 @@ impl Raft {
         }
     }
 
-    /// Does the same for several commands: either all of them are accepted, or none. Returns the result for
-    /// the first one.
+    /// Like `propose`, but accepts either all of the commands or none. Returns the result for the first.
     pub(crate) fn propose_all(&mut self, commands: Vec<Bytes>) -> Result<Option<Proposed>, ProposeError> {
         let sizes = commands.iter().map(Entry::size_of_command);
         self.require_size(sizes.clone().max().unwrap_or_default())?;
@@ -55,7 +54,7 @@ impl Raft {
         Ok(Some(Proposed::Appended(first)))
     }
 
-    /// Appends a proposal that cannot be forwarded, because its context has no room for an id.
+    /// Appends a proposal that cannot be forwarded, because forwarding would overwrite its context.
     pub(crate) fn propose_on_leader(&mut self, proposal: Proposal) -> Result<EntryId, ProposeError> {
         self.require_size(proposal.size())?;
         match self.leader() {
@@ -88,16 +87,16 @@ impl Raft {
         if size > max { Err(ProposeError::TooLarge { size, max }) } else { Ok(()) }
     }
 
-    // Always inlined, as `reserve_uncommitted_bytes` and `InMemoryLog::push` are. This saves 2 % of the
-    // instructions for an entry in large batches.
+    // Inlining this, `reserve_uncommitted_bytes` and `InMemoryLog::push` saves 2% of the per-entry
+    // instructions in large batches.
     #[inline(always)]
     fn append_proposal(&mut self, proposal: Proposal) -> Result<EntryId, ProposeError> {
         self.reserve_uncommitted_bytes(proposal.size())?;
         Ok(self.log.propose(self.term, proposal))
     }
 
-    /// Reserves `size` bytes of the limit for uncommitted entries. Fails if this leader accepts no commands
-    /// now, or if the limit is reached.
+    /// Charges `size` bytes against `max_uncommitted_bytes`. Fails if the limit is reached or the leader is
+    /// not accepting proposals.
     #[inline(always)]
     fn reserve_uncommitted_bytes(&mut self, size: usize) -> Result<(), ProposeError> {
         let Role::Leader(leader) = &mut self.role else { return Err(ProposeError::NoLeader) };
@@ -112,7 +111,7 @@ impl Raft {
             return Err(ProposeError::NoLeader);
         }
         let uncommitted = leader.uncommitted_bytes;
-        // One proposal is always accepted. Otherwise, a proposal above the limit would be refused for ever.
+        // Always admit one proposal, or a proposal larger than the limit could never succeed.
         if uncommitted > 0 && uncommitted + size > self.config.max_uncommitted_bytes {
             return Err(ProposeError::Busy { uncommitted });
         }
@@ -120,20 +119,19 @@ impl Raft {
         Ok(())
     }
 
-    /// Appends an entry that the leader needs itself. It is accepted even if the limit for uncommitted
-    /// entries is reached: such entries are small and rare, and one of them may be the change of membership
-    /// that restores the quorum.
+    /// Appends a protocol entry, bypassing `max_uncommitted_bytes`. Such entries are small and rare, and one
+    /// may be the membership change that restores the quorum.
     pub(crate) fn append_own(&mut self, proposal: Proposal) -> EntryId {
-        debug_assert!(self.is_leader(), "a {} appends an entry to its own log", self.role.kind());
+        debug_assert!(self.is_leader(), "append_own called on a {}", self.role.kind());
         if let Role::Leader(leader) = &mut self.role {
             leader.uncommitted_bytes += proposal.size();
         }
         self.log.propose(self.term, proposal)
     }
 
-    /// Releases the reserved bytes of all entries that are committed and durable on the leader's own disk.
-    /// The leader's disk matters too: if it is slower than those of the followers, entries would otherwise
-    /// pile up in memory.
+    /// Releases the bytes reserved for entries that are committed and locally durable. Requiring local
+    /// durability keeps entries from piling up in memory when the leader's disk is slower than the
+    /// followers'.
     pub(crate) fn release_uncommitted_bytes(&mut self) {
         let Role::Leader(leader) = &mut self.role else { return };
         let released = self.log.committed().min(self.log.durable());
@@ -146,14 +144,14 @@ impl Raft {
             };
             debug_assert!(
                 bytes <= leader.uncommitted_bytes,
-                "{bytes} bytes up to {released} were not all counted"
+                "releasing {bytes} bytes up to index {released}, more than were reserved"
             );
             leader.uncommitted_bytes = leader.uncommitted_bytes.saturating_sub(bytes);
             leader.uncommitted_after = released;
         }
     }
 
-    /// Ends the forwarded proposals that the log has decided, and sends the new ones.
+    /// Completes forwarded proposals whose outcome is now known from the log, and sends queued ones.
     #[inline(never)]
     pub(crate) fn advance_forwards(&mut self) -> Result<(), StorageError> {
         if let Some(term) = self.log.term(self.log.committed())? {
@@ -178,12 +176,12 @@ impl Raft {
         proposals: Vec<Proposal>,
         order: Option<ForwardOrder>,
     ) {
-        // Nodes of other libraries send proposals without a term and without ids.
+        // Other Raft implementations send proposals without a term or IDs.
         let is_ours = term == self.term || term == Term::ZERO;
         if !self.is_leader() || !is_ours {
-            // Send no refusal. The network may have duplicated the message, and another copy may have come
-            // while this node still led, and was appended.
-            self.ignore(from, "propose", "this node does not lead that term");
+            // Do not send a rejection: a duplicate of this message may have been appended while this node was
+            // still leader.
+            self.ignore(from, "propose", "not the leader of that term");
             return;
         }
         // Only members may use the buffer, so that its size is bounded.
@@ -216,7 +214,7 @@ impl Raft {
         }
     }
 
-    /// Appends or rejects each batch of a message, and answers the follower.
+    /// Appends or rejects each batch in a message, and responds to the follower.
     fn handle_forwarded(
         &mut self,
         from: NodeId,
@@ -229,28 +227,28 @@ impl Raft {
         let mut rejected = Vec::new();
         for batch in Proposal::batches(proposals) {
             let (Some(first), Role::Leader(leader)) = (batch.first(), &mut self.role) else { return };
-            // The context of another library may look like an id.
+            // A context set by another Raft implementation may happen to look like an ID.
             let id = if term == Term::ZERO { None } else { first.forward_id() };
             if batch.iter().any(|proposal| proposal.kind == EntryKind::ConfChange) {
                 self.on_forwarded_change(from, first);
                 continue;
             }
             if id.is_some_and(|id| id.origin != from) {
-                self.ignore(from, "propose", "it is another node's to pass on");
+                self.ignore(from, "propose", "the sender is not the proposal's origin");
                 continue;
             }
             let sequences = (0..batch.len()).filter_map(|n| Some(id?.nth(n).sequence));
             match id.map_or(Acceptance::New, |id| leader.accepted.take(id)) {
-                // Send no refusal, because an earlier copy may have been appended.
-                Acceptance::Late => self.ignore(from, "propose", "it came before, or was overtaken"),
+                // Do not send a rejection: an earlier copy may have been appended.
+                Acceptance::Late => self.ignore(from, "propose", "duplicate or out of order"),
                 Acceptance::TooManyBoots => {
-                    debug!(self.logger, "{from} has started too often in this term -> refuse its proposal");
+                    debug!(self.logger, "{from} restarted too often in this term -> reject its proposal");
                     rejected.extend(sequences);
                 }
                 Acceptance::New => match self.append_forwarded(batch) {
                     Ok(()) => accepted.extend(sequences),
                     Err(error) => {
-                        debug!(self.logger, "{error} -> refuse a proposal from {from}");
+                        debug!(self.logger, "{error} -> reject a proposal from {from}");
                         rejected.extend(sequences);
                     }
                 },
@@ -259,7 +257,7 @@ impl Raft {
         if let Role::Leader(leader) = &mut self.role
             && let Some(order) = order
         {
-            // Record the end of the message, which its successor waits for.
+            // Record the message's last sequence number, which the next message waits for.
             leader.accepted.take(ForwardId { origin: from, sequence: order.last });
         }
         // A follower that has the whole log finds its proposals in the next append.
@@ -284,9 +282,9 @@ impl Raft {
         Ok(())
     }
 
-    /// The leader has appended these proposals of this node, from the index `first` on.
+    /// Handles the leader's confirmation that it appended these proposals, starting at index `first`.
     pub(crate) fn on_propose_accepted(&mut self, sequences: Vec<u64>, first: LogIndex) {
-        // The driver must learn the id of an entry before that is committed.
+        // The driver must learn an entry's ID before the entry is committed.
         if first > self.log.committed().max(self.log.durable()) {
             let ids = (first.0..LogIndex::LAST.0).map(|index| EntryId::new(self.term.0, index));
             self.forwards.on_answers(sequences.into_iter().zip(ids.map(ForwardOutcome::Appended)), self.now);

@@ -1,8 +1,9 @@
 //! Restores the order of forwarded proposals on the leader.
 //!
-//! The leader accepts a follower's proposals only in increasing order. If it accepted a message that has
-//! overtaken another, it would have to drop the other one. So each message names its predecessor, and waits
-//! here until that has arrived. The predecessor may be lost, so the wait ends after an election timeout.
+//! The leader accepts a follower's proposals only in increasing order, so accepting an out-of-order message
+//! would force it to drop the earlier one. Each message therefore names its predecessor, and is buffered
+//! until the predecessor arrives. In case the predecessor was lost, the wait is limited to an election
+//! timeout.
 //!
 //! The buffer only delays messages, as a network may. Deduplication does not depend on it.
 
@@ -19,7 +20,7 @@ use crate::{
 /// `Propose` messages that arrived before their predecessors.
 #[derive(Default)]
 pub(crate) struct ReorderBuffer {
-    /// Keyed by the id of each message's last proposal, so ordered by sender and then by sequence number.
+    /// Keyed by the ID of each message's last proposal, so ordered by sender and then by sequence number.
     messages: BTreeMap<ForwardId, BufferedMessage>,
 }
 

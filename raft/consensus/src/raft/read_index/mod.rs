@@ -1,15 +1,14 @@
 //! Linearizable reads without writing to the log (thesis §6.4).
 //!
-//! The leader notes its commit index. Then it confirms with a round of heartbeats that no other leader has
-//! replaced it since. After that, the read may see the state up to the noted index. All reads that begin
-//! between two `Ready`s share one round.
+//! The leader records its commit index, then confirms with a heartbeat round that it is still the leader. The
+//! read can then be served at the recorded index. All reads that start between two `Ready`s share one round.
 //!
-//! A follower asks its leader for the index. When it asks, it still follows that leader, so it counts towards
-//! the quorum that confirms the leadership. In a cluster of three voters, the leader therefore answers at
-//! once.
+//! A follower requests the read index from its leader. The request shows that it still follows that leader,
+//! so it counts toward the confirming quorum. With three voters, the leader can therefore respond
+//! immediately.
 //!
-//! The driver learns of a read only after a `Ready` has handed out the entry at its index. So it cannot
-//! answer too early.
+//! A read is reported to the driver only after a `Ready` has dispatched the entry at its index, so the driver
+//! cannot serve it too early.
 
 pub(crate) mod pending;
 
@@ -24,8 +23,8 @@ use crate::{
 };
 use pending::{Reader, SentRead, WaitingRead};
 
-/// A read is lost after so many election timeouts, like a forwarded proposal. A leader is only elected if a
-/// round trip takes less than an election timeout, and a read on a follower may need two round trips.
+/// The read timeout, in election timeouts, as for forwarded proposals. A follower read may take two round
+/// trips, and each must be shorter than an election timeout for a leader to be elected at all.
 const READ_TIMEOUT: u32 = 2;
 
 impl Raft {
@@ -43,7 +42,7 @@ impl Raft {
         Ok(id)
     }
 
-    /// Starts a read that needs no entries, on a leader.
+    /// Starts a leadership check: a leader-only read that does not wait for entries to be applied.
     pub(crate) fn verify_leader(&mut self) -> Result<ReadId, ReadError> {
         self.role.as_leader().ok_or(ReadError::NoLeader)?;
         self.check_read_limit()?;
@@ -68,7 +67,8 @@ impl Raft {
             + self.role.as_leader().map_or(0, |leader| leader.reads.len())
     }
 
-    /// Starts a read that a leader answers at once if it has a lease. Otherwise it is an ordinary read.
+    /// Starts a read that is confirmed immediately if this node holds the leader lease. Otherwise falls back
+    /// to ReadIndex.
     pub(crate) fn read_lease(&mut self) -> Result<ReadId, ReadError> {
         if !self.config.lease_reads {
             return Err(ReadError::LeaseReadsOff);
@@ -82,9 +82,9 @@ impl Raft {
         Ok(id)
     }
 
-    /// Thesis §6.4.1: a leader has a lease if a quorum has answered a heartbeat that was **sent** less than a
-    /// lease's duration ago. Each of these nodes refuses to vote for an election timeout after it has
-    /// **received** the heartbeat.
+    /// Thesis §6.4.1: a leader holds a lease if a quorum acknowledged a heartbeat that was **sent** within
+    /// the lease duration. Each of those nodes denies votes for an election timeout after **receiving** the
+    /// heartbeat.
     ///
     /// A leader that has sent a `TimeoutNow` has no lease, because the target may be elected at any moment.
     fn has_lease(&self) -> bool {
@@ -94,23 +94,23 @@ impl Raft {
         is_fresh && !leader.has_sent_timeout_now && self.log.committed() >= leader.first_of_term
     }
 
-    /// Time has passed without ticks, for example because the process was suspended.
+    /// Expires the lease after time passed without ticks, for example because the process was suspended.
     pub(crate) fn expire_lease(&mut self) {
         if let Role::Leader(leader) = &mut self.role {
             leader.reads.expire_lease();
         }
     }
 
-    /// A follower asks for a read index for one of its clients.
+    /// Handles a follower's request for a read index.
     pub(crate) fn on_read_index(&mut self, from: NodeId, term: Term, token: Bytes) {
         let is_ours = term == self.term || term == Term::ZERO;
         // If the request is ignored, the read times out on the follower.
         if !self.is_leader() || !is_ours {
-            self.ignore(from, "read_index", "this node does not lead that term");
+            self.ignore(from, "read_index", "not the leader of that term");
         } else if self.check_read_limit().is_err() {
-            self.ignore(from, "read_index", "too many reads wait already");
+            self.ignore(from, "read_index", "too many pending reads");
         } else {
-            // Nodes of other libraries ask without a term. So it is not known whether they follow this
+            // Other Raft implementations omit the term, so their requests do not prove that they follow this
             // leader.
             let follows = term == self.term;
             self.begin_read(SentRead { reader: Reader::At(from, token), follows, since: self.now });
@@ -125,8 +125,8 @@ impl Raft {
             leader.reads.wait_for_first_commit(asked);
             return;
         }
-        // The reader followed this leader when the read began. If these two are a quorum, no other leader can
-        // have committed anything before that, and no round of heartbeats is needed.
+        // The requester followed this leader when the read started. If the two form a quorum, no newer leader
+        // can have committed anything by then, so no heartbeat round is needed.
         if let Reader::At(reader, token) = &asked.reader
             && asked.follows
             && self.membership.voters.is_quorum(|node| node == self.id || node == *reader)
@@ -138,12 +138,12 @@ impl Raft {
         self.finish_reads();
     }
 
-    /// The first entry of the term is committed, so reads that have waited for it can begin.
+    /// Starts the reads that were waiting for the term's first entry to commit.
     pub(crate) fn begin_early_reads(&mut self) {
         let Role::Leader(leader) = &mut self.role else { return };
         let first = leader.first_of_term;
         let committed = self.log.committed();
-        debug_assert!(committed >= first, "reads begin before {first} is committed, and only {committed} is");
+        debug_assert!(committed >= first, "starting reads at commit index {committed}, before the term's first entry {first}");
         if leader.reads.has_early() {
             for asked in leader.reads.take_early() {
                 self.begin_read(asked);
@@ -151,10 +151,10 @@ impl Raft {
         }
     }
 
-    /// Called once for each tick. A read that has waited for too long is lost, on followers and on leaders.
+    /// Called once per tick. Times out pending reads on both followers and leaders.
     ///
-    /// A leader needs this limit too. Without CheckQuorum, it does not step down when it is cut off, and its
-    /// reads would wait for ever.
+    /// Leaders need the timeout too: without CheckQuorum, a partitioned leader does not step down, so its
+    /// reads would wait forever.
     pub(crate) fn tick_reads(&mut self) {
         let now = self.now;
         let timeout = self.config.election_ticks.saturating_mul(READ_TIMEOUT);
@@ -165,7 +165,7 @@ impl Raft {
         }
     }
 
-    /// A follower has answered a round of heartbeats.
+    /// Records a follower's acknowledgment of a heartbeat round.
     pub(crate) fn on_round_answered(&mut self, from: NodeId, echo: &[u8]) {
         let Role::Leader(leader) = &mut self.role else { return };
         let round = echo.try_into().ok().map(u64::from_be_bytes);
@@ -176,8 +176,8 @@ impl Raft {
         self.finish_reads();
     }
 
-    /// Answers all reads whose round of heartbeats a quorum has answered. The nodes of this quorum still
-    /// followed this leader when the round began, so no other leader can have committed anything before that.
+    /// Confirms all reads whose heartbeat round a quorum has acknowledged. That quorum still followed this
+    /// leader when the round started, so no newer leader can have committed anything by then.
     pub(crate) fn finish_reads(&mut self) {
         let Role::Leader(leader) = &mut self.role else { return };
         let id = self.id;
@@ -192,14 +192,14 @@ impl Raft {
         let confirmed = self.membership.voters.quorum_value(answered);
         debug_assert!(
             confirmed <= round,
-            "a quorum has answered round {confirmed}, and the latest is {round}"
+            "a quorum acknowledged round {confirmed}, but the latest is {round}"
         );
         leader.reads.confirm_lease(confirmed);
         while let Some(leader) = self.role.as_leader_mut()
             && let Some(WaitingRead { index, asked, .. }) = leader.reads.take_confirmed(confirmed)
         {
             let committed = self.log.committed();
-            debug_assert!(index <= committed, "a read sees entry {index}, and only {committed} is committed");
+            debug_assert!(index <= committed, "read index {index} is beyond commit index {committed}");
             match asked.reader {
                 Reader::Here(id) => self.reads.confirm(id, index, self.log.applying()),
                 Reader::Verification(id) => self.reads.end_verification(id, true),
@@ -208,10 +208,9 @@ impl Raft {
         }
     }
 
-    /// The leader has answered a read: the state machine must have applied `index`.
+    /// Handles the leader's response to a read: the read can be served once `index` is applied.
     pub(crate) fn on_read_index_response(&mut self, token: &Bytes, index: LogIndex) {
-        // Everything that the leader has committed is committed here too, as far as this log is known to be
-        // equal to the leader's.
+        // The read index is committed, so commit up to it, as far as this log is known to match the leader's.
         self.log.commit_to(index.min(self.matched_prefix.verified));
         if let Some(id) = ReadId::from_token(token).filter(|id| self.reads.take_asked(*id)) {
             self.reads.confirm(id, index, self.log.applying());

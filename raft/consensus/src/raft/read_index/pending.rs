@@ -9,33 +9,33 @@ use crate::{
     types::{LogIndex, NodeId, Tick},
 };
 
-/// The reads that a leader handles, its own and those of followers.
+/// A leader's pending reads, both local and forwarded.
 #[derive(Default)]
 pub(crate) struct LeaderReads {
-    /// The number of the latest round of heartbeats in this term. An answer to a round confirms all reads
-    /// that began before the round was sent, and none that began later.
+    /// The latest heartbeat round in this term. An acknowledgment confirms only reads that started before its
+    /// round was sent.
     round: u64,
     /// Whether the latest round has not been sent yet, so that more reads can join it.
     is_open: bool,
-    /// In the order of their rounds, oldest first.
+    /// Reads waiting for a heartbeat round, oldest first.
     waiting: VecDeque<WaitingRead>,
     /// Reads that wait until the first entry of the term is committed, oldest first.
     early: VecDeque<SentRead>,
     /// Rounds that could give the leader a lease, with the ticks in which they were sent, oldest first.
     lease_rounds: VecDeque<(u64, Tick)>,
-    /// The tick in which the latest round was sent that a quorum has answered.
+    /// The send time of the latest round that a quorum acknowledged.
     lease_since: Option<Tick>,
 }
 
-/// A read, with the tick in which the leader was asked.
+/// A read request and the tick at which the leader received it.
 pub(crate) struct SentRead {
     pub(crate) reader: Reader,
-    /// Whether the reader is another node that followed this leader when the read began.
+    /// Whether the requester is another node that followed this leader when the read started.
     pub(crate) follows: bool,
     pub(crate) since: Tick,
 }
 
-/// A read that waits for a round of heartbeats to be answered.
+/// A read waiting for a quorum to acknowledge its heartbeat round.
 pub(crate) struct WaitingRead {
     round: u64,
     pub(crate) index: LogIndex,
@@ -45,7 +45,7 @@ pub(crate) struct WaitingRead {
 /// Where the read comes from: a client of this node, or another node.
 pub(crate) enum Reader {
     Here(ReadId),
-    /// A client of this node that only asks whether the node still leads.
+    /// A local leadership check.
     Verification(ReadId),
     At(NodeId, Bytes),
 }
@@ -56,11 +56,11 @@ impl LeaderReads {
         self.waiting.len() + self.early.len()
     }
 
-    /// Lets a read wait until the first entry of the term is committed.
+    /// Defers a read until the term's first entry is committed.
     pub(crate) fn wait_for_first_commit(&mut self, asked: SentRead) {
         debug_assert!(
             self.waiting.is_empty(),
-            "{} reads wait for a round before the first commit",
+            "{} reads joined a heartbeat round before the term's first commit",
             self.waiting.len()
         );
         self.early.push_back(asked);
@@ -80,27 +80,27 @@ impl LeaderReads {
             self.is_open = true;
         }
         if let Some(before) = self.waiting.back() {
-            debug_assert!(before.index <= index, "a read at {index} began after one at {}", before.index);
+            debug_assert!(before.index <= index, "read index regressed from {} to {index}", before.index);
         }
         self.waiting.push_back(WaitingRead { round: self.round, index, asked });
     }
 
-    /// The latest round.
+    /// The latest heartbeat round.
     pub(crate) fn round(&self) -> u64 {
         self.round
     }
 
-    /// The latest round is being sent, so a read that comes now needs a new one.
+    /// Marks the latest round as sent, so that later reads start a new one.
     pub(crate) fn close_round(&mut self) {
         self.is_open = false;
     }
 
-    /// Whether answers to heartbeats matter for a read or for the lease.
+    /// Whether a read or the lease is waiting for heartbeat responses.
     pub(crate) fn awaits_answers(&self) -> bool {
         !self.waiting.is_empty() || !self.lease_rounds.is_empty()
     }
 
-    /// Removes and returns the next read that is confirmed if a quorum has answered `round`.
+    /// Pops the next confirmed read, given that a quorum has acknowledged `round`.
     pub(crate) fn take_confirmed(&mut self, round: u64) -> Option<WaitingRead> {
         self.waiting.front().filter(|read| read.round <= round)?;
         self.waiting.pop_front()
@@ -119,20 +119,21 @@ impl LeaderReads {
         self.lease_since
     }
 
-    /// Ends the lease. Late answers to earlier heartbeats do not renew it.
+    /// Expires the lease. Delayed responses to earlier heartbeats do not renew it.
     pub(crate) fn expire_lease(&mut self) {
         self.lease_since = None;
         self.lease_rounds.clear();
     }
 
-    /// With leases, every round of heartbeats has a number, also if no read waits for it.
+    /// Starts a round that can renew the lease. With leases, every heartbeat round is numbered, even if no
+    /// read is waiting.
     pub(crate) fn begin_lease_round(&mut self, now: Tick) {
         if !self.is_open {
             self.round += 1;
         }
         if let Some((before, sent)) = self.lease_rounds.back() {
-            debug_assert!(*before <= self.round, "round {} is sent after round {before}", self.round);
-            debug_assert!(*sent <= now, "a round is sent at {now:?}, after one at {sent:?}");
+            debug_assert!(*before <= self.round, "heartbeat round regressed from {before} to {}", self.round);
+            debug_assert!(*sent <= now, "heartbeat send time regressed from {sent:?} to {now:?}");
         }
         self.lease_rounds.push_back((self.round, now));
     }
@@ -144,66 +145,65 @@ impl LeaderReads {
             self.lease_rounds.pop_front();
             debug_assert!(
                 self.lease_since <= Some(sent),
-                "the lease goes back from {:?} to {sent:?}",
+                "lease start regressed from {:?} to {sent:?}",
                 self.lease_since
             );
             self.lease_since = Some(sent);
         }
     }
 
-    /// Checks that the reads are in the order of their rounds, and that no read waits for a later round than
-    /// the latest.
+    /// Checks that reads are ordered by round, and that none waits for a future round.
     pub(crate) fn check(&self, now: Tick) {
         let Self { waiting, early, round, .. } = self;
-        // Early reads join a round before later reads come.
+        // Deferred reads join a round before any new read does.
         let is_either = waiting.is_empty() || early.is_empty();
         assert!(
             is_either,
-            "{} reads wait for a round, and {} for the first commit",
+            "{} reads are in a heartbeat round while {} still wait for the first commit",
             waiting.len(),
             early.len()
         );
         assert!(
             self.lease_since <= Some(now),
-            "the lease began at {:?}, and it is {now:?}",
+            "lease started in the future: {:?} > {now:?}",
             self.lease_since
         );
         let (Some(first), Some(last)) = (waiting.front(), waiting.back()) else { return };
-        assert!(first.round <= last.round, "round {} is awaited before round {}", first.round, last.round);
-        assert!(last.round <= *round, "a read waits for round {}, and the latest is {round}", last.round);
-        assert!(first.asked.since <= now, "a read began at {:?}, and it is {now:?}", first.asked.since);
+        assert!(first.round <= last.round, "reads are out of order: round {} precedes round {}", first.round, last.round);
+        assert!(last.round <= *round, "read waits for round {}, but the latest is {round}", last.round);
+        assert!(first.asked.since <= now, "read started in the future: {:?} > {now:?}", first.asked.since);
     }
 
     pub(crate) fn has_unsent_round(&self) -> bool {
-        // In a cluster of one node, the reads are confirmed already.
+        // In a single-node cluster, the reads are already confirmed.
         self.is_open && !self.waiting.is_empty()
     }
 
-    /// The bytes that the heartbeats of the latest round carry, and their answers too.
+    /// The encoded round number, which heartbeats carry and followers echo.
     pub(crate) fn echo(&self) -> Bytes {
         if self.round == 0 { Bytes::new() } else { Bytes::copy_from_slice(&self.round.to_be_bytes()) }
     }
 
-    /// The readers of all reads that are in progress.
+    /// The origins of all pending reads.
     pub(crate) fn readers(&self) -> impl Iterator<Item = &Reader> {
         self.waiting.iter().map(|read| &read.asked).chain(&self.early).map(|asked| &asked.reader)
     }
 }
 
-/// The reads of this node's own clients.
+/// Pending reads from local clients.
 #[derive(Default)]
 pub(crate) struct PendingReads {
     next: u64,
-    /// Oldest first.
+    /// Reads forwarded to the leader, oldest first.
     asked: VecDeque<AskedRead>,
-    /// Reads whose index is known, in the order of that index. They wait until a `Ready` has handed out this
-    /// entry.
+    /// Confirmed reads, sorted by read index. Each waits until a `Ready` has dispatched the entry at its
+    /// index.
     confirmed: VecDeque<(LogIndex, ReadId)>,
     ended: Vec<Read>,
     verifications: Vec<Verification>,
 }
 
-/// A read for which the leader was asked.
+/// A read forwarded to the leader.
 #[derive(Clone, Copy)]
 struct AskedRead {
     id: ReadId,
@@ -211,7 +211,7 @@ struct AskedRead {
 }
 
 impl PendingReads {
-    /// `next` is drawn from the seed, so that this node does not use the numbers of an earlier run again.
+    /// `next` derives from the seed, so that read IDs are not reused after a restart.
     pub(crate) fn starting_at(next: u64) -> Self {
         Self { next, ..Self::default() }
     }
@@ -222,15 +222,15 @@ impl PendingReads {
         id
     }
 
-    /// The number of reads for which the leader was asked.
+    /// The number of reads awaiting the leader's response.
     pub(crate) fn len(&self) -> usize {
         self.asked.len()
     }
 
     pub(crate) fn wait(&mut self, id: ReadId, now: Tick) {
         if let Some(AskedRead { id: before, since }) = self.asked.back() {
-            debug_assert!(*since <= now, "{id:?} begins at {now:?}, and {before:?} began at {since:?}");
-            debug_assert!(*before != id, "two reads have the same id {id:?}");
+            debug_assert!(*since <= now, "{id:?} started at {now:?}, before its predecessor {before:?} at {since:?}");
+            debug_assert!(*before != id, "duplicate read ID {id:?}");
         }
         self.asked.push_back(AskedRead { id, since: now });
     }
@@ -240,21 +240,22 @@ impl PendingReads {
         self.confirmed.len()
     }
 
-    /// The leader has answered. Returns whether this read was waiting for that.
+    /// Removes a forwarded read when the leader responds. Returns whether it was pending.
     pub(crate) fn take_asked(&mut self, id: ReadId) -> bool {
-        // Usually this is the first one.
+        // Responses usually arrive in order, so the search is short.
         let position = self.asked.iter().position(|read| read.id == id);
         position.and_then(|position| self.asked.remove(position)).is_some()
     }
 
-    /// A read needs the entries up to `index`. Earlier `Ready`s have handed out those up to `dispatched`.
+    /// Confirms a read at `index`. `dispatched` is the last entry that earlier `Ready`s passed to the state
+    /// machine.
     pub(crate) fn confirm(&mut self, id: ReadId, index: LogIndex, dispatched: LogIndex) {
         let position = self.confirmed.partition_point(|(other, _)| *other <= index);
         self.confirmed.insert(position, (index, id));
         self.release(dispatched);
     }
 
-    /// Ends the reads that need no entry after `dispatched`. Returns whether there were any.
+    /// Completes the reads whose index is at most `dispatched`. Returns whether there were any.
     #[inline]
     pub(crate) fn release(&mut self, dispatched: LogIndex) -> bool {
         // This is called for every `Ready`, and usually no read waits.
@@ -271,18 +272,18 @@ impl PendingReads {
         self.verifications.push(Verification { id, is_confirmed });
     }
 
-    /// Gives up a read for which this node was asked as the leader.
+    /// Fails a read that this node was handling as leader.
     pub(crate) fn lose(&mut self, reader: &Reader) {
         match *reader {
             Reader::Here(id) => self.ended.push(Read { id, outcome: ReadOutcome::Lost }),
             Reader::Verification(id) => self.end_verification(id, false),
-            // The other node gives the read up by itself.
+            // The requesting node fails the read on its own.
             Reader::At(..) => {}
         }
     }
 
-    /// The leader or the term has changed, so there will be no answer, and the entries that reads wait for
-    /// may never come.
+    /// Fails all reads after a leader or term change: no response will arrive, and the entries they wait for
+    /// may never arrive either.
     pub(crate) fn lose_all(&mut self) {
         self.lose_asked_if(|_| true);
         for (_, id) in core::mem::take(&mut self.confirmed) {
@@ -294,8 +295,7 @@ impl PendingReads {
         self.lose_asked_if(|since| now > since + timeout);
     }
 
-    /// Reports reads as lost, oldest first, as long as `is_lost` is true for the tick in which the leader was
-    /// asked.
+    /// Fails forwarded reads, oldest first, while `is_lost` holds for their start tick.
     fn lose_asked_if(&mut self, is_lost: impl Fn(Tick) -> bool) {
         while let Some(AskedRead { id, .. }) = self.asked.front().copied().filter(|read| is_lost(read.since))
         {
@@ -320,7 +320,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_only_voter_keeps_no_rounds_of_heartbeats() {
+    fn sole_voter_accumulates_no_lease_rounds() {
         use crate::{Config, MemStorage, RawNode, StorageWriter as _, discard_logger};
         let mut storage = MemStorage::with_voters([NodeId(1)]);
         let config = Config { lease_reads: true, ..Config::new(NodeId(1), 1) };
@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_is_released_once_and_only_with_its_entry() {
+    fn read_is_released_once_when_its_entry_is_dispatched() {
         let mut reads =
             PendingReads { confirmed: [(LogIndex(5), ReadId(1))].into(), ..PendingReads::default() };
         assert_eq!([4, 5, 6].map(|index| reads.release(LogIndex(index))), [false, true, false]);

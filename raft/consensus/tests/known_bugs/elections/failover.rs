@@ -71,8 +71,8 @@ fn a23_five_nodes_fail_over_with_one_election() {
         for (ahead, leader, ticks) in cases {
             let mut cluster = fail_over(&order, ahead, true);
             cluster.pass(ticks);
-            let begun: u64 = (2..=5).map(|id| cluster.status(id).elections.begun).sum();
-            assert_eq!((cluster.leader(), begun), (Some(leader), 1), "{order:?}, {ahead:?}");
+            let started: u64 = (2..=5).map(|id| cluster.status(id).elections.started).sum();
+            assert_eq!((cluster.leader(), started), (Some(leader), 1), "{order:?}, {ahead:?}");
         }
     }
 }

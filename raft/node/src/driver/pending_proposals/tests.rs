@@ -1,4 +1,4 @@
-//! The outcomes of clients that wait for entries.
+//! Tests for the outcomes of pending proposals.
 
 use super::*;
 use crate::{
@@ -20,7 +20,7 @@ fn wait(pending_proposals: &mut PendingProposals, term: u64, index: u64) -> Tick
     ticket
 }
 
-/// Waits for `count` entries, beginning at this one.
+/// Waits for `count` entries, starting at index `first`.
 fn wait_for_many(
     pending_proposals: &mut PendingProposals,
     term: u64,
@@ -37,7 +37,7 @@ fn apply(pending_proposals: &mut PendingProposals, term: u64, index: u64, respon
     apply_run(pending_proposals, &[(term, index)], response);
 }
 
-/// Applies entries with these terms and indexes. All of them have the same response.
+/// Applies entries with the given terms and indexes, all with the same response.
 fn apply_run(pending_proposals: &mut PendingProposals, ids: &[(u64, u64)], response: &'static str) {
     let run: Vec<_> =
         ids.iter().map(|(term, index)| Entry::command(EntryId::new(*term, *index), response)).collect();
@@ -50,8 +50,9 @@ fn apply_run(pending_proposals: &mut PendingProposals, ids: &[(u64, u64)], respo
 const OVERWRITTEN: Outcome<&str> = Outcome::rejected(RejectionReason::Overwritten, None);
 const PASSED: Outcome<&str> = Outcome::Unknown(UnknownReason::CoveredBySnapshot);
 
+/// Regression test for known bug I4.
 #[test]
-fn i4_each_waiter_gets_the_response_to_its_own_entry() {
+fn each_waiter_gets_the_response_to_its_own_entry() {
     let mut pending_proposals = pending_proposals();
     let (mut first, mut second) = (wait(&mut pending_proposals, 1, 2), wait(&mut pending_proposals, 1, 4));
     apply(&mut pending_proposals, 1, 1, "not asked for");
@@ -63,8 +64,9 @@ fn i4_each_waiter_gets_the_response_to_its_own_entry() {
     assert_eq!(second.try_take(), Some(Outcome::Applied("four")));
 }
 
+/// Regression test for known bug I4.
 #[test]
-fn i4_another_entry_at_the_same_index_is_not_an_answer() {
+fn overwritten_proposal_gets_no_foreign_response() {
     let mut pending_proposals = pending_proposals();
     let mut deposed = wait(&mut pending_proposals, 1, 2);
     // This node becomes the leader again, and proposes a command at the same index before the first one is
@@ -138,7 +140,7 @@ fn proposal_timeout_restarts_when_the_commit_index_advances() {
     let own = Leadership { term: Term(1), role: StateRole::Leader, leader: Some(NodeId(1)) };
     pending_proposals.on_leadership(own, 1);
     let blank = Entry::noop(EntryId::new(1, 1));
-    pending_proposals.on_committed(&[blank], None, 8, |_, _| panic!("nobody waits for it"));
+    pending_proposals.on_committed(&[blank], None, 8, |_, _| panic!("no client waits for this entry"));
     pending_proposals.on_tick(18, TIMEOUT);
     assert_eq!(ticket.try_take(), None);
     pending_proposals.on_tick(19, TIMEOUT);
@@ -169,8 +171,9 @@ fn forwarded_proposal_is_resolved_according_to_the_forward_outcome() {
     assert_eq!(unknown.try_take(), Some(Outcome::Unknown(UnknownReason::ForwardUnanswered)));
 }
 
+/// Regression test for known bug I3.
 #[test]
-fn i3_dropped_waiter_resolves_as_stopped() {
+fn dropped_waiter_resolves_as_stopped() {
     let mut pending_proposals = pending_proposals();
     let mut ticket = wait(&mut pending_proposals, 1, 2);
     drop(pending_proposals);
@@ -206,8 +209,9 @@ fn batch_with_an_overwritten_tail_resolves_as_partly_applied() {
     assert_eq!((at_the_end.try_take(), pending_proposals.len()), (partly(1), 0));
 }
 
+/// Regression test for known bug I4.
 #[test]
-fn i4_proposals_of_two_terms_at_the_same_indexes_are_kept_separate() {
+fn proposals_of_two_terms_at_the_same_indexes_are_kept_separate() {
     let mut pending_proposals = pending_proposals();
     let mut deposed = wait_for_many(&mut pending_proposals, 1, 2, 8);
     // Another leader has committed only the first two. Then this node becomes the leader again, and proposes
@@ -241,7 +245,7 @@ fn forwarded_batch_resolves_once_with_responses_in_request_order() {
     let first = ForwardId { origin: NodeId(2), sequence: 7 };
     pending_proposals.wait_for_forwards(first, waiter);
     assert_eq!(pending_proposals.len(), 3);
-    // The network has changed their order.
+    // The network reordered the proposals.
     for (n, index) in [(2, 1), (0, 2), (1, 3)] {
         let outcome = ForwardOutcome::Appended(EntryId::new(1, index));
         pending_proposals.on_forward(Forward { id: first.nth(n), outcome }, None, 0);

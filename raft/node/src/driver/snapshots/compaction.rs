@@ -1,9 +1,9 @@
-//! Log compaction: decides when the next snapshot is due, and how much of the log must stay.
+//! Log compaction: decides when the next snapshot is due and how much of the log to retain.
 //!
 //! A follower that receives a snapshot also needs the entries after it. If the snapshot is large and the link
-//! is slow, the leader makes newer snapshots meanwhile. If it compacted the log completely each time, the
-//! follower could never continue after the snapshot that it gets. So the leader keeps the entries that its
-//! followers still need, up to a limit: see [`Options::catch_up_log_bytes`].
+//! is slow, the leader takes newer snapshots during the transfer. If it compacted the whole log each time,
+//! the follower could never catch up from the snapshot it received. The leader therefore retains the entries
+//! that its followers still need, up to [`Options::catch_up_log_bytes`].
 
 use std::{collections::VecDeque, ops::RangeInclusive, time::Duration};
 
@@ -19,39 +19,38 @@ use crate::{
 /// A snapshot of up to this size does not postpone the next one, because it is cheap to write.
 const SMALL_SNAPSHOT_BYTES: u64 = 1 << 20;
 
-/// A snapshot is also due after this much time in `apply`, which a restart would have to spend again. But
-/// that time must also be this many times as long as the last snapshot has taken.
+/// A snapshot is also due after this much time in `apply`, which a restart would spend again on replay. That
+/// time must also exceed `REPLAY_TIME_FACTOR` times the duration of the last snapshot.
 const REPLAY_TIME: Duration = Duration::from_secs(4);
 const REPLAY_TIME_FACTOR: u32 = 2;
 
-/// At which percentage of its limits a snapshot is due. All nodes apply the same entries. With the same
-/// limits, they would all make their snapshots at the same time, and clients would notice the load.
+/// Jitter range for the snapshot thresholds, in percent. All nodes apply the same entries, so without jitter
+/// they would all take snapshots at the same time, and clients would notice the load.
 const PERCENT: RangeInclusive<u32> = 75..=125;
 
-/// The time until a snapshot that has failed is tried again, in election timeouts. It doubles with each
-/// retry.
+/// Initial backoff after a failed snapshot, in election timeouts. Doubles with each retry.
 const RETRY_TIMEOUTS: u64 = 10;
 
-/// Decides when the next snapshot of the state machine is due. Only one is made at a time.
+/// Decides when the next state machine snapshot is due. Only one snapshot is taken at a time.
 pub(crate) struct Compaction {
     after_bytes: u64,
     expansion_factor: u64,
     rng: Pcg64,
     /// See [`PERCENT`].
     percent: u32,
-    /// The size of the latest snapshot, and how long it has taken.
+    /// Size of the latest snapshot. `snapshot_time` is how long it took.
     pub(crate) snapshot_bytes: u64,
     snapshot_time: Duration,
-    /// The time that the entries since then have taken.
+    /// Time spent applying entries since the latest snapshot.
     pub(super) apply_time: Duration,
-    /// The value of `dispatched_bytes` when it was begun.
+    /// The value of `dispatched_bytes` when the latest snapshot started.
     begun_at_bytes: u64,
-    /// The last entry that it removes from the log, unless followers need more.
+    /// The last entry that the latest snapshot compacts away, unless followers still need it.
     usual_base: LogIndex,
-    /// No snapshot is due until the log is applied up to here after a start, so that the node serves first.
+    /// After startup, no snapshot is due until the log is replayed up to this index, so that the node starts
+    /// serving first.
     pub(crate) replay_end: LogIndex,
-    /// The size of all entries that the applier was given, since the snapshot with which the node has
-    /// started.
+    /// Total size of the entries dispatched to the applier since the snapshot that the node started from.
     dispatched_bytes: u64,
     /// The indexes up to which the log may be compacted, oldest first. There is always at least one.
     points: VecDeque<CompactionPoint>,
@@ -60,11 +59,11 @@ pub(crate) struct Compaction {
     is_in_progress: bool,
     /// Whether the next snapshot is due even if the log has not grown enough.
     pub(super) is_urgent: bool,
-    /// How often in a row a retry was planned.
+    /// Number of consecutive retries scheduled.
     failures: u32,
-    /// The number of ticks until a snapshot that has failed is tried again.
+    /// Ticks until a failed snapshot is retried.
     retry_in: Option<u64>,
-    /// The entries up to here must leave the log, because no node may apply them again.
+    /// Entries up to this index must be removed from the log, because no node may apply them again.
     pub(super) discarded: LogIndex,
 }
 
@@ -103,7 +102,7 @@ impl Compaction {
         }
     }
 
-    /// Adds the size of the entries up to `last`, which the applier was given.
+    /// Records that `bytes` of entries, ending at `last`, were dispatched to the applier.
     pub(crate) fn on_dispatched(&mut self, last: LogIndex, bytes: u64) {
         self.dispatched_bytes += bytes;
         if self.points.back().is_none_or(|point| self.bytes_since(point) > self.after_bytes / 16) {
@@ -115,7 +114,7 @@ impl Compaction {
         self.points.push_back(CompactionPoint { index, dispatched_bytes: self.dispatched_bytes });
     }
 
-    /// Records that the applier has copied the state for a snapshot, in this time.
+    /// Records that the applier took `time` to copy the state for a snapshot.
     pub(super) fn on_copied(&mut self, time: Duration) {
         self.snapshot_time = time;
         self.apply_time = Duration::ZERO;
@@ -137,13 +136,13 @@ impl Compaction {
         self.begun_at_bytes = self.dispatched_bytes;
     }
 
-    /// Returns whether a snapshot from the leader is still being written. `dispatched` is the last entry that
-    /// the applier was given.
+    /// Returns whether a snapshot from the leader is still being written. `dispatched` is the last entry
+    /// dispatched to the applier.
     pub(crate) fn awaits_restore(&self, dispatched: LogIndex) -> bool {
         self.snapshot_index > dispatched
     }
 
-    /// Returns whether a snapshot up to `dispatched` is due. If so, the caller must begin it.
+    /// Returns whether a snapshot up to `dispatched` is due. If so, the caller must start it.
     pub(crate) fn take_due(&mut self, dispatched: LogIndex, applied: LogIndex) -> bool {
         let is_wanted =
             self.is_urgent || (applied >= self.replay_end && self.is_enabled() && self.has_grown());
@@ -159,19 +158,20 @@ impl Compaction {
         is_due
     }
 
-    /// Returns after which entry the log should go on, for a snapshot that begins now.
+    /// Returns the last entry to compact away for a snapshot that starts now.
     fn choose_base(&self) -> Option<LogIndex> {
         if self.is_urgent {
-            // The storage may lack room.
+            // Retain nothing, because the storage may be out of space.
             return None;
         }
         let may_stay = |point: &&CompactionPoint| {
-            // With the entries after it, the previous snapshot can replace this one if that gets damaged.
+            // If the entries after the previous snapshot are retained, it can serve as a fallback should the
+            // new one get corrupted.
             let is_previous = point.index == self.snapshot_index && point.index > LogIndex::ZERO;
             let bytes = self.bytes_since(point);
             bytes <= self.after_bytes / 4 || (is_previous && bytes / 2 <= self.after_bytes)
         };
-        // Older entries may be small but slow, and a new member would have to apply all of them.
+        // Older entries may be small but slow to apply, and a new member would have to replay them all.
         self.points
             .iter()
             .filter(|point| point.index >= self.snapshot_index)
@@ -179,7 +179,7 @@ impl Compaction {
             .map(|point| point.index)
     }
 
-    /// Returns whether the entries since the last snapshot are large or slow enough for the next one.
+    /// Returns whether the size or apply time of the entries since the last snapshot warrants a new one.
     fn has_grown(&self) -> bool {
         let mut max_bytes = self.after_bytes;
         if self.snapshot_bytes > SMALL_SNAPSHOT_BYTES {
@@ -190,20 +190,21 @@ impl Compaction {
             || self.apply_time > max_time.saturating_mul(self.percent) / 100
     }
 
-    /// The largest possible `after_bytes` means that the node never makes snapshots.
+    /// Setting `after_bytes` to the maximum disables automatic snapshots.
     const fn is_enabled(&self) -> bool {
         self.after_bytes < usize::MAX as u64
     }
 
-    /// Makes the next snapshot due at once.
+    /// Makes the next snapshot due immediately.
     pub(crate) fn force_snapshot(&mut self) {
         if self.is_enabled() {
             self.is_urgent = true;
         }
     }
 
-    /// Has the entries up to `last` removed from the log with the next snapshot, even if followers lack them.
-    /// That is due at once unless the stored one contains them, even if the node makes none otherwise.
+    /// Makes the next snapshot remove the entries up to `last` from the log, even if followers still need
+    /// them. Unless the stored snapshot covers them, a snapshot is due immediately, even if automatic
+    /// snapshots are disabled.
     pub(crate) fn discard_through(&mut self, last: LogIndex) {
         self.discarded = self.discarded.max(last);
         if self.snapshot_index < last {
@@ -211,29 +212,29 @@ impl Compaction {
         }
     }
 
-    /// Returns how many entries stay in the log before the latest snapshot, which ends at `last`: the usual
-    /// ones, and those that the followers still need, within the limits. Also returns a follower that
-    /// receives its snapshot more slowly than the log grows, if there is one. It will need another snapshot.
+    /// Returns how many entries to retain before the latest snapshot, which ends at `last`: the usual tail
+    /// plus, within the limits, any that followers still need. Also returns a follower, if any, whose
+    /// snapshot transfer cannot keep up with log growth and that will therefore need another snapshot.
     pub(crate) fn entries_to_keep(
         &mut self,
         last: LogIndex,
         followers: &[(NodeId, Progress)],
         options: &Options,
     ) -> (u64, Option<NodeId>) {
-        // The snapshot may only be a small checkpoint marker. So also consider the sizes of the snapshots
-        // that were sent.
+        // The stored snapshot may be just a small checkpoint marker, so also consider the sizes of the
+        // snapshots being sent.
         let sent = followers.iter().filter_map(|(_, progress)| progress.snapshot.as_ref());
         let largest = sent.map(|sent| sent.data.size()).fold(self.snapshot_bytes, u64::max);
-        // If a follower lacks more than this, a new snapshot reaches it sooner. If its link is faster than
-        // clients write, the entries that it lacks after a snapshot are never more than the size of that
-        // snapshot. The factor of 2 leaves time to install it.
+        // A follower that lags by more than this catches up faster from a new snapshot. As long as its link
+        // is faster than the client write rate, the entries it misses during a transfer are no larger than
+        // the snapshot. The factor of 2 leaves time to install it.
         let worth_keeping = largest.max(self.after_bytes).saturating_mul(2);
         let max_bytes = options.catch_up_log_bytes.min(worth_keeping);
         let usual = self.usual_base;
         while self.points[0].index < usual && self.bytes_since(&self.points[0]) > max_bytes {
             self.points.pop_front();
         }
-        // The last entry that is deleted.
+        // The last entry to delete.
         let mut base = usual;
         let mut too_slow = None;
         for (node, progress) in followers.iter().filter(|(_, progress)| progress.covered() < usual) {
@@ -250,9 +251,9 @@ impl Compaction {
         (last.0 - base.0, too_slow)
     }
 
-    /// Returns the job that installs `snapshot`, and keeps `keep` of its entries. If a follower is catching
-    /// up with these, the storage must not delete them later to save room. Otherwise the follower would need
-    /// another snapshot, and the same could happen again during each transfer.
+    /// Returns the job that installs `snapshot` and retains `keep` of the entries it covers. While a follower
+    /// is catching up from those entries, the storage must not delete them to save space. Otherwise the
+    /// follower would need another snapshot, possibly after every transfer.
     pub(crate) fn job(
         &self,
         snapshot: Snapshot,
@@ -262,8 +263,8 @@ impl Compaction {
     ) -> WriteJob {
         let base = LogIndex(snapshot.last.index.0.saturating_sub(keep));
         let is_catching_up = |(_, progress): &(NodeId, Progress)| {
-            // It has not even reached the previous snapshot. A follower that is only a moment behind does not
-            // count.
+            // Count only a follower that has not even reached the previous snapshot, not one that lags
+            // briefly.
             let is_far_behind =
                 matches!(progress.state, ProgressState::Replicate) && progress.matched < self.snapshot_index;
             progress.covered() >= base && (progress.snapshot.is_some() || is_far_behind)
@@ -273,27 +274,27 @@ impl Compaction {
         WriteJob::Compact { snapshot: Box::new(snapshot), keep, retention_bytes }
     }
 
-    /// Lets no other snapshot begin until [`on_ended`](Self::on_ended).
+    /// Prevents other snapshots from starting until [`on_ended`](Self::on_ended).
     pub(crate) fn on_begun(&mut self) {
-        debug_assert!(!self.is_in_progress, "one snapshot is made at a time");
+        debug_assert!(!self.is_in_progress, "only one snapshot may be in progress");
         self.is_in_progress = true;
     }
 
-    /// Returns whether a snapshot is being made or installed.
+    /// Returns whether a snapshot is being created or installed.
     pub(crate) const fn is_in_progress(&self) -> bool {
         self.is_in_progress
     }
 
     /// Records that the current snapshot has finished or failed.
     pub(crate) fn on_ended(&mut self) {
-        debug_assert!(self.is_in_progress, "only a snapshot that has begun can end");
+        debug_assert!(self.is_in_progress, "no snapshot is in progress");
         self.is_in_progress = false;
     }
 
-    /// Records that the current snapshot has failed. It is tried again even if the log does not grow.
+    /// Records that the current snapshot failed. It is retried even if the log does not grow.
     pub(crate) fn on_failed(&mut self, election_ticks: u64) {
         self.on_ended();
-        // While the log grows fast, many snapshots may fail within a moment. That does not postpone the
+        // When the log grows quickly, many snapshots may fail in quick succession. They must not postpone the
         // retry.
         if self.retry_in.is_none() {
             self.retry_in = Some((RETRY_TIMEOUTS * election_ticks) << self.failures.min(10));
@@ -301,8 +302,8 @@ impl Compaction {
         }
     }
 
-    /// Returns whether no snapshot is in progress, or is still to be tried again. Unless the state machine
-    /// `has_failed`, none may be due because entries must leave the log either.
+    /// Returns whether no snapshot is in progress, awaiting a retry, or due in order to discard entries. The
+    /// last case is ignored if the state machine `has_failed`.
     pub(crate) fn is_idle(&self, has_failed: bool) -> bool {
         let is_due = self.is_urgent && self.discarded > self.snapshot_index && !has_failed;
         !is_due && self.retry_in.is_none() && !self.is_in_progress
@@ -322,8 +323,8 @@ impl Compaction {
         }
     }
 
-    /// Returns whether a snapshot up to `last` is newer than the stored one. A snapshot from the leader may
-    /// have replaced that meanwhile.
+    /// Returns whether a snapshot up to `last` is newer than the stored one, which a snapshot from the leader
+    /// may have replaced in the meantime.
     pub(crate) fn is_newer(&self, last: LogIndex) -> bool {
         last > self.snapshot_index
     }
@@ -352,7 +353,7 @@ mod tests {
     }
 
     impl Compaction {
-        /// Dispatches and applies entries of this size up to `index`. Returns whether a snapshot is due.
+        /// Dispatches and applies `bytes` of entries up to `index`. Returns whether a snapshot is due.
         fn apply(&mut self, index: u64, bytes: u64) -> bool {
             self.on_dispatched(LogIndex(index), bytes);
             self.take_due(LogIndex(index), LogIndex(index))
@@ -360,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_makes_no_snapshots_still_makes_the_one_that_discards_entries() {
+    fn discard_forces_snapshot_when_snapshots_are_disabled() {
         let mut compaction = compaction(usize::MAX, LogIndex(0));
         compaction.discard_through(LogIndex(5));
         compaction.force_snapshot();
@@ -368,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn many_failures_within_a_moment_do_not_postpone_the_retry() {
+    fn burst_of_failures_does_not_postpone_retry() {
         let mut compaction = compaction(0, LogIndex(0));
         for index in 1..=8 {
             assert!(compaction.apply(index, 1));
@@ -384,7 +385,7 @@ mod tests {
     fn snapshot_is_due_after_the_byte_threshold_and_one_at_a_time() {
         let mut compaction = compaction(100, LogIndex(5));
         assert!(!compaction.apply(9, 75));
-        assert!(!compaction.apply(5, 51), "the one in storage contains as much");
+        assert!(!compaction.apply(5, 51), "the stored snapshot already covers this index");
         assert!(compaction.apply(9, 0));
         assert!(!compaction.apply(12, 500));
         compaction.on_ended();
@@ -392,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_snapshot_postpones_the_next_one() {
+    fn large_snapshot_postpones_the_next_one() {
         let mebibytes_until_due = |snapshot_bytes, factor| {
             let mut compaction = compaction(1_000, LogIndex::ZERO);
             compaction.snapshot_bytes = snapshot_bytes;
@@ -418,14 +419,14 @@ mod tests {
             (1..=100_000).filter(&mut is_due).collect::<Vec<u64>>()
         };
         let [one, two, three] = [1, 2, 3].map(moments);
-        assert!((7..=13).contains(&one.len()), "{} snapshots of ten times the limit", one.len());
+        assert!((7..=13).contains(&one.len()), "{} snapshots for ten times the threshold", one.len());
         let all: std::collections::BTreeSet<_> = one.iter().chain(&two).chain(&three).collect();
         assert_eq!(all.len(), one.len() + two.len() + three.len(), "{one:?} {two:?} {three:?}");
-        assert_eq!(moments(1), one, "the seed decides");
+        assert_eq!(moments(1), one, "the seed determines the jitter");
     }
 
     #[test]
-    fn a_snapshot_from_the_leader_overtakes_the_one_under_way() {
+    fn leader_snapshot_supersedes_local_snapshot_in_progress() {
         let mut compaction = compaction(0, LogIndex(0));
         assert!(compaction.apply(3, 1));
         compaction.on_snapshot_from_leader(LogIndex(8));
@@ -435,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn slow_commands_make_a_snapshot_due_but_snapshots_keep_a_bounded_share_of_the_time() {
+    fn apply_time_threshold_scales_with_snapshot_time() {
         let seconds_until_due = |snapshot_seconds| {
             let mut compaction = compaction(1 << 20, LogIndex::ZERO);
             compaction.on_copied(Duration::from_secs(snapshot_seconds));
@@ -456,7 +457,7 @@ mod tests {
         assert!(compaction.apply(9, 1));
     }
 
-    /// Returns a follower that has everything up to `matched`.
+    /// Returns a follower with the match index `matched`.
     fn follower(matched: u64) -> (NodeId, Progress) {
         // Only a leader can create a `Progress`.
         let membership = Membership { learners: vec![NodeId(2)], ..Membership::of_voters([NodeId(1)]) };
@@ -471,7 +472,7 @@ mod tests {
         (NodeId(2), progress)
     }
 
-    /// Returns how many of 100 entries of 10 bytes stay in the log before a snapshot of this size.
+    /// Returns how many of 100 ten-byte entries are retained before a snapshot of `snapshot_bytes`.
     fn entries_to_keep(matched: &[u64], catch_up_log_bytes: u64, snapshot_bytes: u64) -> u64 {
         let mut compaction = compaction(200, LogIndex::ZERO);
         for index in 1..20 {
@@ -485,12 +486,12 @@ mod tests {
     }
 
     #[test]
-    fn the_log_keeps_what_followers_lack_up_to_a_limit() {
+    fn log_is_retained_for_followers_up_to_limit() {
         assert_eq!(entries_to_keep(&[], 1000, 1000), 5);
-        assert_eq!(entries_to_keep(&[100, 97], 1000, 1000), 5, "that much is kept in any case");
-        assert_eq!(entries_to_keep(&[100, 57], 1000, 1000), 45, "it is cut where a batch ended");
+        assert_eq!(entries_to_keep(&[100, 97], 1000, 1000), 5, "the usual tail is always retained");
+        assert_eq!(entries_to_keep(&[100, 57], 1000, 1000), 45, "the log is compacted at a batch boundary");
         assert_eq!(entries_to_keep(&[57, 31], 1000, 1000), 70);
-        assert_eq!(entries_to_keep(&[57, 31], 600, 1000), 45, "who lacks more is sent a snapshot");
+        assert_eq!(entries_to_keep(&[57, 31], 600, 1000), 45, "a follower beyond the limit gets a snapshot");
         assert_eq!(entries_to_keep(&[31], 600, 1000), 5);
         assert_eq!(entries_to_keep(&[31], 0, 1000), 5);
     }

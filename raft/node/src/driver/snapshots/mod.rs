@@ -1,7 +1,7 @@
-//! Decides when snapshots are made, and what happens with them.
+//! Decides when to take snapshots, and manages their lifecycle.
 //!
-//! The applier begins a snapshot, another thread writes it as a [`SnapshotTask`], and the writer installs it.
-//! Only one is made at a time.
+//! The applier starts a snapshot, a background thread writes it as a [`SnapshotTask`], and the writer
+//! installs it. Only one snapshot is in progress at a time.
 
 pub(crate) mod compaction;
 pub(crate) mod streaming;
@@ -24,18 +24,18 @@ use crate::{
     snapshotter::{SharedSaver, SnapshotMade, SnapshotPlan, SnapshotTask},
 };
 
-/// Clients notice if the state is paused for this long while it is copied.
+/// Clients notice if copying the state blocks the state machine for this long.
 const SLOW_COPY: Duration = Duration::from_millis(250);
 
 pub(crate) struct Snapshots {
     pub(crate) compaction: Compaction,
     saver: SharedSaver,
     pub(super) copies: StreamedSnapshots,
-    /// The snapshot that another thread must write next.
+    /// The next snapshot for a background thread to write.
     pub(crate) task: Option<Box<SnapshotTask>>,
     /// Whether the node has warned of a [slow copy](SLOW_COPY).
     has_warned: bool,
-    /// The clients that have asked for a snapshot, each with the entry that it must contain.
+    /// Pending snapshot requests, each with the index that the snapshot must cover.
     pub(crate) requests: Vec<(LogIndex, Completion<LogIndex>)>,
 }
 
@@ -56,12 +56,12 @@ impl Snapshots {
         context.conditions.clear(Kind::SnapshotFailed);
     }
 
-    /// Begins a snapshot if the log has grown enough since the last one. Begins a copy of the state if a
+    /// Starts a snapshot if the log has grown enough since the last one, or a streamed copy of the state if a
     /// follower needs a snapshot and the storage has none to send.
     pub(crate) fn begin_if_due(&mut self, raw: &RawNode, dispatch: &mut Dispatch, context: &Context) {
-        // A node that has joined with empty storage does not know the members until it applies the first
-        // change. A snapshot from that time would have no voters, and no follower would accept it if this
-        // node became the leader.
+        // A node that joined with empty storage does not know the members until it applies the first
+        // membership change. A snapshot taken before then would have no voters, and no follower would accept
+        // it if this node became the leader.
         if dispatch.failure.is_some() || raw.membership().voters.incoming.nodes().is_empty() {
             return self.reject_requests();
         }
@@ -72,22 +72,22 @@ impl Snapshots {
         if !self.requests.is_empty() {
             self.compaction.is_urgent = true;
         }
-        // A checkpoint marker needs a sync that begins after its entry, and only one runs at a time.
+        // A checkpoint marker needs a sync that starts after its entry, and only one sync runs at a time.
         if dispatch.is_syncing {
             return;
         }
-        // Changes of membership are applied when their entries are given to the applier. So this is the
-        // membership as of entry `last`.
+        // Membership changes take effect when their entries are dispatched to the applier, so this is the
+        // membership as of `last`.
         let last = dispatch.last;
         let membership = raw.membership();
         let logger = context.logger();
         let saver = if self.compaction.take_due(last.index, dispatch.applied) {
-            debug!(logger, "the log has grown enough -> make a snapshot"; "last" => %last);
+            debug!(logger, "taking a snapshot to compact the log"; "last" => %last);
             dispatch.sync();
             Some(Arc::clone(&self.saver))
         } else if self.copies.take_wanted() {
             self.compaction.on_begun();
-            debug!(logger, "a follower needs a snapshot, and the storage has none -> copy the state"; "last" => %last);
+            debug!(logger, "copying the state for a follower because no stored snapshot can be sent"; "last" => %last);
             None
         } else {
             return;
@@ -102,9 +102,9 @@ impl Snapshots {
         }
     }
 
-    /// Processes a report of the applier, before `dispatch` does.
+    /// Processes an applier report before `dispatch` does.
     pub(super) fn on_applied(&mut self, report: &mut ApplyReport, dispatch: &Dispatch, context: &Context) {
-        // A state on disk does not apply its entries again after a restart.
+        // An on-disk state machine does not replay its entries after a restart.
         if !dispatch.is_durable {
             self.compaction.apply_time += report.apply_time;
         }
@@ -113,30 +113,29 @@ impl Snapshots {
             event!(
                 context.conditions,
                 "slow_clone",
-                "commands have waited for {:.0?} while the state was cloned for a snapshot: keep a large state \
-                 in persistent collections, such as those of the crate `rpds`, whose clones cost almost nothing",
+                "cloning the state for a snapshot blocked commands for {:.0?}; store large state in \
+                 persistent collections that are cheap to clone, such as those in the `rpds` crate",
                 report.copy_time
             );
         }
         if let Some(task) = report.snapshot_task.take() {
             debug_assert!(
                 self.compaction.is_in_progress(),
-                "the applier begins only snapshots that were asked for"
+                "the applier must start only requested snapshots"
             );
-            debug_assert!(self.task.is_none(), "one snapshot is made at a time");
+            debug_assert!(self.task.is_none(), "only one snapshot may be in progress");
             if task.plan.saver.is_some() {
                 self.compaction.on_copied(report.copy_time);
             }
             self.task = Some(Box::new(task));
         }
         if report.restored > 0 && dispatch.is_durable {
-            // The storage now contains the whole state that came from the leader. Replace it with a
-            // checkpoint marker.
+            // The storage now holds the leader's full snapshot. Replace it with a checkpoint marker.
             self.compaction.force_snapshot();
         }
     }
 
-    /// Processes a finished snapshot: has the writer install it and compact the log.
+    /// Passes a finished snapshot to the writer, which installs it and compacts the log.
     pub(crate) fn on_made(
         &mut self,
         made: SnapshotMade,
@@ -158,7 +157,7 @@ impl Snapshots {
         }
         if !self.compaction.is_newer(last.index) {
             self.compaction.on_ended();
-            debug!(context.logger(), "the leader's snapshot is newer than snapshot {last} -> drop it");
+            debug!(context.logger(), "discarding snapshot {last} because the leader's snapshot is newer");
             return;
         }
         self.compaction.snapshot_bytes = bytes;
@@ -168,14 +167,14 @@ impl Snapshots {
             event!(
                 context.conditions,
                 "snapshot_too_slow",
-                "{follower} receives its snapshot more slowly than the log grows, and will need another one: raise \
-                 `Options::catch_up_log_bytes`, or have clients write less until {follower} has caught up"
+                "the snapshot transfer to {follower} cannot keep up with log growth, so another snapshot \
+                 will be needed; increase `Options::catch_up_log_bytes`"
             );
         }
         writes.compact(self.compaction.job(snapshot, keep, &followers, options));
     }
 
-    /// Processes the result of installing a snapshot: the last index that it contains.
+    /// Processes the result of installing a snapshot. On success, `installed` is the snapshot's last index.
     pub(crate) fn on_installed(
         &mut self,
         installed: Result<LogIndex, StorageError>,
@@ -190,9 +189,10 @@ impl Snapshots {
                 self.complete_requests();
                 context.counters.snapshots_created += 1;
                 context.conditions.clear(Kind::SnapshotFailed);
-                debug!(context.logger(), "snapshot {last} is installed -> the log was compacted");
+                debug!(context.logger(), "installed snapshot {last} and compacted the log");
             }
-            // The log has not changed, because the writer has stopped the node after any other error.
+            // The log is unchanged: on any error that could have modified it, the writer stops the node
+            // instead.
             Err(error) => self.on_failed(&error, dispatch, context),
         }
     }
@@ -208,13 +208,12 @@ impl Snapshots {
         self.reject_requests();
         self.compaction.on_failed(context.election_ticks);
         context.counters.snapshots_failed += 1;
-        // A state that has failed has no snapshots, and that is a condition of its own.
+        // A failed state machine cannot take snapshots, and already has its own condition.
         if dispatch.failure.is_none() {
             raise!(
                 context.conditions,
                 Kind::SnapshotFailed,
-                "cannot make a snapshot, so the log keeps growing: {error}; unless the state is the problem, \
-                 check whether the disk has room for one"
+                "cannot create a snapshot, so the log keeps growing: {error}"
             );
         }
     }

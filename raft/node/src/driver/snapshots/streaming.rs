@@ -1,11 +1,11 @@
-//! Snapshots for followers, if the state machine stores its state itself.
+//! Streams snapshots of an on-disk state machine to followers.
 //!
-//! The storage of such a node contains only a [checkpoint marker](crate::applier::checkpoint), and no
-//! snapshot that could be sent. When a follower needs a snapshot, the consensus algorithm asks the storage
-//! for one, and gets the answer that it is not ready yet. The driver notices this, and has the state machine
-//! [begin](crate::applier::ApplyJob::BeginSnapshot) a copy of its current state. When the consensus algorithm
-//! asks again, it gets the copy. The copy is written directly to the follower's connection, and never to this
-//! node's disk. The same happens while the stored snapshot is damaged.
+//! With an on-disk state machine, the storage holds only a [checkpoint marker](crate::applier::checkpoint),
+//! not a snapshot that could be sent. When a follower needs a snapshot, the core asks the storage and is told
+//! that none is ready yet. The driver notices this and has the state machine
+//! [start](crate::applier::ApplyJob::BeginSnapshot) a copy of its current state, which the core gets when it
+//! retries. The copy is written directly to the follower's connection, never to the local disk. The same
+//! mechanism is used while the stored snapshot is corrupt.
 
 use std::sync::{Arc, OnceLock};
 
@@ -17,11 +17,11 @@ use crate::{
     fetcher::Fetcher,
 };
 
-/// The number of ticks after which a copy is dropped if no follower has needed it. Until then, a database
-/// cannot free the old state that the copy refers to.
+/// Ticks after which an unused copy is dropped. Until then, a database cannot free the old state that the
+/// copy references.
 const TIMEOUT_TICKS: u32 = 200;
 
-/// Shared between the storage, which is asked for a snapshot, and the driver, which has one made.
+/// Shared between the storage, which receives snapshot requests, and the driver, which fulfills them.
 #[derive(Clone, Default)]
 pub(crate) struct StreamedSnapshots(Arc<Mutex<StreamState>>);
 
@@ -30,18 +30,18 @@ struct StreamState {
     is_wanted: bool,
     /// The snapshot for the next follower that needs one. Boxed, because most nodes never have one.
     ready: Option<Box<Snapshot>>,
-    /// The number of ticks since that was made.
+    /// Ticks since `ready` was created.
     age_ticks: u32,
 }
 
 impl StreamedSnapshots {
-    /// Returns whether a follower needs a snapshot. If so, the caller must have one made.
+    /// Returns whether a follower needs a snapshot. If so, the caller must start one.
     pub(crate) fn take_wanted(&self) -> bool {
         std::mem::take(&mut self.0.lock().is_wanted)
     }
 
     pub(crate) fn put(&self, snapshot: Snapshot) {
-        // Reset `is_wanted`, because the snapshot may have been asked for again while it was being made.
+        // Reset `is_wanted`, because the snapshot may have been requested again while it was being created.
         *self.0.lock() = StreamState { is_wanted: false, ready: Some(Box::new(snapshot)), age_ticks: 0 };
     }
 
@@ -53,7 +53,8 @@ impl StreamedSnapshots {
         }
     }
 
-    /// Takes the copy that replaces the stored snapshot up to `replaced`, for a log that begins at `first`.
+    /// Takes the copy to send instead of the stored snapshot that ends at `replaced`. `first` is the log's
+    /// first index.
     fn fetch(&self, replaced: LogIndex, first: LogIndex) -> Result<Snapshot, StorageError> {
         let mut state = self.0.lock();
         // The log must contain the entries after the snapshot.
@@ -68,24 +69,23 @@ impl StreamedSnapshots {
     }
 }
 
-/// The storage that the consensus algorithm reads. It returns copies of the state instead of checkpoint
-/// markers.
+/// The core's view of the storage, which substitutes copies of the state for checkpoint markers.
 pub(crate) struct StreamingStorage<S> {
     pub(crate) storage: S,
     pub(crate) copies: StreamedSnapshots,
-    /// The stored snapshot, if the state on disk contained more at the start. It is not sent either: after a
-    /// disaster recovery, the log may lack entries that the state contains, so a follower that applied the
-    /// log would reach another state.
+    /// The stored snapshot's index, if the on-disk state machine was ahead of it at startup. Such a snapshot
+    /// is never sent: after disaster recovery, the log may lack entries that the state machine has applied,
+    /// so a follower replaying the log would diverge.
     pub(crate) superseded: Option<LogIndex>,
     pub(crate) reads: Arc<StorageReads>,
 }
 
-/// What the driver shares with the storage that the core owns.
+/// State shared between the driver and the core's storage.
 #[derive(Default)]
 pub(crate) struct StorageReads {
-    /// The first fatal error. It stops the node, even if the core could do without that read.
+    /// The first fatal read error. Stops the node even if the core tolerated it.
     pub(crate) failure: OnceLock<StopReason>,
-    /// Set after the core was created, if the storage waits for a device.
+    /// Set after the core is created, if the storage blocks on I/O.
     pub(crate) fetcher: OnceLock<Arc<Fetcher>>,
 }
 
@@ -96,14 +96,14 @@ impl<S: Storage> StreamingStorage<S> {
         match checkpoint_index(&stored) {
             Ok(checkpoint) => Ok((Some(stored), checkpoint.is_some())),
             Err(error) => {
-                // This read may be the one that has found damage, which the storage then reports.
+                // If this read detected corruption, the storage reports it on the next call.
                 self.storage.snapshot()?;
                 Err(error.into())
             }
         }
     }
 
-    /// Makes a read, and records a fatal error.
+    /// Runs `read` and records any fatal error.
     fn checked<T>(&self, read: impl FnOnce() -> Result<T, StorageError>) -> Result<T, StorageError> {
         let result = Component::Storage.call(read);
         let cause = match &result {

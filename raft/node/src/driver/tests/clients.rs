@@ -1,4 +1,4 @@
-//! The outcomes that clients get when their leader steps down or their node stops.
+//! Tests for request outcomes when the leader steps down or the node stops.
 
 use super::*;
 use crate::driver::memory_budget::MemoryBudget;
@@ -21,7 +21,7 @@ fn leaders_share_a_memory_budget_without_starving_an_idle_one() {
     assert_eq!([(); 3].map(|()| is_rejected(&mut quiet)), [false, true, true]);
     busy.cut_off.clear();
     busy.tick(2);
-    assert!(!is_rejected(&mut busy) && !is_rejected(&mut quiet), "there is room again");
+    assert!(!is_rejected(&mut busy) && !is_rejected(&mut quiet), "the budget has room again");
 }
 
 #[test]
@@ -47,25 +47,26 @@ fn batch_of_commands_is_applied_or_rejected_as_a_whole() {
     assert_eq!(lost.try_take(), Some(rejected(RejectionReason::Overwritten, leader)));
 }
 
+/// Regression test for known bug I1.
 #[test]
-fn i1_a_command_that_the_next_leader_commits_is_never_rejected() {
+fn command_committed_by_next_leader_is_not_rejected() {
     let mut cluster = Cluster::new(3, &options());
-    // The other nodes receive the command, but their answers to n1 are lost.
+    // The other nodes receive the command, but their responses to n1 are lost.
     cluster.is_lost = |envelope| envelope.to == NodeId(1);
     let mut ticket = cluster.propose(1, "a");
     cluster.tick(40);
-    assert_ne!(cluster.node(1).status().core.role, StateRole::Leader, "it has stepped down");
+    assert_ne!(cluster.node(1).status().core.role, StateRole::Leader, "n1 stepped down");
     assert_eq!(cluster.lines(2), ["a"]);
-    assert_eq!(ticket.try_take(), None, "it does not know the outcome yet");
+    assert_eq!(ticket.try_take(), None, "n1 does not know the outcome yet");
     cluster.is_lost = |_| false;
     cluster.tick(3);
     assert_eq!(ticket.try_take(), Some(Outcome::Applied(1)));
 }
 
-/// I4: Each applied entry answered the client that had waited longest. After a change of leader, clients
-/// received responses to the commands of others.
+/// I4: Each applied entry completed the oldest pending request. After a leader change, clients received
+/// responses to other clients' commands.
 #[test]
-fn i4_each_client_gets_its_own_response_after_a_leader_change() {
+fn each_client_gets_its_own_response_after_a_leader_change() {
     let mut cluster = Cluster::new(3, &options());
     cluster.cut_off.insert(1);
     let mut lost = ["a", "b", "c"].map(|command| cluster.propose(1, command));
@@ -92,7 +93,7 @@ fn i4_each_client_gets_its_own_response_after_a_leader_change() {
 /// <https://github.com/databendlabs/openraft/commit/dd29c2e9>
 /// <https://github.com/databendlabs/openraft/commit/43dd8b6f>
 #[test]
-fn i3_isolated_deposed_leader_reports_an_unknown_outcome() {
+fn isolated_deposed_leader_reports_an_unknown_outcome() {
     let mut cluster = Cluster::new(3, &with_request_timeout(30));
     cluster.cut_off.insert(1);
     let mut ticket = cluster.propose(1, "a");
@@ -103,8 +104,9 @@ fn i3_isolated_deposed_leader_reports_an_unknown_outcome() {
     assert_eq!(ticket.try_take(), Some(Outcome::Unknown(UnknownReason::Undecided)));
 }
 
+/// Regression test for known bug I3.
 #[test]
-fn i3_unanswered_forward_has_an_unknown_outcome() {
+fn unanswered_forward_has_an_unknown_outcome() {
     let mut cluster = Cluster::new(3, &with_request_timeout(30));
     cluster.cut_off.insert(2);
     let mut ticket = cluster.propose(2, "a");
@@ -112,8 +114,9 @@ fn i3_unanswered_forward_has_an_unknown_outcome() {
     assert_eq!(ticket.try_take(), Some(Outcome::Unknown(UnknownReason::ForwardUnanswered)));
 }
 
+/// Regression test for known bug I3.
 #[test]
-fn i3_stopping_node_resolves_pending_commands_and_queries() {
+fn stopping_node_resolves_pending_commands_and_queries() {
     let mut cluster = Cluster::new(3, &options());
     cluster.cut_off.insert(1);
     let (mut appended, mut query) = (cluster.propose(1, "a"), cluster.query(1));
@@ -126,10 +129,12 @@ fn i3_stopping_node_resolves_pending_commands_and_queries() {
     assert_eq!(query.try_take(), Some(rejected(RejectionReason::Stopped, None)));
 }
 
-/// The command is committed, and the slow state machine is applying it. So the outcome is certain, whichever
-/// node becomes the next leader.
+/// Regression test for known bug I1.
+///
+/// The command is committed and a slow state machine is applying it, so the outcome is certain whichever node
+/// becomes the next leader.
 #[test]
-fn i1_command_being_applied_is_answered_after_the_leader_steps_down() {
+fn command_being_applied_is_answered_after_the_leader_steps_down() {
     let mut cluster = Cluster::new(1, &options());
     let mut command = cluster.propose(1, "a");
     cluster.nodes[0].write(&mut Outgoing::default());
@@ -139,7 +144,7 @@ fn i1_command_being_applied_is_answered_after_the_leader_steps_down() {
         cluster.node(1).tick();
         cluster.nodes[0].write(&mut Outgoing::default());
     }
-    assert_eq!(command.try_take(), None, "the command still waits for a leader");
+    assert_eq!(command.try_take(), None, "the command is still pending");
     let status = cluster.node(1).status();
     assert_eq!((status.waiting_proposals, status.entries_being_applied > 0), (1, true));
     cluster.nodes[0].run(&mut Outgoing::default());
@@ -148,8 +153,9 @@ fn i1_command_being_applied_is_answered_after_the_leader_steps_down() {
     assert_eq!(cluster.node(1).status().waiting_proposals, 0);
 }
 
+/// Regression test for known bug J25.
 #[test]
-fn j25_command_from_an_earlier_leadership_is_rejected() {
+fn command_from_an_earlier_leadership_is_rejected() {
     let mut cluster = Cluster::new(3, &options());
     let term = cluster.node(1).status().core.hard_state.term;
     let propose = |cluster: &mut Cluster, id, term| {
@@ -160,7 +166,7 @@ fn j25_command_from_an_earlier_leadership_is_rejected() {
     };
     assert_eq!(propose(&mut cluster, 1, term).try_take(), Some(Outcome::Applied(1)));
     let not_led = |leader| Some(rejected(RejectionReason::NotLeaderInTerm { term }, Some(leader)));
-    assert_eq!(propose(&mut cluster, 2, term).try_take(), not_led(1), "a follower does not forward it");
+    assert_eq!(propose(&mut cluster, 2, term).try_take(), not_led(1), "a follower must not forward it");
     for (former, next) in [(1, 2), (2, 1)] {
         cluster.node(former).transfer_leader(next).on_done(drop);
         cluster.settle();
@@ -187,8 +193,8 @@ fn unknown_forwarded_command_is_rejected_and_the_others_are_applied() {
 }
 
 #[test]
-fn a_command_waits_for_a_leader_as_long_as_the_options_say() {
-    // A fifth of this is 30 ticks.
+fn command_waits_for_leader_until_timeout() {
+    // The leader timeout is a fifth of the request timeout: 30 ticks.
     let mut cluster = Cluster::new(3, &with_request_timeout(150));
     cluster.cut_off.extend([1, 3]);
     cluster.tick(24);

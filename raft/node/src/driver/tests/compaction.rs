@@ -1,4 +1,4 @@
-//! Snapshots, and events while they are being made.
+//! Tests for snapshots and for events that race with them.
 
 use super::*;
 use crate::consensus::{ProgressState, Snapshot, SnapshotStatus};
@@ -15,7 +15,7 @@ impl Cluster {
         self.settle();
     }
 
-    /// Makes a snapshot on a node if one is due, and returns the last index that it contains.
+    /// Takes a snapshot on a node if one is due, and returns its last index.
     pub(super) fn make_snapshot(&mut self, id: usize) -> Option<LogIndex> {
         if !self.nodes[id - 1].make_snapshot() {
             return None;
@@ -29,20 +29,21 @@ impl Cluster {
 /// kept growing.
 /// <https://github.com/databendlabs/openraft/issues/1829>
 #[test]
-fn d9_snapshot_comes_due_while_another_is_made() {
+fn snapshot_due_during_another_is_taken_afterwards() {
     let mut cluster = Cluster::new(3, &short_log());
     cluster.propose_many(1);
     let first = cluster.node(1).take_snapshot_task().unwrap();
     cluster.propose_many(1);
     assert!(cluster.node(1).take_snapshot_task().is_none(), "one at a time");
     cluster.nodes[0].keep(first);
-    // This needs no further command.
+    // The second snapshot starts without any further command.
     cluster.tick(1);
     assert_eq!(cluster.make_snapshot(1), Some(LogIndex(21)));
 }
 
+/// Regression test for known bug D10.
 #[test]
-fn d10_snapshot_passes_over_the_command_of_a_deposed_leader() {
+fn command_covered_by_snapshot_has_unknown_outcome() {
     let mut cluster = Cluster::new(3, &short_log());
     cluster.cut_off.insert(1);
     let mut below = cluster.propose(1, "lost");
@@ -67,9 +68,9 @@ fn is_snapshot(envelope: &Envelope) -> bool {
 }
 
 impl Cluster {
-    /// Applies `count` commands on node 1, which makes each snapshot that becomes due. Time passes, and the
-    /// snapshot for node 3 makes progress.
-    fn write_while_a_snapshot_travels(&mut self, count: u32) {
+    /// Applies `count` commands on node 1, taking each snapshot that becomes due. Meanwhile, time passes and
+    /// the snapshot transfer to node 3 reports progress.
+    fn write_during_snapshot_transfer(&mut self, count: u32) {
         for _ in 0..count {
             self.propose(1, LONG).on_done(drop);
             self.settle();
@@ -79,13 +80,13 @@ impl Cluster {
         }
     }
 
-    /// Returns a cluster in which node 1 is sending a snapshot to node 3, which is far behind, and that
-    /// snapshot. From now on, node 1 keeps up to `catch_up_log_bytes` of its log for followers.
-    fn with_a_snapshot_on_its_way(catch_up_log_bytes: u64) -> (Self, Arc<Snapshot>) {
+    /// Returns a cluster in which node 1 is sending a snapshot to the lagging node 3, along with that
+    /// snapshot. Node 1 then retains up to `catch_up_log_bytes` of its log for followers.
+    fn with_snapshot_in_flight(catch_up_log_bytes: u64) -> (Self, Arc<Snapshot>) {
         let options = Options { compact_after_bytes: 1000, ..short_log() };
         let mut cluster = Self::new(3, &options);
         cluster.cut_off.insert(3);
-        cluster.write_while_a_snapshot_travels(100);
+        cluster.write_during_snapshot_transfer(100);
         cluster.node(1).context.options.catch_up_log_bytes = catch_up_log_bytes;
         cluster.cut_off.clear();
         cluster.is_lost = is_snapshot;
@@ -96,7 +97,7 @@ impl Cluster {
     }
 
     /// Returns the index of the last entry in the snapshot that is being sent to node 3.
-    fn snapshot_under_way(&mut self) -> Option<LogIndex> {
+    fn snapshot_in_flight(&mut self) -> Option<LogIndex> {
         let status = self.node(1).status().core;
         let (_, progress) = status.progress.iter().find(|(node, _)| *node == NodeId(3)).unwrap();
         matches!(progress.state, ProgressState::Snapshot).then(|| progress.covered())
@@ -121,43 +122,43 @@ impl Cluster {
 /// another snapshot, again and again.
 #[test]
 fn follower_catches_up_from_the_log_after_a_slow_snapshot_transfer() {
-    let (mut cluster, snapshot) = Cluster::with_a_snapshot_on_its_way(u64::MAX);
+    let (mut cluster, snapshot) = Cluster::with_snapshot_in_flight(u64::MAX);
     let made = cluster.node(1).context.counters.snapshots_created;
-    // This is more than ten election timeouts.
-    cluster.write_while_a_snapshot_travels(110);
+    // The transfer lasts more than ten election timeouts.
+    cluster.write_during_snapshot_transfer(110);
     assert!(
         cluster.node(1).context.counters.snapshots_created > made + 5,
-        "the leader makes newer ones meanwhile"
+        "the leader takes newer snapshots during the transfer"
     );
-    assert_eq!(cluster.snapshot_under_way(), Some(snapshot.last.index), "which do not take its place");
+    assert_eq!(cluster.snapshot_in_flight(), Some(snapshot.last.index), "newer snapshots do not replace the one in flight");
     cluster.deliver(&snapshot);
     assert_eq!(cluster.lines(3), cluster.lines(1));
-    assert_eq!(cluster.restored(), 1, "the entries after it are still in the log");
+    assert_eq!(cluster.restored(), 1, "the entries after the snapshot are still in the log");
     // No follower needs these entries any more.
-    cluster.write_while_a_snapshot_travels(30);
+    cluster.write_during_snapshot_transfer(30);
     let first = cluster.storages[0].first_index().unwrap();
-    assert!(first > LogIndex(200), "the log is cut again, and begins at {first}");
+    assert!(first > LogIndex(200), "compaction should resume, but the log starts at {first}");
 }
 
 #[test]
-fn a_snapshot_that_was_lost_is_sent_again_and_not_a_newer_one() {
-    let (mut cluster, snapshot) = Cluster::with_a_snapshot_on_its_way(u64::MAX);
-    cluster.write_while_a_snapshot_travels(50);
+fn failed_transfer_retransmits_same_snapshot() {
+    let (mut cluster, snapshot) = Cluster::with_snapshot_in_flight(u64::MAX);
+    cluster.write_during_snapshot_transfer(50);
     cluster.node(1).raw.report_snapshot(NodeId(3), SnapshotStatus::Failure);
-    assert_eq!(cluster.snapshot_under_way(), None);
+    assert_eq!(cluster.snapshot_in_flight(), None);
     cluster.tick(3);
-    let again = cluster.snapshot_under_way();
-    assert_eq!(again, Some(snapshot.last.index), "a newer one would start from its first byte");
+    let again = cluster.snapshot_in_flight();
+    assert_eq!(again, Some(snapshot.last.index), "a newer snapshot would restart the transfer");
 }
 
 #[test]
 fn too_slow_follower_does_not_block_compaction_and_gets_a_new_snapshot() {
-    let (mut cluster, snapshot) = Cluster::with_a_snapshot_on_its_way(5000);
+    let (mut cluster, snapshot) = Cluster::with_snapshot_in_flight(5000);
     let last = snapshot.last.index;
-    cluster.write_while_a_snapshot_travels(100);
+    cluster.write_during_snapshot_transfer(100);
     let first = cluster.storages[0].first_index().unwrap();
-    assert!(first > last.next(), "the log begins at {first}, after {last}");
-    assert_eq!(cluster.snapshot_under_way(), Some(last), "it is better than none");
+    assert!(first > last.next(), "the log starts at {first}, the snapshot ends at {last}");
+    assert_eq!(cluster.snapshot_in_flight(), Some(last), "a stale snapshot is better than none");
     cluster.deliver(&snapshot);
     assert_eq!(cluster.lines(3), cluster.lines(1));
     assert_eq!(cluster.restored(), 2);
@@ -168,14 +169,14 @@ fn too_slow_follower_does_not_block_compaction_and_gets_a_new_snapshot() {
 /// <https://github.com/ClickHouse/NuRaft/issues/121>
 /// <https://github.com/hashicorp/consul/issues/9609>
 #[test]
-fn j19_slow_restore_under_steady_writes() {
+fn slow_restore_under_steady_writes() {
     let mut cluster = Cluster::new(3, &short_log());
     cluster.cut_off.insert(3);
     cluster.propose_many(1);
     assert!(cluster.make_snapshot(1).is_some());
     cluster.cut_off.clear();
     cluster.stalled.insert(3);
-    // This is longer than the leader waits for a snapshot, and longer than it keeps its log.
+    // Run for longer than both the leader's snapshot timeout and its log retention.
     let ticks = 20 * Config::new(NodeId(1), 1).election_ticks;
     let (mut snapshots_sent, mut cuts) = (0, 0);
     for _ in 0..ticks {
@@ -186,16 +187,16 @@ fn j19_slow_restore_under_steady_writes() {
         snapshots_sent += carried.iter().filter(is_snapshot).count();
         cuts += usize::from(cluster.make_snapshot(1).is_some());
     }
-    assert!(cuts > 10, "the log was cut {cuts} times");
-    assert_eq!((snapshots_sent, cluster.lines(3).len()), (1, 0), "n3 is still at work on the first");
+    assert!(cuts > 10, "the log was compacted {cuts} times");
+    assert_eq!((snapshots_sent, cluster.lines(3).len()), (1, 0), "n3 is still restoring the first snapshot");
     cluster.stalled.clear();
     cluster.settle();
     assert_eq!(cluster.lines(3), cluster.lines(1));
 }
 
 impl Cluster {
-    /// Applies commands until node 1 compacts its log. Returns how much room its storage may then spend on
-    /// kept entries.
+    /// Applies commands until node 1 compacts its log. Returns how many bytes its storage may then use for
+    /// retained entries.
     fn retention_bytes(&mut self) -> u64 {
         let task = loop {
             self.propose(1, LONG).on_done(drop);
@@ -214,17 +215,17 @@ impl Cluster {
 }
 
 #[test]
-fn the_storage_retains_kept_entries_only_for_a_follower_that_catches_up() {
+fn retention_applies_only_while_follower_catches_up() {
     const LIMIT: u64 = 1 << 20;
-    let (mut receiving, _) = Cluster::with_a_snapshot_on_its_way(LIMIT);
+    let (mut receiving, _) = Cluster::with_snapshot_in_flight(LIMIT);
     assert_eq!(receiving.retention_bytes(), LIMIT);
 
     let options = Options { catch_up_log_bytes: LIMIT, ..short_log() };
     let mut cluster = Cluster::new(3, &options);
     assert_eq!(cluster.retention_bytes(), 0);
     cluster.cut_off.insert(3);
-    assert_eq!(cluster.retention_bytes(), 0, "it is only a little behind");
-    assert_eq!(cluster.retention_bytes(), LIMIT, "it has not reached the previous snapshot");
+    assert_eq!(cluster.retention_bytes(), 0, "n3 lags only slightly");
+    assert_eq!(cluster.retention_bytes(), LIMIT, "n3 has not reached the previous snapshot");
     cluster.node(1).raw.report_unreachable(NodeId(3));
-    assert_eq!(cluster.retention_bytes(), 0, "it is down");
+    assert_eq!(cluster.retention_bytes(), 0, "n3 is down");
 }

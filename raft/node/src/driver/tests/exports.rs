@@ -1,4 +1,4 @@
-//! Copies of the whole state.
+//! Tests for state exports.
 
 use super::{
     compaction::short_log,
@@ -16,7 +16,7 @@ impl Cluster {
     }
 }
 
-/// Returns the last entry of the copy, its membership, and its state.
+/// Returns the export's last entry, membership and state.
 fn contents(ticket: &mut Ticket<Export>) -> Option<(EntryId, String, Vec<String>)> {
     let export = ticket.try_take()?.applied().unwrap();
     let mut bytes = Vec::new();
@@ -64,7 +64,7 @@ fn export_waits_for_a_leader_until_the_request_timeout() {
 fn export_membership_matches_its_last_entry_during_a_snapshot_install() {
     let mut cluster = Cluster::new(3, &short_log());
     let mut export = cluster.export(3);
-    // Delay the leader's answer until the snapshot has arrived.
+    // Delay the leader's response until the snapshot has arrived.
     cluster.is_lost = |envelope| matches!(envelope.message, Message::ReadIndexResponse { .. });
     let mut requests = Outgoing::default();
     cluster.nodes[2].run(&mut requests);

@@ -5,10 +5,10 @@ use std::time::Duration;
 use super::*;
 use crate::leadership::{FencingToken, guard::SharedGuard};
 
-/// An election timeout in ticks, as configured by default.
+/// The default election timeout, in ticks.
 const ELECTION: u32 = 10;
 
-/// A cluster whose nodes all have the same, correct clock.
+/// A cluster whose nodes share one accurate clock.
 struct Timed {
     cluster: Cluster,
     now: Duration,
@@ -47,7 +47,7 @@ impl Timed {
         holders.first().copied()
     }
 
-    /// Lets time pass until another node than node 1 holds a guard.
+    /// Ticks until a node other than node 1 holds a guard.
     fn succeed(&mut self) -> (NodeId, FencingToken) {
         for _ in 0..20 * ELECTION {
             self.tick();
@@ -64,7 +64,7 @@ fn token(term: u64) -> FencingToken {
 }
 
 #[test]
-fn a_new_leader_waits_until_no_earlier_one_can_hold_a_guard() {
+fn new_leader_waits_for_earlier_guards_to_expire() {
     let mut timed = Timed::new();
     let mut ticks = 0;
     while timed.holder().is_none() {
@@ -77,7 +77,7 @@ fn a_new_leader_waits_until_no_earlier_one_can_hold_a_guard() {
 }
 
 #[test]
-fn a_leader_that_is_cut_off_loses_its_guard_before_another_has_one() {
+fn isolated_leader_loses_guard_before_successor_gets_one() {
     let mut timed = Timed::with_guard();
     timed.cluster.cut_off.insert(1);
     let (_, next) = timed.succeed();
@@ -87,18 +87,18 @@ fn a_leader_that_is_cut_off_loses_its_guard_before_another_has_one() {
 /// No node waits for an election timeout here, because the leader itself tells its successor to start an
 /// election.
 #[test]
-fn a_leader_that_never_hears_of_its_successor_loses_its_guard_in_time() {
+fn guard_expires_when_leader_is_unaware_of_successor() {
     let mut timed = Timed::with_guard();
     timed.cluster.is_lost = |envelope| envelope.to == NodeId(1);
     timed.cluster.node(1).transfer_leader(2).on_done(drop);
     timed.cluster.settle();
     assert_eq!(timed.cluster.node(2).raw.role(), StateRole::Leader);
-    assert_eq!(timed.holder(), Some((NodeId(1), token(1))), "it cannot know yet");
+    assert_eq!(timed.holder(), Some((NodeId(1), token(1))), "n1 does not know it was replaced");
     assert_eq!(timed.succeed(), (NodeId(2), token(2)));
 }
 
 #[test]
-fn a_leader_that_steps_down_gives_its_guard_up_at_once() {
+fn guard_is_revoked_on_step_down() {
     let mut timed = Timed::with_guard();
     let guard = Arc::clone(timed.cluster.node(1).guards.guard().unwrap());
     timed.cluster.node(1).raw.step_down();
@@ -107,19 +107,19 @@ fn a_leader_that_steps_down_gives_its_guard_up_at_once() {
 }
 
 #[test]
-fn a_leader_that_is_confirmed_again_in_its_term_gets_another_guard() {
+fn reconfirmed_leader_gets_new_guard() {
     let mut timed = Timed::with_guard();
     let before = Arc::clone(timed.cluster.node(1).guards.guard().unwrap());
-    // No other leader was elected meanwhile, and this leader has not noticed that it could reach nobody.
+    // No other leader is elected in the meantime, and this leader does not notice that it was isolated.
     timed.now += options().tick * ELECTION;
     assert!(!before.is_held_at(timed.now));
     timed.tick();
     assert_eq!(timed.holder(), Some((NodeId(1), token(1))));
-    assert!(!before.is_held_at(timed.now), "a guard that has ended never becomes valid again");
+    assert!(!before.is_held_at(timed.now), "an expired guard never becomes valid again");
 }
 
 #[test]
-fn a_new_epoch_replaces_the_guard_by_one_with_a_greater_token() {
+fn new_epoch_issues_guard_with_higher_token() {
     let mut timed = Timed::with_guard();
     let before = Arc::clone(timed.cluster.node(1).guards.guard().unwrap());
     let _ticket = timed.cluster.propose(3, "epoch 5");
@@ -128,9 +128,9 @@ fn a_new_epoch_replaces_the_guard_by_one_with_a_greater_token() {
     assert!(!before.is_held_at(timed.now));
 }
 
-/// Otherwise, its first token could be smaller than the last token of the previous leader.
+/// Without the epoch, a new leader's first token could be lower than the previous leader's last token.
 #[test]
-fn a_leader_has_no_guard_before_its_state_machine_knows_the_epoch() {
+fn guard_waits_until_epoch_is_applied() {
     let mut timed = Timed::with_guard();
     timed.cluster.stalled.insert(2);
     let _ticket = timed.cluster.propose(1, "epoch 5");
@@ -162,20 +162,19 @@ fn tokens_grow_when_the_whole_cluster_is_restarted() {
     panic!("nobody holds a guard");
 }
 
-/// The terms of a cluster that is set up from a backup begin at 1 again. Then the operator must give it a
-/// greater epoch.
+/// Terms restart at 1 in a cluster restored from a backup, so the operator must configure a higher epoch.
 #[test]
-fn the_epoch_of_the_options_counts_if_the_state_machine_has_none() {
+fn token_epoch_defaults_to_options_epoch() {
     let mut timed =
         Timed { cluster: Cluster::new(1, &Options { epoch: 7, ..options() }), now: Duration::ZERO };
     (0..2 * ELECTION).for_each(|_| timed.tick());
     assert_eq!(timed.holder(), Some((NodeId(1), FencingToken { epoch: 7, term: Term(1) })));
 }
 
-/// A guard needs only the answers of the followers. A program that has overloaded its leader must not lose
-/// it.
+/// A guard depends only on the followers' responses. An application that overloads its leader must not lose
+/// the guard.
 #[test]
-fn a_leader_keeps_its_guard_while_its_state_machine_is_far_behind() {
+fn guard_survives_state_machine_lag() {
     let mut timed = Timed::new();
     for ((node, storage), id) in timed.cluster.nodes.iter_mut().zip(&timed.cluster.storages).zip(1..) {
         let config = Config { max_applying_bytes: 1, ..Config::new(NodeId(id), id) };

@@ -1,4 +1,4 @@
-//! Changes of membership.
+//! Tests for membership changes.
 
 use super::*;
 use crate::{
@@ -43,7 +43,7 @@ pub(super) fn text(outcome: Option<Outcome<Membership>>) -> String {
 }
 
 #[test]
-fn a_change_is_in_force_on_all_nodes_when_it_is_applied() {
+fn applied_change_is_active_on_all_nodes() {
     let mut cluster = Cluster::new(3, &options());
     let mut ticket = cluster.change(1, &ConfChange::single(ChangeStep::Remove(NodeId(3))));
     assert_eq!(ticket.try_take(), None);
@@ -61,8 +61,8 @@ fn change_completes_only_once_applied_so_the_next_can_be_proposed() {
     let learner = |node| ConfChange::single(ChangeStep::AddLearner(NodeId(node)));
     let mut first = cluster.change(1, &learner(2));
     cluster.nodes[0].write(&mut Outgoing::default());
-    assert_eq!(cluster.membership(1), "voters=[n1] learners=[n2]", "it is in force");
-    assert_eq!(first.try_take(), None, "another could not be proposed yet");
+    assert_eq!(cluster.membership(1), "voters=[n1] learners=[n2]", "the change is active");
+    assert_eq!(first.try_take(), None, "another change could not be proposed yet");
     cluster.nodes[0].run(&mut Outgoing::default());
     assert_eq!(text(first.try_take()), "voters=[n1] learners=[n2]");
     let mut second = cluster.change(1, &learner(3));
@@ -90,8 +90,8 @@ fn pending_change_has_an_unknown_outcome_when_its_leader_steps_down() {
     assert_eq!(ticket.try_take(), None);
     cluster.nodes[0].run(&mut Outgoing::default());
     let told = text(ticket.try_take());
-    assert!(told.contains("this node lost its leadership meanwhile"), "{told}");
-    // The change is active nevertheless. The next leader confirms it when it is settled there.
+    assert!(told.contains("this node lost leadership during the membership change"), "{told}");
+    // The change is active anyway. The next leader confirms it once it has settled.
     cluster.tick(20);
     let leader = (1..=3).find(|id| cluster.node(*id).status().core.role == StateRole::Leader).unwrap();
     let mut again = cluster.change_from(leader, None, None);
@@ -100,7 +100,7 @@ fn pending_change_has_an_unknown_outcome_when_its_leader_steps_down() {
 }
 
 #[test]
-fn a_change_is_rejected_with_its_reason_and_on_a_follower_with_the_leader() {
+fn rejected_change_reports_reason_and_leader() {
     let mut cluster = Cluster::new(3, &options());
     let mut elsewhere = cluster.change(2, &add_voter(4));
     assert_eq!(elsewhere.try_take(), Some(rejected(RejectionReason::NotLeader, Some(1))));
@@ -121,7 +121,7 @@ fn a_change_is_rejected_with_its_reason_and_on_a_follower_with_the_leader() {
 }
 
 #[test]
-fn a_change_that_another_leader_displaces_has_no_effect() {
+fn overwritten_change_has_no_effect() {
     let mut cluster = Cluster::new(3, &options());
     cluster.cut_off.insert(1);
     let mut lost = cluster.change(1, &add_voter(4));
@@ -135,7 +135,7 @@ fn a_change_that_another_leader_displaces_has_no_effect() {
 }
 
 #[test]
-fn a_snapshot_and_a_restart_keep_the_membership() {
+fn membership_survives_snapshot_and_restart() {
     let mut cluster = Cluster::new(3, &Options { compact_after_bytes: 100, ..options() });
     cluster.change(1, &ConfChange::single(ChangeStep::Remove(NodeId(3)))).on_done(drop);
     cluster.settle();
@@ -162,8 +162,8 @@ fn leader_that_removes_itself_reports_success() {
     assert_eq!(cluster.node(1).status().core.role, StateRole::Follower);
 }
 
-/// A removed node is shut down. If the other nodes forgot that it was removed, they would wait for its vote
-/// for ever.
+/// A removed node is shut down. If the other nodes forgot about the removal, they would wait for its vote
+/// forever.
 #[test]
 fn removed_voter_is_not_needed_for_a_quorum_after_a_restart() {
     let mut cluster = Cluster::new(2, &options());
@@ -203,7 +203,7 @@ fn change_completes_only_when_its_commit_index_is_durable() {
 }
 
 #[test]
-fn change_of_several_voters_ends_when_the_joint_configuration_is_left() {
+fn multi_voter_change_completes_after_leaving_joint_configuration() {
     let mut cluster = Cluster::new(3, &options());
     cluster.join();
     let steps = [ChangeStep::AddVoter(NodeId(4)), ChangeStep::Remove(NodeId(1))];
@@ -213,7 +213,7 @@ fn change_of_several_voters_ends_when_the_joint_configuration_is_left() {
 }
 
 #[test]
-fn change_that_was_planned_from_an_earlier_membership_is_rejected() {
+fn change_planned_from_stale_membership_is_rejected() {
     let mut cluster = Cluster::new(3, &options());
     let before = cluster.node(1).raw.membership().clone();
     let mut remove = |node| {

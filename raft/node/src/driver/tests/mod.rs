@@ -1,5 +1,5 @@
-//! Tests with several drivers that exchange messages step by step. There are no threads and no clocks, so
-//! each run is the same.
+//! Tests with several drivers that exchange messages step by step. There are no threads or clocks, so runs
+//! are deterministic.
 
 use std::{
     collections::BTreeSet,
@@ -37,10 +37,9 @@ mod snapshot_memberships;
 mod status;
 mod transfers;
 
-/// The messages that were sent.
 type Outgoing = Vec<Envelope>;
 
-/// A node whose jobs are executed at once.
+/// A node whose jobs run synchronously.
 struct Member {
     driver: Driver,
     writer: Writer<MemStorage>,
@@ -53,11 +52,11 @@ struct Cluster {
     cut_off: BTreeSet<u64>,
     /// Nodes whose state machines hang.
     stalled: BTreeSet<u64>,
-    /// Decides which of the other messages are lost.
+    /// Decides which messages between connected nodes are lost.
     is_lost: fn(&Envelope) -> bool,
 }
 
-/// Returns options with which a request waits for 100 ticks, and a command does not wait for a leader.
+/// Returns options with a request timeout of 100 ticks, where commands do not wait for a leader.
 fn options() -> Options {
     Options::default()
 }
@@ -66,7 +65,7 @@ fn with_request_timeout(ticks: u32) -> Options {
     Options { request_timeout: Some(options().tick * ticks), ..options() }
 }
 
-/// What the loop does with a driver, in single steps.
+/// The main loop's operations on a driver, as individual steps.
 impl Driver {
     fn open_journal(
         config: Config,
@@ -175,7 +174,7 @@ impl Member {
         }
     }
 
-    /// Makes a snapshot if one is due. Returns whether it was.
+    /// Takes a snapshot if one is due, and returns whether it did.
     fn make_snapshot(&mut self) -> bool {
         let Some(task) = self.driver.take_snapshot_task() else { return false };
         self.keep(task);
@@ -213,7 +212,7 @@ impl Cluster {
         &mut self.nodes[id - 1].driver
     }
 
-    /// Adds a node that is not a member yet, and knows the three first members.
+    /// Adds a node that is not a member yet and knows the three initial members.
     fn join(&mut self) {
         let id = NodeId(self.nodes.len() as u64 + 1);
         let storage = MemStorage::with_voters([1, 2, 3].map(NodeId));
@@ -229,7 +228,6 @@ impl Cluster {
         self.node(id).query(Consistency::Linearizable)
     }
 
-    /// Stops a node and starts it again.
     fn restart(&mut self, id: usize) {
         self.nodes[id - 1] = node(NodeId(id as u64), &self.storages[id - 1], &options());
     }
@@ -278,7 +276,7 @@ fn rejected<T>(reason: RejectionReason, leader: Option<u64>) -> Outcome<T> {
 }
 
 #[test]
-fn a_batch_ends_once_and_before_its_responses() {
+fn end_batch_runs_once_before_responses() {
     let mut cluster = Cluster::new(1, &options());
     let batches = Arc::clone(&cluster.nodes[0].applier.state_machine().batches);
     let before = batches.load(Ordering::Relaxed);
@@ -294,7 +292,7 @@ fn a_batch_ends_once_and_before_its_responses() {
 }
 
 #[test]
-fn without_a_leader_a_proposal_is_rejected_and_a_query_waits() {
+fn leaderless_node_rejects_proposals_and_queues_queries() {
     let mut cluster = Cluster::new(3, &options());
     cluster.cut_off = [1, 2, 3].into();
     cluster.tick(30);
@@ -320,7 +318,7 @@ fn query_without_a_quorum_times_out() {
 }
 
 #[test]
-fn queries_of_one_turn_share_one_read() {
+fn concurrent_queries_share_one_read_index() {
     let mut cluster = Cluster::new(3, &options());
     let mut queries: Vec<_> = (0..5).map(|_| cluster.query(2)).collect();
     let carried = cluster.settle();
@@ -339,7 +337,7 @@ fn query_waits_until_the_read_index_is_applied() {
     assert_eq!(proposal.try_take(), Some(Outcome::Applied(1)));
     let mut query = cluster.query(2);
     cluster.settle();
-    assert_eq!(query.try_take(), None, "its leader has answered, but this node lacks an entry");
+    assert_eq!(query.try_take(), None, "the leader responded, but this node lacks an entry");
     cluster.is_lost = |_| false;
     cluster.tick(5);
     assert_eq!(query.try_take(), Some(Outcome::Applied(vec!["a".to_owned()])));
@@ -357,7 +355,7 @@ fn lost_read_index_request_is_retried_with_the_same_leader() {
 }
 
 #[test]
-fn a_lost_read_is_asked_again_and_sees_what_the_next_leader_did() {
+fn lost_read_is_retried_with_next_leader() {
     let mut cluster = Cluster::new(3, &options());
     cluster.cut_off.insert(1);
     let mut query = cluster.query(1);
@@ -373,7 +371,7 @@ fn a_lost_read_is_asked_again_and_sees_what_the_next_leader_did() {
 }
 
 #[test]
-fn a_snapshot_that_panics_is_counted_and_tried_again_without_further_commands() {
+fn panicked_snapshot_is_counted_and_retried() {
     let mut cluster = Cluster::new(1, &Options { compact_after_bytes: 50, ..options() });
     let fail: crate::consensus::WriteSnapshotFn = Box::new(|_| panic!("no memory"));
     assert!(cluster.node(1).take_snapshot_task().is_none());

@@ -1,5 +1,4 @@
-//! Tests with slow jobs: writes, batches, snapshots and messages finish in a random order, which depends on a
-//! seed.
+//! Tests with slow jobs: writes, batches, snapshots and messages complete in a seeded random order.
 
 use std::collections::VecDeque;
 
@@ -8,7 +7,7 @@ use rand_pcg::Pcg64Mcg;
 
 use super::*;
 
-/// A node whose jobs wait until the test carries them out.
+/// A node whose jobs stay queued until the test executes them.
 struct Slow {
     member: Member,
     writes: VecDeque<WriteJob>,
@@ -20,10 +19,10 @@ struct Schedule {
     random: Pcg64Mcg,
     nodes: Vec<Slow>,
     network: Vec<Envelope>,
-    /// A node that is cut off from all others.
+    /// A node that is partitioned from all others.
     cut_off: Option<NodeId>,
     commands: Vec<(String, Ticket<usize>)>,
-    /// The queries, each with the number of commands that were known to be applied when it was made.
+    /// Pending queries, each with the number of commands known to be applied when it was issued.
     queries: Vec<(usize, Ticket<Vec<String>>)>,
     outcomes: Vec<(String, Outcome<usize>)>,
 }
@@ -144,7 +143,7 @@ impl Schedule {
         })
     }
 
-    /// Collects the outcomes that clients got.
+    /// Collects the outcomes of completed requests.
     fn hear(&mut self) {
         let outcomes = &mut self.outcomes;
         self.commands.retain_mut(|(command, ticket)| {
@@ -158,12 +157,12 @@ impl Schedule {
                 false
             }
             Some(Outcome::Rejected(_)) => false,
-            Some(Outcome::Unknown(reason)) => panic!("a query changes nothing, and yet: {reason}"),
+            Some(Outcome::Unknown(reason)) => panic!("a query must not have an unknown outcome: {reason}"),
             None => true,
         });
     }
 
-    /// Performs further random steps without losing messages, until all outcomes are decided.
+    /// Runs the cluster without message loss until all outcomes are decided.
     fn calm(&mut self) {
         for _ in 0..1_000 {
             for slow in &mut self.nodes {
@@ -184,14 +183,14 @@ impl Schedule {
                 return;
             }
         }
-        panic!("{} commands are still open", self.commands.len());
+        panic!("{} commands are still pending", self.commands.len());
     }
 
-    /// Checks that the outcomes that clients got match the journals.
+    /// Checks that the outcomes reported to clients match the journals.
     fn check(&self) {
         let lines = self.nodes[0].lines();
         for (command, line) in self.applied() {
-            assert_eq!(&lines[line - 1], command, "the response was to this very command");
+            assert_eq!(&lines[line - 1], command, "the response must belong to this command");
         }
         for (command, outcome) in &self.outcomes {
             let times = lines.iter().filter(|line| *line == command).count();

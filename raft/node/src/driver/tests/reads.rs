@@ -1,4 +1,4 @@
-//! Queries with different levels of consistency.
+//! Tests for queries at each consistency level.
 
 use super::*;
 
@@ -8,14 +8,14 @@ impl Cluster {
     }
 }
 
-/// Returns three nodes with lease reads, and the number of the leader.
+/// Returns a three-node cluster with lease reads enabled, and the leader's ID.
 fn cluster_with_leases() -> (Cluster, usize) {
     let mut cluster = Cluster::new(3, &options());
     for node in &mut cluster.nodes {
         let (id, storage) = (node.driver.raw.id(), MemStorage::with_voters([1, 2, 3].map(NodeId)));
         *node = Member::new(Config { lease_reads: true, ..Config::new(id, id.0) }, &storage, &options());
     }
-    // With lease reads, nodes do not vote for a while after they have started.
+    // With lease reads, nodes do not vote for a while after startup.
     cluster.tick(60);
     let leader = (1..=3).find(|id| cluster.node(*id).status().core.role == StateRole::Leader).unwrap();
     (cluster, leader)
@@ -34,7 +34,7 @@ fn local_query_is_answered_at_once_from_possibly_stale_state() {
     cluster.tick(30);
     let mut local = cluster.query_at(3, Consistency::Local);
     cluster.settle();
-    assert_eq!(local.try_take(), answer(&[]), "it is cut off, and behind");
+    assert_eq!(local.try_take(), answer(&[]), "n3 is partitioned and stale");
     let mut local = cluster.query_at(1, Consistency::Local);
     cluster.settle();
     assert_eq!(local.try_take(), answer(&["a"]));
@@ -64,7 +64,7 @@ fn at_least_query_waits_for_its_index_but_not_for_a_leader() {
 }
 
 #[test]
-fn a_leader_with_a_lease_answers_without_a_message() {
+fn lease_read_sends_no_messages() {
     let (mut cluster, leader) = cluster_with_leases();
     let mut lease = cluster.query_at(leader, Consistency::Lease);
     assert_eq!(cluster.settle().len(), 0);
@@ -75,7 +75,7 @@ fn a_leader_with_a_lease_answers_without_a_message() {
 }
 
 #[test]
-fn a_lease_query_on_a_follower_is_answered_by_way_of_the_leader() {
+fn lease_read_on_follower_goes_through_leader() {
     let (mut cluster, leader) = cluster_with_leases();
     cluster.propose(leader, "a").on_done(drop);
     cluster.tick(3);
@@ -98,24 +98,23 @@ fn lease_query_is_answered_when_leases_are_disabled() {
 /// notice that the entry was already applied, and the read waited for the next write.
 /// <https://github.com/apache/ratis/issues/1311>
 #[test]
-fn j26_read_of_an_index_that_is_just_being_applied() {
+fn read_completes_when_its_index_is_being_applied() {
     let mut cluster = Cluster::new(3, &options());
     cluster.propose(1, "a").on_done(drop);
     cluster.stalled.insert(1);
     cluster.settle();
     let index = cluster.node(1).dispatch.last.index;
-    assert!(index > cluster.node(1).dispatch.applied, "the state machine is still answering it");
+    assert!(index > cluster.node(1).dispatch.applied, "the entry is still being applied");
     let mut reads = [Consistency::AtLeast(index), Consistency::Linearizable]
         .map(|consistency| cluster.query_at(1, consistency));
     cluster.stalled.clear();
     cluster.settle();
-    assert!(reads.iter_mut().all(|read| read.try_take() == answer(&["a"])), "no tick, and no write");
+    assert!(reads.iter_mut().all(|read| read.try_take() == answer(&["a"])), "needs no tick or write");
 }
 
-/// Until this test was written, a read of an index that came with a snapshot had to wait for the next
-/// heartbeat.
+/// J26: A read of an index covered by a received snapshot used to wait for the next heartbeat.
 #[test]
-fn j26_read_of_an_index_that_a_snapshot_brings() {
+fn read_completes_when_snapshot_covers_its_index() {
     let mut cluster = Cluster::new(3, &compaction::short_log());
     cluster.cut_off.insert(3);
     cluster.propose_many(1);

@@ -1,4 +1,4 @@
-//! The order in which the parts of a `Ready` are processed.
+//! Tests for the order in which the parts of a `Ready` are processed.
 
 use parking_lot::Mutex;
 
@@ -8,7 +8,7 @@ use crate::{
     driver::snapshots::compaction::Compaction,
 };
 
-/// Records writes and sent messages in their order.
+/// Records writes and sent messages in order.
 #[derive(Clone)]
 struct Recorder {
     inner: MemStorage,
@@ -80,7 +80,7 @@ impl Node {
         self.events()
     }
 
-    /// Executes all write jobs. Returns what happened.
+    /// Executes all write jobs and returns the recorded events.
     fn write(&mut self) -> Vec<&'static str> {
         let report = self.writer.run(self.driver.take_write_jobs()).unwrap();
         self.driver.on_written(report);
@@ -125,7 +125,7 @@ fn append_and_vote_responses_are_sent_only_after_the_sync() {
 }
 
 #[test]
-fn a_leader_sends_its_entries_before_it_writes_them() {
+fn leader_sends_entries_before_writing_them() {
     let mut node = Node::new();
     node.driver.raw.campaign().unwrap();
     node.handle_ready();
@@ -148,18 +148,18 @@ fn several_readys_are_written_with_one_sync() {
     assert_eq!(node.driver.status().core.durable, LogIndex(3));
 }
 
-/// In another library, a duplicated append was acknowledged at once, while its first copy was still being
+/// In another library, a duplicate append was acknowledged immediately, while the original was still being
 /// written.
 #[test]
-fn an_acknowledgement_that_writes_nothing_waits_for_the_writes_before_it() {
+fn duplicate_append_ack_waits_for_earlier_writes() {
     let mut node = Node::new();
     for _ in 0..2 {
         node.deliver(1, append(1, EntryId::ZERO, &["a"], 0));
-        assert!(node.handle_ready().is_empty(), "nothing of it is durable");
+        assert!(node.handle_ready().is_empty(), "the entry is not durable yet");
     }
-    assert_eq!(node.write(), ["write", "sync", "append_accepted"], "equal answers are held only once");
+    assert_eq!(node.write(), ["write", "sync", "append_accepted"], "responses are deduplicated");
     node.deliver(1, append(1, EntryId::ZERO, &["a"], 0));
-    assert_eq!(node.handle_ready(), ["append_accepted"], "now it is");
+    assert_eq!(node.handle_ready(), ["append_accepted"], "the entry is durable now");
 }
 
 #[test]
@@ -167,7 +167,7 @@ fn committed_entries_are_applied_only_when_locally_durable() {
     let mut node = Node::new();
     node.deliver(1, append(1, EntryId::ZERO, &["a"], 1));
     node.handle_ready();
-    assert_eq!(node.driver.take_apply_jobs().len(), 0, "a crash could take it back");
+    assert_eq!(node.driver.take_apply_jobs().len(), 0, "a crash could still lose the entry");
     node.write();
     node.handle_ready();
     node.apply();
@@ -193,7 +193,7 @@ fn commit_index_alone_is_deferred_to_the_next_write() {
 }
 
 #[test]
-fn a_forward_that_is_appended_and_committed_in_one_message_is_answered() {
+fn forward_completes_when_appended_and_committed_together() {
     let mut node = Node::new();
     node.deliver(1, append(1, EntryId::ZERO, &[], 0));
     node.handle_ready();
@@ -221,11 +221,11 @@ fn snapshot() -> Message {
 }
 
 #[test]
-fn a_state_machine_is_restored_when_the_snapshot_is_durable() {
+fn state_machine_is_restored_when_the_snapshot_is_durable() {
     let mut node = Node::new();
     node.deliver(2, snapshot());
     assert!(node.handle_ready().is_empty());
-    assert_eq!(node.driver.take_apply_jobs().len(), 0, "a crash would leave it ahead of its log");
+    assert_eq!(node.driver.take_apply_jobs().len(), 0, "a crash would leave the state ahead of the log");
     assert_eq!(node.write(), ["write", "sync", "append_accepted"]);
     node.handle_ready();
     node.apply();

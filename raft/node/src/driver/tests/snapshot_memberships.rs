@@ -1,4 +1,4 @@
-//! Snapshots and changes of membership at the same time.
+//! Tests for snapshots that are concurrent with membership changes.
 
 use super::{compaction::short_log, membership::add_voter, *};
 use crate::consensus::EntryKind;
@@ -8,7 +8,7 @@ use crate::consensus::EntryKind;
 /// <https://github.com/nats-io/nats-server/issues/8332>
 /// <https://github.com/ClickHouse/ClickHouse/issues/105784>
 #[test]
-fn j20_change_behind_the_snapshot_is_not_in_it() {
+fn snapshot_excludes_later_membership_change() {
     let mut cluster = Cluster::new(3, &short_log());
     (0..10).for_each(|_| cluster.propose(1, "x").on_done(drop));
     let mut outgoing = Outgoing::default();

@@ -1,4 +1,4 @@
-//! The exact text of a node's status.
+//! Tests for the exact `Display` output of a node's status.
 
 use super::*;
 use crate::consensus::{ChangeStep, ConfChange};
@@ -16,7 +16,7 @@ fn healthy() -> Cluster {
 }
 
 #[test]
-fn the_leader_of_a_healthy_cluster_shows_how_far_each_member_is() {
+fn leader_status_shows_member_progress() {
     assert_eq!(
         text(&mut healthy(), 1),
         "\
@@ -28,7 +28,7 @@ n1 (leader, term 1): log up to 2, committed 2, applied 2
 }
 
 #[test]
-fn a_follower_shows_what_it_knows() {
+fn follower_status_omits_member_progress() {
     let mut cluster = healthy();
     let status = cluster.node(2).status();
 
@@ -43,7 +43,7 @@ n2 (follower, term 1): log up to 2, committed 2, applied 2
 }
 
 #[test]
-fn a_leader_names_the_member_that_is_silent() {
+fn leader_status_reports_silent_member() {
     let mut cluster = healthy();
     cluster.cut_off.insert(3);
     let _ticket = cluster.propose(1, "b");
@@ -55,12 +55,12 @@ n1 (leader, term 1): log up to 3, committed 3, applied 3
   n1: leader, 0 behind
   n2: follower, 0 behind, heard 0 ms ago, replicating
   n3: follower, 1 behind, heard 2000 ms ago, silent
-  ! n3 does not answer: check that it is running, and that it and this node can reach each other"
+  ! n3 is not responding; check that it is running and that the network works in both directions"
     );
 }
 
 #[test]
-fn a_new_leader_gives_members_time_to_answer() {
+fn new_leader_gives_members_time_to_respond() {
     let mut cluster = healthy();
     cluster.tick(100);
     cluster.node(1).transfer_leader(2).on_done(drop);
@@ -70,7 +70,7 @@ fn a_new_leader_gives_members_time_to_answer() {
 }
 
 #[test]
-fn new_member_gets_time_to_answer() {
+fn new_member_gets_time_to_respond() {
     let mut cluster = healthy();
     cluster.tick(100);
     cluster.cut_off.insert(4);
@@ -82,28 +82,28 @@ fn new_member_gets_time_to_answer() {
 }
 
 #[test]
-fn a_node_that_is_alone_says_that_there_is_no_leader() {
+fn isolated_node_reports_no_leader() {
     let mut cluster = healthy();
     cluster.cut_off.extend([1, 3]);
     cluster.tick(60);
     assert_eq!(
         text(&mut cluster, 2).lines().last(),
         Some(
-            "  ! there is no leader, so commands are refused: check that a majority of the voters is running, and that they can \
-             reach each other"
+            "  ! there is no leader, so commands are rejected; check that a majority of the voters is \
+             running and mutually reachable"
         )
     );
 }
 
 #[test]
-fn a_node_that_has_stopped_says_why() {
+fn stopped_node_reports_reason() {
     let mut status = healthy().node(1).status();
     status.stopped = Some(StopReason::Requested);
     assert_eq!(status.to_string(), "n1 stopped on request");
 }
 
 #[test]
-fn late_message_does_not_lower_the_commit_index_of_the_leader() {
+fn stale_message_does_not_lower_leader_commit() {
     let mut cluster = Cluster::new(3, &options());
     let term = cluster.node(2).raw.hard_state().term;
     let heartbeat =

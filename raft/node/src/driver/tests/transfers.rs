@@ -1,4 +1,4 @@
-//! Transfers of leadership, on request and before a leader stops.
+//! Tests for leadership transfers, both on request and on shutdown.
 
 use super::*;
 use crate::consensus::{ChangeStep, ConfChange, TransferError, TransferOutcome};
@@ -10,7 +10,7 @@ impl Cluster {
 }
 
 #[test]
-fn a_transfer_is_done_when_its_target_leads() {
+fn transfer_completes_when_target_is_leader() {
     let mut cluster = Cluster::new(3, &options());
     let mut ticket = cluster.transfer(1, 3);
     assert_eq!(ticket.try_take(), None);
@@ -21,11 +21,11 @@ fn a_transfer_is_done_when_its_target_leads() {
     assert_eq!(proposal.try_take(), Some(rejected(RejectionReason::TransferringLeadership, Some(1))));
     let mut again = cluster.transfer(1, 3);
     cluster.settle();
-    assert_eq!(again.try_take(), Some(Outcome::Applied(())), "it leads already");
+    assert_eq!(again.try_take(), Some(Outcome::Applied(())), "n3 is already the leader");
 }
 
 #[test]
-fn a_transfer_that_fails_says_why() {
+fn failed_transfer_reports_reason() {
     let mut cluster = Cluster::new(3, &options());
     let mut elsewhere = cluster.transfer(2, 3);
     assert_eq!(elsewhere.try_take(), Some(rejected(RejectionReason::NotLeader, Some(1))));
@@ -59,7 +59,7 @@ fn new_transfer_request_cancels_the_pending_one() {
 }
 
 #[test]
-fn a_transfer_under_load_loses_no_command_that_was_acknowledged() {
+fn transfer_under_load_loses_no_acknowledged_command() {
     let mut cluster = Cluster::new(3, &options());
     cluster.cut_off.insert(2);
     let mut proposals: Vec<_> = (0..50).map(|_| cluster.propose(1, "x")).collect();
@@ -94,7 +94,7 @@ fn stopping_leader_transfers_to_the_most_up_to_date_voter() {
     cluster.node(1).begin_stop();
     assert!(!cluster.node(1).may_stop());
     cluster.settle();
-    assert!(cluster.node(1).may_stop(), "not a tick has passed");
+    assert!(cluster.node(1).may_stop(), "stopping needs no tick");
     assert_eq!(cluster.node(2).status().core.role, StateRole::Leader);
 }
 
@@ -103,7 +103,7 @@ fn stopping_leader_finds_a_successor_at_any_tick_of_check_quorum() {
     for ticks in 0..=20 {
         let mut cluster = Cluster::new(3, &options());
         cluster.tick(ticks);
-        // The followers have not answered the heartbeat of this tick yet.
+        // The followers have not responded to this tick's heartbeat yet.
         cluster.node(1).tick();
         cluster.node(1).begin_stop();
         cluster.settle();
@@ -123,7 +123,7 @@ fn isolated_leader_stops_after_stop_transfer_ticks() {
 }
 
 #[test]
-fn stopping_voter_lets_its_group_finish_growing() {
+fn stopping_voter_waits_for_membership_change() {
     let mut cluster = Cluster::new(1, &options());
     for id in [2, 3] {
         cluster.nodes.push(node(NodeId(id), &MemStorage::with_voters([NodeId(1)]), &options()));
@@ -135,7 +135,7 @@ fn stopping_voter_lets_its_group_finish_growing() {
     assert!(!cluster.node(1).may_stop());
     cluster.settle();
     assert!(cluster.node(1).raw.membership().voters.is_joint());
-    assert!(!cluster.node(1).may_stop(), "the others could elect no leader");
+    assert!(!cluster.node(1).may_stop(), "the others could not elect a leader");
     cluster.cut_off.clear();
     cluster.tick(5);
     assert!(cluster.node(1).may_stop());
@@ -143,14 +143,14 @@ fn stopping_voter_lets_its_group_finish_growing() {
 }
 
 #[test]
-fn stopping_follower_first_answers_its_clients() {
+fn stopping_follower_drains_requests() {
     let mut cluster = Cluster::new(3, &options());
     let mut ticket = cluster.propose(2, "x");
     cluster.node(2).begin_stop();
     assert!(!cluster.node(2).may_stop());
     cluster.settle();
     assert!(matches!(ticket.try_take(), Some(Outcome::Applied(_))));
-    assert!(cluster.node(2).may_stop(), "not a tick has passed");
+    assert!(cluster.node(2).may_stop(), "stopping needs no tick");
 }
 
 #[test]
@@ -163,7 +163,7 @@ fn stopping_leader_picks_another_successor_if_the_first_is_down() {
     cluster.node(1).report_down(GroupId::DEFAULT, NodeId(5));
     cluster.settle();
     assert_eq!(cluster.node(4).status().core.role, StateRole::Leader);
-    assert!(cluster.node(1).may_stop(), "not a tick has passed");
+    assert!(cluster.node(1).may_stop(), "stopping needs no tick");
 }
 
 #[test]

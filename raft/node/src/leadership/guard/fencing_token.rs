@@ -1,4 +1,4 @@
-//! Fencing tokens, with which a resource recognizes the latest leader.
+//! Fencing tokens, which let an external resource recognize the latest leader.
 
 use std::fmt;
 
@@ -8,18 +8,18 @@ use crate::consensus::Term;
 
 /// A fencing token: a number that identifies a leader. A later leader always has a greater one.
 ///
-/// Send it with every write that only the leader may do. The resource remembers the greatest token that it
-/// has seen, and refuses writes with a smaller one. So a former leader that does not know yet that it was
-/// replaced can do no harm.
+/// Send the token with every write that only the leader may perform. The resource remembers the highest token
+/// it has seen and rejects writes with a lower one, so a deposed leader that is unaware of its replacement
+/// can do no harm.
 ///
-/// Tokens are ordered by epoch, then by term. They print as `epoch-term`, such as `0-7`. For serde, and for
-/// resources that only know numbers, a token is the pair of both numbers.
+/// Tokens are ordered by epoch, then by term, and display as `epoch-term`, such as `0-7`. For serde, and for
+/// resources that support only numbers, a token is the pair `(epoch, term)`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 #[serde(from = "(u64, u64)", into = "(u64, u64)")]
 pub struct FencingToken {
-    /// The epoch, which is compared first. If a cluster is set up again, its terms begin at 1 again, so it
-    /// needs a greater epoch. A `Server` takes the epoch from the clock when a cluster is created, and keeps
-    /// it in the replicated state (`Group::begin_epoch`). For other nodes, it is
+    /// The epoch, which is compared first. Terms restart at 1 when a cluster is recreated, so the new cluster
+    /// needs a higher epoch. A `Server` derives the epoch from the clock when a cluster is created, and
+    /// stores it in the replicated state (`Group::begin_epoch`). Other nodes use
     /// [`Options::epoch`](crate::Options::epoch).
     pub epoch: u64,
     /// The term of the leader.
@@ -49,14 +49,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_later_epoch_beats_a_later_term() {
+    fn tokens_order_by_epoch_then_term() {
         let token = |epoch, term| FencingToken::from((epoch, term));
         assert!(token(1, 2) > token(0, 9));
         assert!(token(1, 3) > token(1, 2));
     }
 
     #[test]
-    fn a_token_prints_and_encodes_as_its_two_numbers() {
+    fn token_prints_and_encodes_as_its_two_numbers() {
         let token = FencingToken { epoch: 3, term: Term(7) };
         assert_eq!(token.to_string(), "3-7");
         let mut buffer = [0; 8];

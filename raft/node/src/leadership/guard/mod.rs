@@ -1,4 +1,4 @@
-//! The leadership guard, which tells whether this node may act as the leader at the moment.
+//! The leadership guard, which indicates whether this node may currently act as the leader.
 
 pub(crate) mod fencing_token;
 
@@ -16,35 +16,35 @@ use crate::{
     leadership::FencingToken,
 };
 
-/// Tells whether this node may still act as the leader. While a guard is held, no other node of the cluster
-/// holds one.
+/// Indicates whether this node may still act as the leader. While a guard is held, no other node in the
+/// cluster holds one.
 ///
-/// The guard ends when the node loses its leadership, or cannot reach a majority for a while. It never
-/// becomes valid again: if the node becomes the leader again, it gets another guard. Clones refer to the same
-/// guard.
+/// The guard expires when the node loses leadership or cannot reach a majority for a while. It never becomes
+/// valid again: a node that regains leadership gets a new guard. Clones refer to the same guard.
 ///
 /// # Common mistakes
-/// **Checking once, then working for an hour.** Leadership can end at any time. So work in short steps, and
-/// check the guard before each of them:
+/// **Checking once, then working for an hour.** Leadership can be lost at any time, so work in short steps
+/// and check the guard before each one:
 ///
 /// ```
 /// # use quorate_node::leadership::LeadershipGuard;
 /// # fn example(guard: &LeadershipGuard, files: &[&str], delete: impl Fn(&str)) {
 /// for file in files {
 ///     if !guard.is_held() {
-///         return; // another node goes on from here
+///         return; // another node takes over
 ///     }
 ///     delete(file);
 /// }
 /// # }
 /// ```
 ///
-/// **Relying on the guard alone.** A thread can be suspended directly after `is_held` has returned `true`,
-/// and continue when another node is the leader. Then only the resource that it writes to can prevent harm.
-/// Send the [token](Self::token) with each write, and have the resource refuse a token that is smaller than
-/// the greatest one it has seen. The example `workers` shows this.
+/// **Relying on the guard alone.** A thread can be suspended right after `is_held` returns `true`, and resume
+/// when another node is the leader. Only the resource being written to can prevent harm then. Send the
+/// [token](Self::token) with each write, and have the resource reject tokens lower than the highest it has
+/// seen. See the `workers` example.
 ///
-/// The [module](crate::leadership) explains why guards do not overlap, and what that requires of the clocks.
+/// The [module documentation](crate::leadership) explains why guards do not overlap, and the clock
+/// assumptions involved.
 #[derive(Clone)]
 pub struct LeadershipGuard {
     pub(crate) shared: Arc<SharedGuard>,
@@ -52,23 +52,22 @@ pub struct LeadershipGuard {
 }
 
 impl LeadershipGuard {
-    /// Returns whether this node may act as the leader at this moment. After `false`, the answer stays
-    /// `false`.
+    /// Returns whether this node may currently act as the leader. Once `false`, the result stays `false`.
     ///
-    /// This only compares the clock with the time at which the guard expires. So it is very cheap, and the
-    /// answer is right even if the node's own threads are suspended.
+    /// The check only compares the clock with the guard's expiry time, so it is very cheap, and correct even
+    /// if the node's own threads are suspended.
     #[must_use]
     pub fn is_held(&self) -> bool {
         self.shared.is_held_at(self.clock.now())
     }
 
-    /// Returns the number to send with every write to a resource that only the leader may use.
+    /// Returns the fencing token to send with every write to a resource that only the leader may use.
     #[must_use]
     pub fn token(&self) -> FencingToken {
         self.shared.token
     }
 
-    /// Returns how long the guard is still held if no majority confirms the leader again.
+    /// Returns the time until the guard expires, unless a majority reconfirms the leader.
     pub(crate) fn time_left(&self) -> Duration {
         let until = Duration::from_nanos(self.shared.until.load(Ordering::Relaxed));
         until.saturating_sub(self.clock.now())
@@ -105,12 +104,12 @@ impl SharedGuard {
         self.token
     }
 
-    /// Returns whether the guard is held at the time `now` of the node's clock.
+    /// Returns whether the guard is held at time `now` on the node's clock.
     #[must_use]
     pub(crate) fn is_held_at(&self, now: Duration) -> bool {
         let now = nanoseconds(now);
-        // The first caller that finds the guard expired also ends it. Otherwise a late answer of the
-        // followers could renew a guard after its user was told that it has ended.
+        // The first caller to find the guard expired also revokes it. Otherwise a late follower response
+        // could renew a guard that was already reported as expired.
         let end = |until| (now >= until).then_some(ENDED);
         self.until.fetch_update(Ordering::Relaxed, Ordering::Relaxed, end).is_err()
     }

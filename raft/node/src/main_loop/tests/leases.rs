@@ -1,4 +1,4 @@
-//! Leases are valid only if no time was missed, and only the loop can detect that the process was suspended.
+//! Tests for leases across process suspensions, which invalidate a lease and which only the loop can detect.
 
 use super::*;
 
@@ -6,7 +6,7 @@ use super::*;
 const PAUSE: Duration = Duration::from_secs(60);
 
 impl Bench {
-    /// Creates node 1 of three, which is the leader and has a lease, because n2 answers it.
+    /// Creates node 1 of three as a leader that holds a lease, because n2 responds to it.
     fn with_lease() -> Self {
         let mut bench = Self::with_config(3, Config { lease_reads: true, ..Config::new(NodeId(1), 1) });
         for _ in 0..40 {
@@ -20,7 +20,7 @@ impl Bench {
         bench
     }
 
-    /// Begins a lease query.
+    /// Starts a lease read.
     fn query(&self) -> Ticket<Vec<String>> {
         self.handle.query_at((), Consistency::Lease)
     }
@@ -31,7 +31,7 @@ fn answered() -> Option<Outcome<Vec<String>>> {
 }
 
 #[test]
-fn a_lease_query_is_answered_in_the_iteration_in_which_it_comes() {
+fn lease_read_completes_in_one_iteration() {
     let mut bench = Bench::with_lease();
     bench.pass(TICK);
     let mut ticket = bench.query();
@@ -39,23 +39,25 @@ fn a_lease_query_is_answered_in_the_iteration_in_which_it_comes() {
     assert_eq!(ticket.try_take(), answered());
 }
 
+/// Regression test for known bug F5.
 #[test]
-fn f5_a_lease_is_not_trusted_after_a_pause() {
+fn lease_is_not_trusted_after_a_pause() {
     let mut bench = Bench::with_lease();
     bench.pass(PAUSE);
     let mut ticket = bench.query();
     bench.iterate();
-    assert_eq!(ticket.try_take(), None, "somebody else may have been elected");
-    assert!(bench.sent.count("heartbeat") > 0, "so the others are asked");
+    assert_eq!(ticket.try_take(), None, "another leader may have been elected");
+    assert!(bench.sent.count("heartbeat") > 0, "the leader must confirm its leadership");
     bench.answer();
     bench.iterate();
     assert_eq!(ticket.try_take(), answered());
 }
 
+/// Regression test for known bug F5.
 #[test]
-fn f5_a_lease_is_not_trusted_after_a_pause_within_an_iteration() {
+fn lease_is_not_trusted_after_a_pause_within_an_iteration() {
     let mut bench = Bench::with_lease();
-    // The pause begins after the iteration has begun.
+    // The pause starts in the middle of the iteration.
     bench.main_loop.clock.pause.set(PAUSE);
     let mut ticket = bench.query();
     bench.iterate();
@@ -65,8 +67,9 @@ fn f5_a_lease_is_not_trusted_after_a_pause_within_an_iteration() {
     assert_eq!(ticket.try_take(), answered());
 }
 
+/// Regression test for known bug F5.
 #[test]
-fn f5_an_answer_from_before_a_pause_renews_no_lease() {
+fn response_from_before_pause_does_not_renew_lease() {
     let mut bench = Bench::with_lease();
     bench.pass(TICK);
     bench.iterate();

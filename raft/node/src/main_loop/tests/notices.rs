@@ -1,4 +1,4 @@
-//! When the leader sends commit notices, if no append carries the commit index.
+//! Tests for when the leader sends commit notices if no append carries the commit index.
 
 use super::*;
 
@@ -24,7 +24,7 @@ impl Bench {
         self.sent.0.lock().clear();
     }
 
-    /// Commits a command, and answers its client.
+    /// Commits a command and responds to its client.
     fn commit(&mut self) {
         self.propose(1);
         self.iterate();

@@ -1,4 +1,4 @@
-//! Single commands share a batch, and behave as if they did not.
+//! Tests that independent commands behave the same when they share a batch.
 
 use super::*;
 use crate::consensus::Proposal;
@@ -15,7 +15,7 @@ fn response<T>(mut ticket: Ticket<T>) -> Option<T> {
 }
 
 #[test]
-fn neighbouring_commands_are_one_event_with_a_response_each() {
+fn consecutive_commands_share_one_event() {
     let mut bench = leader();
     let tickets = ["a", "b", "c"].map(|command| bench.handle.propose(command));
     assert_eq!(bench.main_loop.events.len(), 1);
@@ -35,7 +35,7 @@ fn command_does_not_overtake_another_request() {
 }
 
 #[test]
-fn rejected_command_does_not_affect_its_neighbours() {
+fn rejected_command_does_not_affect_its_neighbors() {
     for rejected in ["newer".to_owned(), "x".repeat(1000)] {
         let mut bench = leader();
         let tickets = ["a", &rejected, "b"].map(|command| bench.handle.propose(command.to_owned()));

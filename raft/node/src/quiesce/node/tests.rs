@@ -1,4 +1,4 @@
-//! Groups of nodes that quiesce and wake up, in simulated time.
+//! Tests for groups that quiesce and wake up, in simulated time.
 
 mod servers;
 
@@ -35,7 +35,7 @@ fn idle_group_quiesces_and_stays_quiesced() {
     let (mut servers, leader) = quiesced(DEFAULT);
     let ticks = servers.ticks();
     servers.pass(1000);
-    assert_eq!(servers.ticks(), ticks, "nobody counts time");
+    assert_eq!(servers.ticks(), ticks, "quiesced nodes get no ticks");
     assert!((0..3).all(
         |server| servers.is_quiesced(server) && servers.process(server).bench.handle.status().is_quiesced
     ));
@@ -73,7 +73,7 @@ fn local_query_does_not_wake_the_group_but_a_linearizable_one_does() {
 }
 
 #[test]
-fn a_leader_whose_guard_is_held_stays_awake() {
+fn leader_with_guard_stays_awake() {
     let (mut servers, leader) = quiesced(DEFAULT);
     drop(servers.process(leader).bench.handle.leadership());
     servers.pass(100);
@@ -82,7 +82,7 @@ fn a_leader_whose_guard_is_held_stays_awake() {
 }
 
 #[test]
-fn a_leader_stays_awake_for_a_silent_learner_unless_its_server_is_dead() {
+fn leader_stays_awake_for_a_silent_learner_unless_its_server_is_dead() {
     let (mut servers, leader) = quiesced(DEFAULT);
     let learner = others(leader)[0];
     let demotion = ConfChange::single(ChangeStep::AddLearner(NodeId(learner as u64 + 1)));
@@ -96,10 +96,10 @@ fn a_leader_stays_awake_for_a_silent_learner_unless_its_server_is_dead() {
     servers.until_quiesced();
 }
 
-/// When a server dies, many groups lose their leaders at once, and the slowest election determines when all
-/// of them work again. So no group may lose another election timeout to a split vote.
+/// When a server dies, many groups lose their leaders at once, and the slowest election determines the
+/// recovery time. No group may therefore waste another election timeout on a split vote.
 #[test]
-fn after_the_death_of_its_leaders_server_every_group_soon_serves_again() {
+fn quiesced_group_recovers_quickly_after_leader_dies() {
     for seed in 0..100 {
         let mut servers = Servers::with_seed(DEFAULT, seed);
         servers.until_quiesced();
@@ -108,10 +108,10 @@ fn after_the_death_of_its_leaders_server_every_group_soon_serves_again() {
         let ticks = servers.apply("after it");
         assert!(2 * ticks <= 5 * ELECTION_TICKS, "seed {seed}: {ticks} ticks");
         servers.until_quiesced();
-        // The server comes back, and receives the entries that it has missed.
+        // The server comes back and receives the entries that it missed.
         servers.start(leader);
         let has_all = |servers: &Servers| servers.process(leader).driver().dispatch.applied.0 > 2;
-        servers.until("it catches up", has_all);
+        servers.until("the server catches up", has_all);
         servers.until_quiesced();
     }
 }
@@ -136,7 +136,7 @@ fn campaign_during_tick_catch_up_gets_a_full_election_timeout() {
     let (mut awake, mut woken) = (open(), open());
     let (first, second) = (ticks_until_it_stands(&mut awake).unwrap(), ticks_until_it_stands(&mut awake));
 
-    // It has the same timeouts, and quiesces one tick before the first.
+    // `woken` has the same election timeouts as `awake`, and quiesces one tick before the first expires.
     let driver = &mut woken.node_mut().driver;
     (1..first).for_each(|_| driver.raw.tick());
     let mut quiescence = Quiescence { quiesced_since: Some((Duration::ZERO, 0)), ..Quiescence::default() };
@@ -145,12 +145,12 @@ fn campaign_during_tick_catch_up_gets_a_full_election_timeout() {
 }
 
 #[test]
-fn a_leader_whose_followers_die_stops_leading() {
+fn quiesced_leader_steps_down_when_followers_die() {
     let (mut servers, leader) = quiesced(DEFAULT);
     others(leader).into_iter().for_each(|server| servers.kill(server));
-    servers.until("it steps down", |servers| servers.leader().is_none());
+    servers.until("the leader steps down", |servers| servers.leader().is_none());
     servers.pass(100);
-    assert!(!servers.is_quiesced(leader), "it looks for the others");
+    assert!(!servers.is_quiesced(leader), "the node keeps looking for its peers");
 }
 
 #[test]
@@ -159,7 +159,7 @@ fn quickly_restarted_server_wakes_the_group_and_learns_the_leader() {
         let (mut servers, _) = quiesced(DEFAULT);
         servers.start(server);
         let knows_leader = |servers: &Servers| servers.process(server).driver().raw.leader().is_some();
-        let ticks = servers.until("it knows who leads", knows_leader);
+        let ticks = servers.until("the server knows the leader", knows_leader);
         assert!(ticks <= 2 * ELECTION_TICKS + 2, "{ticks} ticks");
         servers.apply("more");
         servers.until_quiesced();
@@ -179,24 +179,24 @@ fn follower_cut_off_from_a_live_quiesced_leader_does_not_depose_it() {
 }
 
 #[test]
-fn a_leader_has_no_lease_from_the_moment_when_it_quiesces() {
+fn quiescing_expires_the_lease() {
     let mut servers = Servers::new(WITH_LEASES);
     let leader_is_quiesced =
         |servers: &Servers| servers.leader().is_some_and(|leader| servers.is_quiesced(leader));
     servers.until("the leader quiesces", leader_is_quiesced);
     let mut ticket = servers.query(servers.leader().unwrap(), Consistency::Lease);
     servers.step();
-    assert!(ticket.try_take().is_none(), "nobody can have answered it yet");
+    assert!(ticket.try_take().is_none(), "no follower can have responded yet");
     servers.pass(1);
     assert!(matches!(ticket.try_take(), Some(Outcome::Applied(_))));
 }
 
 #[test]
-fn a_leader_that_was_replaced_while_it_slept_answers_no_read_by_its_lease() {
+fn deposed_quiesced_leader_serves_no_stale_lease_read() {
     let (mut servers, leader) = quiesced(WITH_LEASES);
     let mut ticket = servers.query(leader, Consistency::Lease);
     servers.pass(1);
-    assert!(matches!(ticket.try_take(), Some(Outcome::Applied(_))), "it asks the others first");
+    assert!(matches!(ticket.try_take(), Some(Outcome::Applied(_))), "a quorum confirms the read");
     servers.until_quiesced();
     let [one, other] = others(leader);
     servers.cuts = vec![(leader, one), (leader, other), (one, leader), (other, leader)];
@@ -204,7 +204,7 @@ fn a_leader_that_was_replaced_while_it_slept_answers_no_read_by_its_lease() {
     servers.apply("later");
     assert!(
         !matches!(ticket.try_take(), Some(Outcome::Applied(lines)) if lines.is_empty()),
-        "the answer is from before the command"
+        "stale read"
     );
 }
 
@@ -245,7 +245,7 @@ fn groups_wake_up_and_quiesce_under_random_faults() {
                     if let Some(Outcome::Applied(lines)) = ticket.try_take() {
                         assert!(
                             lines.len() >= *before,
-                            "seed {seed}: {} lines, and there were {before}",
+                            "seed {seed}: read {} lines, but {before} were acknowledged",
                             lines.len()
                         );
                     }
@@ -274,7 +274,7 @@ fn random_alive(servers: &Servers, random: &mut Pcg64) -> usize {
 }
 
 #[test]
-fn a_node_without_a_quorum_rejects_and_does_not_quiesce() {
+fn node_without_a_quorum_rejects_and_does_not_quiesce() {
     let (mut servers, leader) = quiesced(DEFAULT);
     others(leader).into_iter().for_each(|server| servers.kill(server));
     servers.pass(100);

@@ -1,4 +1,4 @@
-//! Limits how deeply values are nested, because serde needs stack for each level.
+//! Limits the nesting depth of values, because serde uses stack space for each level.
 //!
 //! The limits are part of the format. If they depended on the size of a thread's stack, one server would
 //! accept a command that another one cannot apply.
@@ -19,10 +19,11 @@ pub(super) enum Level {
 pub(super) struct Depth([u16; 2]);
 
 impl Depth {
-    /// For a value whose depth was checked before. No stack has room for so many levels.
+    /// No effective limit, for values whose depth was already checked. No stack can hold this many levels.
     pub(super) const UNLIMITED: Self = Self([u16::MAX; 2]);
 
-    /// The limit for containers is that of `serde_json`. Each of them may be in an `Option` and in a newtype.
+    /// The container limit matches `serde_json`'s. The wrapper limit allows one `Option` and one newtype per
+    /// container.
     pub(super) const fn new() -> Self {
         Self([128, 256])
     }

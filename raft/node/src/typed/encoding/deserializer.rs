@@ -1,7 +1,7 @@
-//! Reads CBOR as serde's data model.
+//! Deserializes CBOR into serde's data model.
 //!
-//! The bytes may come from anywhere. So the [depth](super::depth) is limited, and no length in them is
-//! trusted: memory is allocated for a string only as its bytes arrive.
+//! The input is untrusted, so the nesting [depth](super::depth) is limited and length prefixes are not relied
+//! on: memory for a string is allocated only as its bytes arrive.
 
 use std::{borrow::Cow, collections::BTreeSet};
 
@@ -19,41 +19,42 @@ use super::{
     input::Input,
 };
 
-/// A collection reserves memory for at most this many elements, whatever length its bytes claim.
+/// Collections preallocate at most this many elements, whatever length the input claims.
 const RESERVED_ELEMENTS_MAX: usize = 256;
 
-/// The tags of CBOR for positive and negative integers with more than 64 bits.
+/// The CBOR tags for positive and negative integers wider than 64 bits.
 const BIG_POSITIVE_TAG: u64 = 2;
 const BIG_NEGATIVE_TAG: u64 = 3;
 
 /// The first byte of a tag whose number has four bytes, such as [`SOME_TAG`].
 const SOME_TAG_HEAD: u8 = 0xda;
 
-/// The first bytes of the shortest and the longest text whose length is part of that byte.
+/// The range of initial bytes for text strings whose length is embedded in that byte.
 const SHORT_TEXT_FIRST: u8 = 0x60;
 const SHORT_TEXT_LAST: u8 = 0x77;
 
-/// The encodings of 0, `false`, null, and of an empty byte string, text, array and map.
+/// The encodings of 0, `false`, null, and an empty byte string, text string, array and map.
 pub(super) const EMPTY_VALUES: &[u8] = b"\x00\xf4\xf6\x40\x60\x80\xa0";
 
-/// The limits for the number of dropped fields that are named, and for the bytes of each name.
+/// Limits on how many dropped fields are reported, and on the length of each name.
 const DROPPED_MAX: usize = 20;
 const NAME_BYTES_MAX: usize = 100;
 
 pub(super) struct Deserializer<'de> {
     input: Input<'de>,
     depth: Depth,
-    /// Whether the type has skipped an item, or has read one without saying what it expects. Serde does the
-    /// latter to buffer items, and may drop them later.
+    /// Whether the type skipped an item or read one through `deserialize_any`. Serde does the latter to
+    /// buffer items, which it may drop later.
     pub(super) may_have_ignored: bool,
-    /// The fields with data that the type has skipped, if the caller collects them. This needs a stream.
+    /// Names of the non-empty fields that the type skipped, if the caller collects them. Requires stream
+    /// input.
     pub(super) dropped: Option<BTreeSet<String>>,
-    /// The last text of a stream. Before the value of a field, it is the name.
+    /// The last string read from a stream. Just before a field's value, this is the field name.
     last_text: Vec<u8>,
 }
 
 impl<'de> Deserializer<'de> {
-    /// Reads the format at the beginning of `input`.
+    /// Reads the format byte at the start of `input`.
     pub(super) fn new(input: Input<'de>) -> Result<Self, Error> {
         let mut deserializer = Self {
             input,
@@ -69,14 +70,14 @@ impl<'de> Deserializer<'de> {
         Ok(deserializer)
     }
 
-    /// Decodes a value, which must end with the input.
+    /// Decodes a value that must span the rest of the input.
     pub(super) fn read_all<T: de::Deserialize<'de>>(&mut self) -> Result<T, Error> {
         let value = T::deserialize(&mut *self)?;
         if self.available()? == 0 { Ok(value) } else { Err(EncodingError::TrailingBytes.into()) }
     }
 
-    /// Returns the number of bytes that can be read without waiting. For a slice, these are all that are
-    /// left.
+    /// Returns the number of bytes that can be read without blocking. For a slice, that is the whole
+    /// remainder.
     pub(super) fn available(&mut self) -> Result<usize, Error> {
         Ok(self.input.fill(1)?.as_ref().len())
     }
@@ -121,8 +122,8 @@ impl<'de> Deserializer<'de> {
         Ok(Elements { deserializer: self, left })
     }
 
-    /// Passes the next item to `visitor`, whatever it is. Items that contain no others are read in other
-    /// methods, so that each level of nesting needs little stack in debug builds.
+    /// Passes the next item, of any type, to `visitor`. Leaf items are read in separate methods to keep each
+    /// nesting level's stack frame small in debug builds.
     fn item<V: Visitor<'de>>(&mut self, visitor: V) -> Result<V::Value, Error> {
         match dec::if_major(self.peek()?) {
             major::ARRAY => self.container(|elements| visitor.visit_seq(elements)),
@@ -133,7 +134,7 @@ impl<'de> Deserializer<'de> {
         }
     }
 
-    /// Reads a text. Most are short names of fields, so these are taken directly from the input.
+    /// Reads a string. Most are short field names, which are taken directly from the input buffer.
     #[inline]
     fn text<V: Visitor<'de>>(&mut self, visitor: V) -> Result<V::Value, Error> {
         let available = self.input.fill(1)?;
@@ -178,7 +179,7 @@ impl<'de> Deserializer<'de> {
                 self.input.advance(1);
                 visitor.visit_unit()
             }
-            _ => Err(Error::custom(format_args!("no item begins with {first:#04x}"))),
+            _ => Err(Error::custom(format_args!("invalid initial byte {first:#04x}"))),
         }
     }
 
@@ -191,7 +192,7 @@ impl<'de> Deserializer<'de> {
             }
             BIG_POSITIVE_TAG => visitor.visit_u128(self.big_number()?),
             BIG_NEGATIVE_TAG => visitor.visit_i128(-1 - self.big_number::<i128>()?),
-            tag => Err(Error::custom(format_args!("the tag {tag} is not known"))),
+            tag => Err(Error::custom(format_args!("unknown CBOR tag {tag}"))),
         }
     }
 
@@ -199,7 +200,7 @@ impl<'de> Deserializer<'de> {
         let Bytes::<Cow<'_, [u8]>>(digits) = self.take()?;
         let add = |number: u128, digit: &u8| Some(number.checked_mul(256)? | u128::from(*digit));
         let number = digits.iter().try_fold(0, add).and_then(|number| number.try_into().ok());
-        number.ok_or_else(|| Error::custom("a number has more than 128 bits"))
+        number.ok_or_else(|| Error::custom("integer exceeds 128 bits"))
     }
 
     pub(super) fn skip(&mut self) -> Result<(), Error> {
@@ -253,7 +254,7 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
     }
 
     fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        // Take the names away meanwhile, so that the items inside this one are not added.
+        // Take the set temporarily, so that items nested inside this one are not recorded.
         let mut dropped = self.dropped.take();
         if let Some(names) = &mut dropped
             && names.len() < DROPPED_MAX
@@ -266,8 +267,9 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
         value
     }
 
-    /// Serde would silently round an `f64`, which a program with another type may have written.
-    #[expect(clippy::cast_possible_truncation, reason = "the result is compared with the number")]
+    /// Rejects an `f64` that serde would silently round, such as one written by an application version with a
+    /// different field type.
+    #[expect(clippy::cast_possible_truncation, reason = "the result is compared with the original")]
     fn deserialize_f32<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         if self.peek()? != marker::F64 {
             return self.item(visitor);
@@ -307,9 +309,9 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
                 self.input.advance(1);
                 visitor.visit_none()
             }
-            // The other tags have a shorter head, and belong to the value inside.
+            // Other tags have a shorter head and belong to the inner value.
             SOME_TAG_HEAD if Tag::tag(&mut self.input)? != SOME_TAG => {
-                Err(Error::custom("a tag is not known"))
+                Err(Error::custom("unknown CBOR tag"))
             }
             _ => self.wrapped(|inner| visitor.visit_some(inner)),
         }
@@ -335,7 +337,7 @@ impl<'de> de::Deserializer<'de> for &mut Deserializer<'de> {
 /// The elements of an array, or the entries of a map.
 pub(super) struct Elements<'d, 'de> {
     pub(super) deserializer: &'d mut Deserializer<'de>,
-    /// `None` if a break follows the last one.
+    /// Number of elements remaining, or `None` for an indefinite-length container.
     left: Option<usize>,
 }
 
@@ -380,7 +382,7 @@ impl<'de> de::MapAccess<'de> for Elements<'_, 'de> {
     }
 }
 
-/// The name of an enum's variant, and its data if it has any.
+/// An enum variant's name and optional data.
 struct Variant<'d, 'de> {
     deserializer: &'d mut Deserializer<'de>,
     has_data: bool,

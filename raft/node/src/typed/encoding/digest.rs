@@ -1,18 +1,19 @@
-//! Hashes a value of a type that implements only `Serialize`. There are two uses:
+//! Hashes any value that implements `Serialize`. There are two kinds of hashes:
 //!
-//! - With a [`Digest`], replicas find out whether their states differ. It is compared between programs. So it
-//!   depends on nothing that may change without changing the state: not on the names of types, the widths of
-//!   integers, or the order of fields.
-//! - With a [`fingerprint`], one program finds out whether a value was decoded as it was encoded. It covers
-//!   everything that the value tells a serializer, which is more than its encoding contains. So it changes if
-//!   an untagged enum is decoded as another variant, even though both have the same bytes.
+//! - A [`Digest`] lets replicas detect that their states have diverged. It is compared across application
+//!   versions, so it ignores anything that can change without changing the state: type names, integer widths
+//!   and field order.
+//! - A [`fingerprint`] lets one process check that a value round-trips. It covers everything that the value
+//!   passes to a serializer, which is more than its encoding contains. It therefore changes if an untagged
+//!   enum is decoded as a different variant, even though both have the same bytes.
 //!
-//! The order of the elements of sets and maps does not count, because equal `HashSet`s and `HashMap`s differ
-//! in it. Serde shows a set like a list, so only the name of the collection's type tells them apart. The
-//! order of a list counts only in a digest. If a `Serialize` collects a `Vec` from a `HashMap`, a false alarm
-//! is tolerable, but a state without snapshots is not.
+//! Element order is ignored in sets and maps, because equal `HashSet`s and `HashMap`s iterate in different
+//! orders. Serde presents a set like a list, so only the collection's type name distinguishes them. List
+//! order affects only digests: if a `Serialize` implementation collects a `Vec` from a `HashMap`, a false
+//! divergence alarm is tolerable, but failing every snapshot is not.
 //!
-//! Both detect mistakes. They are not meant to resist an attacker, who could send any value anyway.
+//! Both hashes detect accidental errors. They are not meant to resist an attacker, who could send any value
+//! anyway.
 
 use std::{
     any::type_name,
@@ -29,11 +30,9 @@ use super::{
     error::{EncodingError, Error},
 };
 
-/// A hash of a state with 64 bits, which replicas compare. It detects mistakes, and is not
-/// meant to resist an attacker.
+/// A 64-bit hash of a state, which replicas compare to detect divergence. Not meant to resist an attacker.
 ///
-/// Digests can be added up, and the order in which they are added does not matter. So the digest of a
-/// database is the sum of those of its rows:
+/// Digests can be summed in any order, so a database's digest is the sum of its rows' digests:
 ///
 /// ```
 /// # use quorate_node::typed::Digest;
@@ -54,9 +53,9 @@ pub struct Digest {
 }
 
 impl Digest {
-    /// Returns the digest of what `value` shows to serde. The order counts in tuples, arrays, slices, and the
-    /// lists of the standard library and of `rpds`, such as `Vec` and `VecDeque`. It does not count in other
-    /// collections, because equal sets and maps must have equal digests.
+    /// Returns the digest of `value` as serde sees it. Element order matters in tuples, arrays, slices, and
+    /// the list types of the standard library and `rpds`, such as `Vec` and `VecDeque`. It is ignored in
+    /// other collections, because equal sets and maps must have equal digests.
     ///
     /// # Errors
     /// [`EncodingError`] if the value is nested too deeply, or its implementation of `Serialize` fails.
@@ -70,8 +69,8 @@ impl Digest {
         self.value
     }
 
-    /// Returns a hash of the names and types of the fields. If it differs between two programs, their states
-    /// may differ only because one of them has a new field.
+    /// Returns a hash of the field names and types. If it differs between two application versions, a digest
+    /// mismatch may only mean that one of them has a new field.
     pub fn layout(&self) -> u64 {
         self.layout.iter().fold(START, |hash, field| mix::<false>(hash, *field))
     }
@@ -88,14 +87,14 @@ impl AddAssign for Digest {
 /// equal fields.
 pub(super) type Fingerprint<T> = (u64, Discriminant<T>);
 
-/// Returns the fingerprint of a value that was encoded or decoded, so that its depth is known to be limited.
+/// Returns the fingerprint of a value. The value must already have been encoded or decoded, which bounds its
+/// depth.
 pub(super) fn fingerprint<T: Serialize>(value: &T) -> Result<Fingerprint<T>, Error> {
     let mut hasher = Hasher::<true> { hash: START, depth: Depth::UNLIMITED, layout: BTreeSet::new() };
     Ok((hasher.hash_of(START, value)?, discriminant(value)))
 }
 
-/// Returns whether this is the name of a collection that keeps its elements in the order that the program has
-/// chosen.
+/// Returns whether `type_name` names a collection whose element order is chosen by the application.
 fn is_list(type_name: &str) -> bool {
     let path = type_name.trim_start_matches('&').split('<').next().unwrap_or_default();
     let name = path.rsplit("::").next().unwrap_or_default();
@@ -114,12 +113,12 @@ const GOLDEN: u64 = 0x9e37_79b9_7f4a_7c15;
 #[expect(clippy::cast_possible_truncation, reason = "both halves are used")]
 fn mix<const IS_EXACT: bool>(hash: u64, word: u64) -> u64 {
     if IS_EXACT {
-        // Each command needs two fingerprints, and one folded product takes less than half the time of the
-        // code below.
+        // Each command needs two fingerprints, and one folded multiply is more than twice as fast as the code
+        // below.
         let product = u128::from(hash ^ word) * u128::from(GOLDEN);
         return product as u64 ^ (product >> 64) as u64;
     }
-    // The finalizer of SplitMix64. With it, sums of hashes are as good as the hashes themselves.
+    // The SplitMix64 finalizer, which makes sums of hashes as well distributed as the hashes themselves.
     let hash = (hash ^ word).wrapping_add(GOLDEN);
     let hash = (hash ^ (hash >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let hash = (hash ^ (hash >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -134,7 +133,7 @@ fn mix_bytes<const IS_EXACT: bool>(hash: u64, bytes: impl AsRef<[u8]>) -> u64 {
     mix::<IS_EXACT>(hash, rest.iter().fold(0, |word, byte| word << 8 | u64::from(*byte)))
 }
 
-/// The kinds of values. Their numbers are part of the digest, so add new ones at the end.
+/// Value kinds. Their discriminants are part of the digest, so add new ones at the end.
 #[derive(Clone, Copy)]
 enum Kind {
     Bool,
@@ -149,7 +148,7 @@ enum Kind {
     Variant,
     List,
     Map,
-    // Only a fingerprint tells these from the kinds above.
+    // Only fingerprints distinguish the following kinds from those above.
     Signed,
     Char,
     Newtype,
@@ -170,12 +169,12 @@ struct Parts<'a, const IS_EXACT: bool> {
     hasher: &'a mut Hasher<IS_EXACT>,
     /// The combined hashes of the parts so far.
     parts: u64,
-    /// The hash of the last key of a map.
+    /// The hash of the most recent map key.
     key: u64,
 }
 
 impl<const IS_EXACT: bool> Hasher<IS_EXACT> {
-    /// Returns the hash of `value` alone, beginning with `start`.
+    /// Returns the hash of `value` alone, seeded with `start`.
     fn hash_of<T: Serialize + ?Sized>(&mut self, start: u64, value: &T) -> Result<u64, Error> {
         let outer = mem::replace(&mut self.hash, start);
         value.serialize(&mut *self)?;
@@ -192,7 +191,7 @@ impl<const IS_EXACT: bool> Hasher<IS_EXACT> {
         self
     }
 
-    /// Adds something that counts only in a fingerprint, such as the name of a type.
+    /// Adds data that affects only fingerprints, such as a type name.
     fn detail(&mut self, kind: Kind, bytes: impl AsRef<[u8]>) -> &mut Self {
         if IS_EXACT { self.bytes(kind, bytes) } else { self }
     }
@@ -257,7 +256,7 @@ impl<const IS_EXACT: bool> Parts<'_, IS_EXACT> {
     fn add_named<T: Serialize + ?Sized>(&mut self, name: &str, value: &T) -> Result<(), Error> {
         let name = mix_bytes::<IS_EXACT>(START, name);
         self.hasher.note_field::<T>(name);
-        // Untagged variants may differ only in the order of their fields, so that counts in a fingerprint.
+        // Untagged variants may differ only in field order, so fingerprints depend on it.
         self.add_unordered(if IS_EXACT { name ^ self.parts } else { name }, value)
     }
 
@@ -267,7 +266,7 @@ impl<const IS_EXACT: bool> Parts<'_, IS_EXACT> {
     }
 }
 
-/// Implements methods of the serializer that cannot fail.
+/// Implements the serializer's infallible methods.
 macro_rules! scalars {
     ($($method:ident($($name:ident: $type:ty),*) => |$hasher:ident| $add:expr;)*) => {$(
         fn $method(self, $($name: $type),*) -> Result<(), Error> {
@@ -278,8 +277,8 @@ macro_rules! scalars {
     )*};
 }
 
-/// Implements methods of the serializer that pass a number on to the method for the widest type of its kind.
-/// A fingerprint has the bytes of the number instead, and so its width.
+/// Implements the serializer methods that widen a number to the largest type of its kind. A fingerprint
+/// hashes the number's bytes instead, which captures its width.
 macro_rules! widened {
     ($($kind:ident, $wide:ident: $($method:ident($type:ty))*;)*) => {$($(
         fn $method(self, value: $type) -> Result<(), Error> {
@@ -312,7 +311,7 @@ impl<'a, const IS_EXACT: bool> ser::Serializer for &'a mut Hasher<IS_EXACT> {
         serialize_i128(value: i128) => |it| it
             .detail(Kind::Signed, [])
             .integer(if value < 0 { Kind::Negative } else { Kind::Natural }, value.unsigned_abs());
-        // Processors differ in the bits of the NaN that a calculation returns.
+        // The bit pattern of a computed NaN varies between CPUs.
         serialize_f64(value: f64) =>
             |it| it.word(Kind::Float, if value.is_nan() && !IS_EXACT { u64::MAX } else { value.to_bits() });
         serialize_char(value: char) => |it| it.detail(Kind::Char, []).bytes(Kind::Text, value.encode_utf8(&mut [0; 4]));
@@ -361,7 +360,7 @@ impl<'a, const IS_EXACT: bool> ser::Serializer for &'a mut Hasher<IS_EXACT> {
         list.end()
     }
 
-    /// The type is part of a fingerprint, so that a value that is encoded as its text differs from a string.
+    /// Fingerprints include the type, so that a value serialized through `Display` differs from a string.
     fn collect_str<T: Display + ?Sized>(self, value: &T) -> Result<(), Error> {
         self.detail(Kind::Text, type_name::<T>()).serialize_str(&value.to_string())
     }
@@ -402,8 +401,8 @@ impl<'a, const IS_EXACT: bool> ser::Serializer for &'a mut Hasher<IS_EXACT> {
         self.variant(name, index, variant).begin()
     }
 
-    /// A digest sees the same as the encoding. A fingerprint asks for the compact form, in which an `IpAddr`
-    /// differs from a string.
+    /// A digest uses the human-readable form, like the encoding. A fingerprint uses the compact form, in
+    /// which an `IpAddr` differs from a string.
     fn is_human_readable(&self) -> bool {
         !IS_EXACT
     }
@@ -443,8 +442,8 @@ impl<const IS_EXACT: bool> ser::SerializeMap for Parts<'_, IS_EXACT> {
 
     fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), Error> {
         self.key = self.hasher.hash_of(START, key)?;
-        // Serde shows a struct with `flatten` as a map, whose keys have this type. Those of collections are
-        // owned.
+        // Serde presents a struct with `flatten` as a map with `str` keys, whereas collections have owned
+        // keys.
         if !IS_EXACT && type_name::<T>() == type_name::<str>() {
             self.hasher.layout.insert(self.key);
         }

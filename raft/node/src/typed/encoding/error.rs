@@ -1,10 +1,10 @@
-//! The errors of encoding and decoding.
+//! Encoding and decoding errors.
 
 use std::{fmt::Display, io, sync::Arc};
 
 use cbor4ii::core::error::{DecodeError, EncodeError};
 
-/// Serde's messages may quote a whole value. They are cut to this number of characters.
+/// Serde's messages may quote a whole value, so they are truncated to this many characters.
 const REASON_CHARS_MAX: usize = 300;
 
 /// Why a value cannot be encoded or decoded.
@@ -12,48 +12,48 @@ const REASON_CHARS_MAX: usize = 300;
 #[non_exhaustive]
 pub enum EncodingError {
     /// The bytes were written by another version of this library, or are not in this format at all.
-    #[error("format {0:#04x} is not known here: run a version that can read it")]
+    #[error("unknown encoding format {0:#04x}, possibly from another version")]
     UnknownFormat(u8),
-    /// The bytes are not a valid value of the type. Either the type has changed since they were encoded, or
-    /// they are damaged. The text says what does not match.
+    /// The bytes are not a valid value of the type: either the type has changed since they were encoded, or
+    /// they are corrupt. The string describes the mismatch.
     #[error(
-        "the bytes are not a value of the expected type ({0}): decode them with the version that has encoded \
-         them"
+        "the data does not match the expected type ({0}) and may be from another version"
     )]
     OtherType(Arc<str>),
-    /// There are more bytes after the end of the value.
-    #[error("bytes follow the value: decode them with the version that has encoded them")]
+    /// There are trailing bytes after the value.
+    #[error("trailing bytes after the value, which may be from another version")]
     TrailingBytes,
-    /// A command has a field with this name, and its type in this program does not.
-    #[error("the field `{0}` is not known here: run a version that has it")]
+    /// A command has a field with this name, which this application version's command type lacks.
+    #[error("unknown field `{0}`, which this version does not support")]
     UnknownField(Arc<str>),
-    /// A new command has so many fields with an `alias`, or that this program would leave out, that it would
-    /// take too long to find out whether all of them are known.
-    #[error("the command has too many fields that this program encodes differently: send smaller commands")]
+    /// Checking a new command for unknown fields would take too long, because too many of its fields use an
+    /// `alias` or would be omitted by this application version.
+    #[error("the command has too many fields that this version encodes differently; send smaller commands")]
     TooComplex,
     /// The value is [nested too deeply](crate::typed#which-types).
     #[error("the value is nested more than 128 levels deep: store its parts in a list or a map instead")]
     TooDeep,
-    /// The value's own implementation of `Serialize` has failed with this message.
+    /// The value's `Serialize` implementation failed with this message.
     #[error("the value's own implementation of `Serialize` has failed: {0}")]
     NotSerialized(Arc<str>),
-    /// Decoding the value would fail, or would return [another value](crate::typed#which-types). The text
-    /// says which.
+    /// Decoding the value would fail or return [a different value](crate::typed#which-types). The string says
+    /// which.
     #[error(
-        "the value would not be the same after decoding ({0}): check the serde attributes of its type, such \
-         as `untagged`, or `skip_serializing_if` without `default`"
+        "the value would not be the same after decoding ({0}): check the serde attributes of its type, \
+         such as `untagged`, or `skip_serializing_if` without `default`"
     )]
     NotPreserved(Arc<str>),
-    /// The state is stored on the disks of other servers, and is too large to be sent as a whole.
+    /// The state is stored on other servers' disks and is too large to send in full.
     #[error(
-        "a state on disk is not sent as a whole to a program without a replica: read a part of it with \
+        "cannot send an entire on-disk state machine to a process without a replica; read part of it with \
          `query`"
     )]
     StaysOnDisk,
-    /// A reply or a state is too large to be sent to another process.
+    /// A reply or state is too large to send to another process. Request less data at a time, or raise
+    /// `tcp.max_message_bytes` on all servers.
     #[error(
-        "it has more than the {max} bytes that fit into a message: ask for less at a time \
-         (`Replicated::query`), or raise `tcp.max_message_bytes` on all servers"
+        "the value exceeds the message limit of {max} bytes (`tcp.max_message_bytes`); request less data \
+         at a time with `Replicated::query`"
     )]
     TooLarge {
         /// The maximum size in bytes.
@@ -66,13 +66,13 @@ quorate_consensus::debug_with_message! {
     NotPreserved, StaysOnDisk, TooLarge
 }
 
-/// The error of the serializers and the deserializer: that of a snapshot's stream, or an [`EncodingError`] in
-/// an [`io::Error`]. Either takes only one word, which matters because each of their many calls returns it.
+/// The serializer and deserializer error: either an I/O error from a snapshot stream, or an [`EncodingError`]
+/// wrapped in an [`io::Error`]. It is one word in size, which matters because every serde call returns it.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
 pub(in crate::typed) struct Error(#[from] io::Error);
 
-/// Returns `message` as the text of an [`EncodingError`].
+/// Truncates `message` for use in an [`EncodingError`].
 pub(super) fn reason(message: impl Display) -> Arc<str> {
     message.to_string().chars().take(REASON_CHARS_MAX).collect::<String>().into()
 }
@@ -91,7 +91,8 @@ impl From<Error> for EncodingError {
 }
 
 impl From<Error> for io::Error {
-    /// Returns the original error of a stream. The storage needs it to tell a full disk from a broken one.
+    /// Returns the stream's original error, which the storage needs to distinguish a full disk from a failed
+    /// one.
     fn from(error: Error) -> Self {
         error.0
     }
@@ -106,7 +107,7 @@ impl From<EncodeError<Self>> for Error {
 
 impl From<DecodeError<Self>> for Error {
     #[cold]
-    #[expect(clippy::wildcard_enum_match_arm, reason = "all others say in which way the bytes are not CBOR")]
+    #[expect(clippy::wildcard_enum_match_arm, reason = "all other variants describe invalid CBOR")]
     fn from(error: DecodeError<Self>) -> Self {
         match error {
             DecodeError::Read(error) => error,

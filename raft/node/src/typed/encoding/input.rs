@@ -1,4 +1,4 @@
-//! The bytes that are decoded: a slice for commands and replies, or a stream for snapshots.
+//! Decoder input: a slice for commands and replies, or a stream for snapshots.
 
 use std::{
     borrow::Cow,
@@ -10,7 +10,7 @@ use cbor4ii::core::dec::{self, Reference};
 
 use super::error::Error;
 
-/// One type for both kinds of input, so that the `Deserialize` of each type is compiled only once.
+/// One type for both kinds of input, so that each `Deserialize` implementation is monomorphized only once.
 pub(super) enum Input<'de> {
     Slice(&'de [u8]),
     Stream { stream: BufReader<&'de mut dyn io::Read>, last_lent: &'de Lent },

@@ -15,18 +15,18 @@ use super::{
     error::{EncodingError, Error},
 };
 
-/// A buffer has room for this many bytes at first, and after a long string. So it rarely has to grow again.
+/// Spare buffer capacity, reserved initially and after a long string, to avoid frequent reallocation.
 const SPARE_BYTES: usize = 128;
 
-/// What happens when the buffer is full.
+/// The policy for a full output buffer.
 pub(super) enum Overflow<'a> {
-    /// It grows, unless it would then contain more than `max_bytes`.
+    /// Grow the buffer, unless it would exceed `max_bytes`.
     Grow { max_bytes: usize },
-    /// Its bytes are passed on. The caller must write those that are left at the end.
+    /// Flush the buffer to this stream. The caller must write any bytes that remain at the end.
     Stream(&'a mut dyn Write),
 }
 
-/// Appends the format and `value` to `buffer`.
+/// Appends the format byte and `value` to `buffer`.
 pub(super) fn serialize<'a, T: Serialize>(
     value: &T,
     buffer: &'a mut Vec<u8>,
@@ -38,7 +38,7 @@ pub(super) fn serialize<'a, T: Serialize>(
     value.serialize(&mut Serializer { output, depth: Depth::new(), somes: 0, is_in_byte_list: false })
 }
 
-/// One type for both kinds of output, so that the `Serialize` of each type is compiled only once.
+/// One type for both kinds of output, so that each `Serialize` implementation is monomorphized only once.
 struct Output<'a> {
     buffer: &'a mut Vec<u8>,
     overflow: Overflow<'a>,
@@ -83,7 +83,7 @@ struct Serializer<'a> {
     depth: Depth,
     /// The number of `Some`s directly around the next item. They are written only if that item is null.
     somes: u16,
-    /// Whether each `u8` is a byte of a byte string, and not an item.
+    /// Whether `u8`s are written as raw bytes of a byte string rather than as CBOR items.
     is_in_byte_list: bool,
 }
 
@@ -94,7 +94,7 @@ impl<'a> Serializer<'a> {
         Ok(item.encode(&mut self.output)?)
     }
 
-    /// Begins an array or a map. Without a length, it must end with a break.
+    /// Starts an array or map. An indefinite-length one must be terminated with a break.
     fn begin(&mut self, major: u8, length: Option<usize>) -> Result<Container<'_, 'a>, Error> {
         self.depth.enter(Level::Container)?;
         self.somes = 0;
@@ -107,7 +107,7 @@ impl<'a> Serializer<'a> {
         Ok(Container { serializer: self, needs_break: length.is_none(), is_in_variant: false })
     }
 
-    /// Begins the map whose only key is the name of a variant, and the array or map with the variant's
+    /// Starts a single-entry map keyed by the variant name, and within it the array or map of the variant's
     /// fields.
     fn begin_variant(&mut self, name: &str, major: u8, length: usize) -> Result<Container<'_, 'a>, Error> {
         self.begin(major::MAP, Some(1))?.serializer.put(&name)?;
@@ -121,9 +121,10 @@ impl<'a> Serializer<'a> {
         Ok(())
     }
 
-    /// Begins a list of `u8`s. As an array, it would need up to two bytes for each of them.
+    /// Starts a list of `u8`s as a byte string. An array would need up to two bytes per element.
     fn begin_byte_list(&mut self, length: usize) -> Result<(), Error> {
-        // The crate writes only whole byte strings. Their head is that of a number, with another major type.
+        // `cbor4ii` writes only complete byte strings, so encode the head as an integer and change its major
+        // type.
         let mut head = Vec::with_capacity(9);
         (length as u64)
             .encode(&mut Output { buffer: &mut head, overflow: Overflow::Grow { max_bytes: usize::MAX } })?;
@@ -134,7 +135,7 @@ impl<'a> Serializer<'a> {
     }
 }
 
-/// Implements the methods for the types that CBOR has too.
+/// Implements the methods for types that map directly to CBOR.
 macro_rules! primitives {
     ($($method:ident: $type:ty),*) => {$(
         #[inline]
@@ -144,9 +145,9 @@ macro_rules! primitives {
     )*};
 }
 
-/// This is human readable, which is serde's default, and so is the deserializer. Types such as `IpAddr` have
-/// a compact form and a readable one. Inside `tag`, `untagged` and `flatten`, serde always expects the
-/// readable one.
+/// The serializer and deserializer are both human-readable, which is serde's default. Types such as `IpAddr`
+/// have a compact form and a readable one, and serde always expects the readable one inside `tag`, `untagged`
+/// and `flatten`.
 impl<'s, 'a> ser::Serializer for &'s mut Serializer<'a> {
     type Ok = ();
     type Error = Error;
@@ -222,7 +223,7 @@ impl<'s, 'a> ser::Serializer for &'s mut Serializer<'a> {
         self.begin(major::ARRAY, length)
     }
 
-    /// Serde does not tell a `Vec<u8>` from other lists, but the name of the elements' type does. If a
+    /// Serde does not distinguish a `Vec<u8>` from other lists, so this checks the element type's name. If a
     /// compiler ever names it differently, the list is written as an array, which decodes to the same value.
     fn collect_seq<I: IntoIterator<Item: Serialize>>(self, elements: I) -> Result<(), Error> {
         let elements = elements.into_iter();
@@ -284,7 +285,7 @@ impl<'s, 'a> ser::Serializer for &'s mut Serializer<'a> {
 struct Container<'s, 'a> {
     serializer: &'s mut Serializer<'a>,
     needs_break: bool,
-    /// Whether it is in the map of a variant, which ends with it.
+    /// Whether this container is wrapped in a variant's map, which is closed along with it.
     is_in_variant: bool,
 }
 

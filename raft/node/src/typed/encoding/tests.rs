@@ -1,5 +1,5 @@
-//! Tests that values are preserved or refused, that unknown fields are found, and that no bytes exhaust the
-//! stack or the memory.
+//! Tests that values are either preserved or rejected, that unknown fields are detected, and that no input
+//! exhausts the stack or memory.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::*;
 
-/// Has every type of serde's data model, and every kind of null directly inside an option.
+/// Covers every type in serde's data model, and every kind of null directly inside an `Option`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 enum Any {
     Unit,
@@ -122,7 +122,7 @@ fn any_value(is_awkward: bool) -> impl Strategy<Value = Any> {
     let wide = (any::<(i128, u128)>(), 0..128).prop_map(|((a, b), shift)| Any::Wide(a >> shift, b >> shift));
     let awkward = prop_oneof![wide, untagged.prop_map(Any::Untagged)];
     let leaf = if is_awkward { prop_oneof![3 => plain, 1 => awkward].boxed() } else { plain.boxed() };
-    // The key `name` collides with the field beside the flattened map.
+    // The key `name` collides with the flattened map's sibling field.
     let key = if is_awkward { "name|[a-c]" } else { "[a-c]" };
     leaf.prop_recursive(4, 24, 3, move |inner| {
         let boxed = option::of(inner.clone().prop_map(Box::new));
@@ -180,7 +180,7 @@ proptest! {
 }
 
 #[test]
-fn a_value_that_would_change_is_rejected() {
+fn value_that_does_not_round_trip_is_rejected() {
     #[derive(Debug, Serialize, Deserialize)]
     struct Limit {
         #[serde(default = "ten", skip_serializing_if = "Option::is_none")]
@@ -225,7 +225,7 @@ fn large_values_and_hash_collections_are_preserved() {
     write_verified(&value, &mut snapshot).unwrap();
     assert_eq!(read(&mut &snapshot[..]).ok().as_ref(), Some(&value));
     assert_eq!(encode(&value).unwrap(), snapshot);
-    assert_eq!(encode(&vec![200_u8; 1_000]).unwrap().len(), 1_006, "a byte for each byte");
+    assert_eq!(encode(&vec![200_u8; 1_000]).unwrap().len(), 1_006, "one byte per element");
 }
 
 #[derive(Serialize, Deserialize)]
@@ -265,7 +265,7 @@ fn unknown_field<T: Serialize + DeserializeOwned>(command: &Value) -> Option<Str
 }
 
 #[test]
-fn an_unknown_field_of_a_command_is_found_wherever_it_is() {
+fn unknown_field_is_detected_at_any_depth() {
     assert_eq!(
         unknown_field::<Vec<Target>>(&json!([{ "key": 1 }, { "key": 1, "ttl": null }])).unwrap(),
         "ttl"
@@ -285,7 +285,7 @@ fn an_unknown_field_of_a_command_is_found_wherever_it_is() {
 }
 
 #[test]
-fn a_field_that_is_encoded_differently_here_is_known() {
+fn differently_encoded_field_is_known() {
     #[derive(Serialize, Deserialize)]
     #[serde(tag = "type")]
     struct Named {}
@@ -295,8 +295,7 @@ fn a_field_that_is_encoded_differently_here_is_known() {
     assert_eq!(unknown_field::<Order>(&batch), None);
 }
 
-/// The work is counted in decoded bytes. If each field needed the whole command, they would exceed the
-/// budget.
+/// Work is measured in decoded bytes. Decoding the whole command for each field would exceed the budget.
 #[test]
 fn unknown_field_is_found_among_thousands_of_differently_encoded_ones() {
     let put = json!({ "type": "Put", "name": 1, "ttl": null, "tags": (0..100).collect::<Vec<u8>>() });
@@ -328,8 +327,8 @@ fn complexity_limit_applies_only_to_new_commands() {
 }
 
 #[test]
-fn no_depth_overflows_the_stack() {
-    /// Has no bytes of its own at any level.
+fn deep_nesting_does_not_overflow_stack() {
+    /// A recursive type whose levels consume no input.
     #[derive(Serialize, Deserialize)]
     struct Chain(Option<Box<Self>>);
 
@@ -361,12 +360,12 @@ fn no_depth_overflows_the_stack() {
         }
         assert_eq!(decode::<Chain>(&[FORMAT, 5]).err(), Some(EncodingError::TooDeep));
     };
-    // Half of what threads have by default.
+    // Half the default thread stack size.
     thread::Builder::new().stack_size(1 << 20).spawn(test).unwrap().join().unwrap();
 }
 
 #[test]
-fn a_value_is_rejected_before_encoding_overflows_the_stack() {
+fn value_is_rejected_before_encoding_overflows_the_stack() {
     struct Endless;
     impl Serialize for Endless {
         fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
@@ -377,8 +376,8 @@ fn a_value_is_rejected_before_encoding_overflows_the_stack() {
 }
 
 #[test]
-fn no_memory_is_reserved_for_a_length_that_is_only_claimed() {
-    /// Trusts the length, as the collections of some crates do.
+fn declared_length_does_not_drive_allocation() {
+    /// A visitor that trusts the declared length, as some crates' collections do.
     struct Trusting;
     impl<'de> de::Visitor<'de> for Trusting {
         type Value = usize;
@@ -396,14 +395,14 @@ fn no_memory_is_reserved_for_a_length_that_is_only_claimed() {
     let reserved =
         de::Deserializer::deserialize_seq(&mut Deserializer::new(Input::Slice(&list)).unwrap(), Trusting);
     assert_eq!(EncodingError::from(reserved.unwrap_err()), EncodingError::OtherType("256".into()));
-    // Bytes, a text, an array, a map, a list of bytes, and a large number.
+    // A byte string, a text string, an array, a map, a byte list and a bignum.
     for head in [&b"\x5b"[..], b"\x7b", b"\x9b", b"\xbb", b"\xd8\x40\x5b", b"\xc2\x5b"] {
         assert!(decode::<Value>(&huge(head)).is_err() && read::<Value>(&mut &huge(head)[..]).is_err());
     }
 }
 
 #[test]
-fn fields_that_a_state_drops_are_named_at_any_depth() {
+fn dropped_state_fields_are_reported_at_any_depth() {
     #[derive(Default, Serialize, Deserialize)]
     #[serde(default)]
     struct Job {

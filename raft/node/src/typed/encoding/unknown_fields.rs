@@ -1,17 +1,19 @@
-//! Finds the fields of an encoded command that its type has ignored.
+//! Finds the fields of an encoded command that were ignored during decoding.
 //!
-//! For `tag`, `untagged` and `flatten`, serde copies items into a buffer, and decodes them from there. The
-//! deserializer cannot see which of them are dropped. So the ignored fields are found from outside, in two
+//! For `tag`, `untagged` and `flatten`, serde buffers items and decodes them from the buffer, so the
+//! deserializer cannot see which ones are dropped. Ignored fields are therefore detected externally, in two
 //! steps:
 //!
-//! 1. The decoded command is encoded again. A field that is still there, at the same place and with the same
-//!    value, is known.
-//! 2. Any other field may be known too: it may have an `alias`, or be left out by `skip_serializing_if`. So
-//!    it is probed: the command is decoded again with another value in this field. If that changes nothing,
-//!    the field is ignored. A list may have thousands of such fields, so a probe decodes only an **excerpt**
-//!    of the command, in which each long list or map is cut to one element.
+//! 1. The decoded command is re-encoded. A field that reappears at the same path with the same value is
+//!    known.
+//! 2. Any other field may still be known, because it may have an `alias` or be omitted by
+//!    `skip_serializing_if`. Such a field is probed by decoding the command again with a different value in
+//!    it. If the result is unchanged, the field is ignored. A list may have thousands of such fields, so a
+//!    probe decodes only an **excerpt** of the command, in which each long list or map is truncated to one
+//!    element.
 //!
-//! The result depends only on the bytes and the type, so all servers with the same program agree on it.
+//! The result depends only on the bytes and the type, so all servers running the same application version
+//! agree on it.
 
 use std::{
     collections::BTreeMap,
@@ -30,11 +32,11 @@ use super::{
     serializer::{Overflow, serialize},
 };
 
-/// The value with which a field is probed: a byte string that is not UTF-8. Most types refuse it.
+/// The value used to probe a field: a byte string that is not valid UTF-8, which most types reject.
 const PROBE: &[u8] = b"\x46\xffprobe";
 
-/// Lists and maps with more elements are cut in an excerpt. Tuples and structs must stay whole, and are
-/// hardly ever that long.
+/// Lists and maps with more elements than this are truncated in an excerpt. Tuples and structs must stay
+/// intact, but are hardly ever this long.
 const LONG: usize = 64;
 
 /// The heads of an array and of a map with one element.
@@ -43,8 +45,8 @@ const MAP_OF_ONE: u8 = 0xa1;
 
 /// An entry of a map, at any depth.
 struct Field {
-    /// A hash of its key, of the keys around it, and of its value unless that is an array or a map. Positions
-    /// in arrays do not count, because sets change their order.
+    /// A hash of the field's key, its enclosing keys, and its value unless that is an array or map. Array
+    /// positions are ignored, because set order is not stable.
     id: u64,
     key: Range<usize>,
     value: Range<usize>,
@@ -53,15 +55,14 @@ struct Field {
 /// An array or a map with more than [`LONG`] elements.
 struct LongContainer {
     range: Range<usize>,
-    /// The head that it has in an excerpt.
+    /// The container's CBOR head in an excerpt.
     head: u8,
-    /// Where each element begins, and where the last one ends.
+    /// The start offset of each element, followed by the end offset of the last one.
     bounds: Vec<usize>,
 }
 
-/// Returns an error if `bytes` contain a field that was ignored when `command` was decoded from them, or if
-/// the probes would have to decode more than `budget` bytes. Values that begin with a `harmless` byte may be
-/// ignored.
+/// Returns an error if `bytes` contains a field that was ignored when decoding `command`, or if probing would
+/// decode more than `budget` bytes. Values whose first byte is in `harmless` may be ignored.
 pub(super) fn require_known<T>(
     bytes: &[u8],
     command: &T,
@@ -89,7 +90,7 @@ where
         }
         let excerpt = decoded(&walk.excerpt(value, &bytes[value.clone()]))?;
         let is_known = excerpt.is_some() && decoded(&walk.excerpt(value, PROBE))? != excerpt;
-        // The type may need the elements that were cut. So only the whole command shows that a field is
+        // The type may depend on the truncated elements, so only the whole command can prove that a field is
         // ignored.
         if !is_known && decoded(&[&bytes[..value.start], PROBE, &bytes[value.end..]].concat())? == Some(whole)
         {
@@ -115,7 +116,7 @@ impl<'a> Walk<'a> {
     fn of(bytes: &'a [u8]) -> Result<Self, Error> {
         let mut walk = Self { bytes, fields: Vec::new(), long: Vec::new() };
         walk.item(&mut Deserializer::new(Input::Slice(bytes))?, 0)?;
-        // An unknown field comes before the fields inside it, so that the error names it.
+        // Sort outer fields before nested ones, so that the error names the outermost unknown field.
         walk.fields.sort_by_key(|field| field.key.start);
         walk.long.sort_by_key(|container| container.range.start);
         Ok(walk)
@@ -133,7 +134,7 @@ impl<'a> Walk<'a> {
         self.fields.iter().filter(move |field| surplus[&field.id] > 0)
     }
 
-    /// Returns the excerpt that contains the field whose value is at `place`, with `value` instead.
+    /// Returns the excerpt for the field whose value is at `place`, with that value replaced by `value`.
     fn excerpt(&self, place: &Range<usize>, value: &[u8]) -> Vec<u8> {
         let mut excerpt = Vec::new();
         self.copy(0..self.bytes.len(), (place, value), &mut excerpt);
@@ -164,8 +165,7 @@ impl<'a> Walk<'a> {
         }
     }
 
-    /// Reads the next item, and returns whether it is an array or a map. `path` is a hash of the keys around
-    /// it.
+    /// Reads the next item and returns whether it is an array or map. `path` is a hash of its enclosing keys.
     fn item(&mut self, input: &mut Deserializer<'_>, path: u64) -> Result<bool, Error> {
         let major = dec::if_major(input.peek()?);
         if major != major::ARRAY && major != major::MAP {

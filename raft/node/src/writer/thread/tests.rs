@@ -1,4 +1,4 @@
-//! One thread that writes for several nodes: which nodes have to wait for which others.
+//! Tests for scheduling and isolation between nodes that share a writer thread.
 
 use std::time::Duration;
 
@@ -17,23 +17,23 @@ use crate::{
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The calls to the storages of all nodes, in their order.
+/// All nodes' storage calls, in order.
 type Calls = Arc<Mutex<Vec<String>>>;
 
-/// Records its calls. The first sync, or the first snapshot that it has to copy, notifies the test and waits
-/// until the test continues it.
+/// A mock storage that records its calls. Its first sync or snapshot copy notifies the test and blocks until
+/// the test resumes it.
 struct Disk {
     name: &'static str,
     calls: Calls,
-    stands_still: Option<(Sender<()>, Receiver<()>)>,
-    how_it_ends: fn() -> Result<(), StorageError>,
+    pause: Option<(Sender<()>, Receiver<()>)>,
+    sync_result: fn() -> Result<(), StorageError>,
 }
 
 impl Disk {
-    fn stand_still(&mut self) {
-        if let Some((told, may_go_on)) = self.stands_still.take() {
+    fn pause_once(&mut self) {
+        if let Some((told, resumed)) = self.pause.take() {
             told.send(()).unwrap();
-            may_go_on.recv().unwrap();
+            resumed.recv().unwrap();
         }
     }
 }
@@ -53,16 +53,16 @@ impl StorageWriter for Disk {
 
     fn stage(&mut self, ready: &Ready) -> Result<(), StorageError> {
         if ready.snapshot.is_some() {
-            self.stand_still();
+            self.pause_once();
         }
         self.calls.lock().push(format!("{} stages {}", self.name, ready.number));
         Ok(())
     }
 
     fn sync(&mut self) -> Result<(), StorageError> {
-        self.stand_still();
+        self.pause_once();
         self.calls.lock().push(format!("{} syncs", self.name));
-        (self.how_it_ends)()
+        (self.sync_result)()
     }
 
     fn snapshot_saver(&self) -> Box<dyn SnapshotSaver> {
@@ -88,7 +88,7 @@ struct Bench {
 
 type Events = Receiver<(NodeKey, Event)>;
 
-/// Does what the loop does with the task of a node.
+/// Drives a node's write task as the main loop would.
 struct Node {
     task: Arc<WriteTask>,
     ended: Latch,
@@ -119,7 +119,7 @@ impl Bench {
     }
 
     fn disk(&self, name: &'static str) -> Disk {
-        Disk { name, calls: Arc::clone(&self.calls), stands_still: None, how_it_ends: || Ok(()) }
+        Disk { name, calls: Arc::clone(&self.calls), pause: None, sync_result: || Ok(()) }
     }
 
     fn add(&self, disk: Disk) -> (Node, Events) {
@@ -132,16 +132,16 @@ impl Bench {
         (Node { task, ended }, receiver)
     }
 
-    /// Adds a node whose first write blocks the thread until the test continues it.
+    /// Adds a node whose first write blocks the thread until the test resumes it.
     fn add_slow(&self, name: &'static str) -> (Node, Sender<()>) {
-        let ((told, has_begun), (go_on, may_go_on)) = (bounded(1), bounded(1));
+        let ((told, has_begun), (resume, resumed)) = (bounded(1), bounded(1));
         let mut disk = self.disk(name);
-        disk.stands_still = Some((told, may_go_on));
+        disk.pause = Some((told, resumed));
         let (node, _) = self.add(disk);
         node.send([write(1, 1)]);
         has_begun.recv().unwrap();
         self.calls.lock().clear();
-        (node, go_on)
+        (node, resume)
     }
 }
 
@@ -150,19 +150,19 @@ fn told(events: &Events) -> Result<u64, StopReason> {
     match events.recv_timeout(TIMEOUT) {
         Ok((_, Event::Written(report))) => Ok(report.number),
         Ok((_, Event::Stop(reason))) => Err(reason),
-        _ => panic!("nothing was told"),
+        _ => panic!("no report arrived"),
     }
 }
 
 #[test]
 fn all_waiting_nodes_stage_before_any_of_them_syncs() {
     let bench = Bench::new();
-    let (_slow, go_on) = bench.add_slow("slow");
+    let (_slow, resume) = bench.add_slow("slow");
     let nodes = ["a", "b", "c"].map(|name| bench.add(bench.disk(name)));
     for number in 1..=2 {
         nodes.iter().for_each(|(node, _)| node.send([write(number, 1)]));
     }
-    go_on.send(()).unwrap();
+    resume.send(()).unwrap();
     nodes.iter().for_each(|(_, control)| assert_eq!(told(control).unwrap(), 2));
     let staged =
         ["a", "b", "c"].map(|name| [format!("{name} stages 1"), format!("{name} stages 2")]).concat();
@@ -173,11 +173,11 @@ fn all_waiting_nodes_stage_before_any_of_them_syncs() {
 }
 
 #[test]
-fn a_storage_that_fails_or_panics_is_dropped_and_the_others_go_on() {
+fn storage_failure_does_not_affect_other_nodes() {
     let bench = Bench::new();
     let [mut broken, mut panicking] = ["broken", "panicking"].map(|name| bench.disk(name));
-    broken.how_it_ends = || Err(StorageError::Io(io::Error::other("on fire")));
-    panicking.how_it_ends = || panic!("ouch");
+    broken.sync_result = || Err(StorageError::Io(io::Error::other("on fire")));
+    panicking.sync_result = || panic!("ouch");
     let ((broken, broken_control), (panicking, panic_control)) = (bench.add(broken), bench.add(panicking));
     let (sound, control) = bench.add(bench.disk("sound"));
     for number in 1..=3 {
@@ -195,11 +195,11 @@ fn a_storage_that_fails_or_panics_is_dropped_and_the_others_go_on() {
 #[test]
 fn close_flushes_queued_writes_and_then_drops_the_storage() {
     let bench = Bench::new();
-    let (_slow, go_on) = bench.add_slow("slow");
+    let (_slow, resume) = bench.add_slow("slow");
     let (node, _control) = bench.add(bench.disk("a"));
     node.send([write(7, 1)]);
     let closed = node.close();
-    go_on.send(()).unwrap();
+    resume.send(()).unwrap();
     assert!(closed.wait(TIMEOUT));
     let calls = bench.calls.lock().clone();
     assert!(calls.ends_with(&["a stages 7", "a syncs", "a ends"].map(str::to_owned)), "{calls:?}");
@@ -210,14 +210,14 @@ fn close_flushes_queued_writes_and_then_drops_the_storage() {
 }
 
 #[test]
-fn a_node_with_much_to_write_takes_turns_with_the_others() {
+fn busy_node_does_not_starve_other_writers() {
     let bench = Bench::new();
-    let (_slow, go_on) = bench.add_slow("slow");
+    let (_slow, resume) = bench.add_slow("slow");
     let (busy, busy_control) = bench.add(bench.disk("busy"));
     busy.send((1..=4).map(|number| write(number, ROUND_BYTES / 2 - 1_000)));
     let (quiet, control) = bench.add(bench.disk("quiet"));
     quiet.send([write(1, 1)]);
-    go_on.send(()).unwrap();
+    resume.send(()).unwrap();
     assert_eq!((told(&busy_control).unwrap(), told(&control).unwrap()), (2, 1));
     assert_eq!(told(&busy_control).unwrap(), 4);
 }
@@ -225,9 +225,9 @@ fn a_node_with_much_to_write_takes_turns_with_the_others() {
 #[test]
 fn copying_a_snapshot_does_not_block_other_nodes() {
     let bench = Bench::new();
-    let ((begun, has_begun), (go_on, may_go_on)) = (bounded(1), bounded(1));
+    let ((begun, has_begun), (resume, resumed)) = (bounded(1), bounded(1));
     let mut disk = bench.disk("lagging");
-    disk.stands_still = Some((begun, may_go_on));
+    disk.pause = Some((begun, resumed));
     let (lagging, lagging_control) = bench.add(disk);
     let last = EntryId::new(1, 9);
     let snapshot = Snapshot { last, membership: Membership::default(), data: SnapshotData::default() };
@@ -240,7 +240,7 @@ fn copying_a_snapshot_does_not_block_other_nodes() {
     assert_eq!(told(&control).unwrap(), 1);
     // Jobs that arrive meanwhile keep their order.
     lagging.send([write(2, 1)]);
-    go_on.send(()).unwrap();
+    resume.send(()).unwrap();
     while told(&lagging_control).unwrap() < 2 {}
     let calls = bench.calls.lock().clone();
     let of_lagging: Vec<_> = calls.iter().filter(|call| call.starts_with("lagging stages")).collect();

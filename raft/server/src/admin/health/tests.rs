@@ -1,4 +1,4 @@
-//! Judges clusters whose statuses are made up.
+//! Tests the health computation with synthetic statuses.
 
 use super::*;
 use crate::{
@@ -14,7 +14,7 @@ fn quorum(group: &str, voters: &[u64], unhealthy: &[u64]) -> Quorum {
     Quorum { group: group.to_owned(), voters: ids(voters), outgoing: Vec::new(), unhealthy: ids(unhealthy) }
 }
 
-/// Returns the statuses of a healthy cluster in which the first servers vote.
+/// Returns the statuses of a healthy cluster whose first `voters` servers are voters.
 fn cluster(servers: u64, voters: u64) -> Vec<ServerStatus> {
     let all = || (1..=servers).map(NodeId);
     let member = |id| {
@@ -49,7 +49,7 @@ fn cut(servers: &mut [ServerStatus], from: usize, to: u64) {
 }
 
 #[test]
-fn a_healthy_cluster_can_lose_a_minority_of_its_voters() {
+fn healthy_cluster_tolerates_minority_failure() {
     let tolerances = [1, 2, 3, 4, 5].map(|voters| health(&cluster(5, voters)).fault_tolerance);
     assert_eq!(tolerances, [0, 0, 1, 1, 2].map(Some), "the other servers are learners");
     assert_eq!(health(&cluster(5, 3)).problems, [""; 0]);
@@ -58,10 +58,10 @@ fn a_healthy_cluster_can_lose_a_minority_of_its_voters() {
     assert!(without_two.fault_tolerance.is_none() && !without_two.problems.is_empty());
 }
 
-/// L5: Two followers could not reach each other. The leader saw nothing wrong, and when it failed, no other
+/// L5: Two followers could not reach each other. The leader saw no problem, but when it failed, no new leader
 /// could be elected.
 #[test]
-fn l5_missing_link_between_followers_counts_even_in_one_direction() {
+fn one_way_partition_between_followers_lowers_fault_tolerance() {
     let mut servers = cluster(3, 3);
     cut(&mut servers, 2, 3);
     assert_eq!(health(&servers).fault_tolerance, Some(0));
@@ -69,11 +69,11 @@ fn l5_missing_link_between_followers_counts_even_in_one_direction() {
 }
 
 #[test]
-fn the_worst_group_counts_and_faults_in_different_groups_do_not_add_up() {
+fn fault_tolerance_is_minimum_over_groups() {
     let mut servers = cluster(5, 5);
     servers[0].quorums.push(quorum("a", &[1, 2, 3], &[1]));
     servers[1].quorums.push(quorum("b", &[1, 2, 3], &[2]));
-    assert_eq!(health(&servers).to_string(), "The cluster can take no more failures, because of the group a");
+    assert_eq!(health(&servers).to_string(), "The cluster can tolerate no more failures, because of the group a");
     servers[2].quorums.push(quorum("b", &[1, 2, 3], &[3]));
     assert_eq!(health(&servers).to_string(), "There is no majority of healthy servers in the group b");
 }
@@ -107,7 +107,7 @@ fn server_lag_is_computed_from_the_reported_indexes() {
 }
 
 #[test]
-fn voters_are_checked_by_the_rules_of_the_fault_tolerance() {
+fn voter_check_follows_fault_tolerance_rules() {
     let mut servers = cluster(4, 4);
     servers[0].quorums.push(quorum("a", &[1, 2, 3], &[3]));
     cut(&mut servers, 2, 4);
@@ -142,9 +142,10 @@ fn halted_replicas_are_accepted_only_in_a_group_without_a_healthy_one() {
     assert!(!accepts(&[1, 2, 3], 1), "the others are unhealthy for another reason");
 }
 
-/// Tries every set of missing links among five servers, and every set of failures that the result allows.
+/// Checks every combination of missing links among five servers against every set of failures that the
+/// reported fault tolerance allows.
 #[test]
-fn after_the_promised_failures_a_majority_still_reaches_each_other() {
+fn majority_stays_connected_after_tolerated_failures() {
     let pairs: Vec<(usize, usize)> = (0..5).flat_map(|one| (0..one).map(move |other| (one, other))).collect();
     for missing in 0..1_u32 << pairs.len() {
         let missing: Vec<_> =
@@ -160,7 +161,7 @@ fn after_the_promised_failures_a_majority_still_reaches_each_other() {
         let promised = health(&servers).fault_tolerance.unwrap_or(0);
         assert!(
             promised == exact || (promised < exact && missing.len() > 2),
-            "{promised}, and not {exact}, without {missing:?}"
+            "expected {exact}, got {promised}, with missing links {missing:?}"
         );
     }
 }

@@ -1,10 +1,9 @@
-//! The cluster to which a client belongs.
+//! Pins a client to one cluster.
 //!
-//! An address does not identify a cluster: its server may be emptied and started again, or the address may be
-//! given to another machine. So a client names its cluster in each handshake. A server accepts it only if it
-//! belongs to that cluster, or to one that was restored from it. In the second case, the client belongs to
-//! the restored cluster from then on. It can never go back, because the old cluster was not restored from the
-//! new one.
+//! An address does not identify a cluster: the server may be wiped and restarted, or the address may be
+//! reassigned. A client therefore sends its cluster ID in each handshake. A server accepts only if it belongs
+//! to that cluster or to one restored from it. In the latter case, the client is pinned to the restored
+//! cluster from then on. It can never go back, because the old cluster was not restored from the new one.
 
 use std::{
     sync::{
@@ -22,12 +21,12 @@ use crate::{
     },
 };
 
-/// The id of a client's cluster. All connections of the client and of its clones share it.
+/// A client's cluster ID, shared by all connections of the client and its clones.
 #[derive(Default)]
 pub(crate) struct ClusterPin {
     /// `None` until the first contact with a member of a cluster.
     id: Mutex<Option<u64>>,
-    /// How often the client has followed a restored cluster. It changes only while `id` is locked.
+    /// Number of times the client has switched to a restored cluster. Changes only while `id` is locked.
     generation: AtomicU64,
     /// Whether the first contact sets `id`.
     learns_id: bool,
@@ -35,14 +34,14 @@ pub(crate) struct ClusterPin {
 }
 
 impl ClusterPin {
-    /// Returns the pin of a program that does not run a server.
+    /// Creates the pin for an application that does not run a server.
     pub(crate) fn of_client(id: Option<u64>, follows_successors: bool) -> Arc<Self> {
         Arc::new(Self { id: Mutex::new(id), learns_id: true, follows_successors, ..Self::default() })
     }
 
-    /// Returns the pin of a server that sends requests to other servers. It does not follow a restored
-    /// cluster, because its own replicas stay in the old cluster, and its program would see a mixture of
-    /// both. A server that has no cluster yet talks to all servers.
+    /// Creates the pin for a server's requests to other servers. This pin never follows a restored cluster:
+    /// the local replicas stay in the old cluster, so the application would see a mix of both. A server that
+    /// has not joined a cluster yet may talk to any server.
     pub(crate) fn of_server(id: Option<u64>) -> Arc<Self> {
         Arc::new(Self { id: Mutex::new(id), learns_id: false, follows_successors: false, ..Self::default() })
     }
@@ -51,8 +50,8 @@ impl ClusterPin {
         *self.id.lock()
     }
 
-    /// Returns how often the client has followed a restored cluster. Connections and log indexes of an
-    /// earlier generation belong to a predecessor, and must not be used any more.
+    /// Returns the number of times the client has switched to a restored cluster. Connections and log indexes
+    /// from an earlier generation belong to a predecessor cluster and must no longer be used.
     pub(crate) fn generation(&self) -> u64 {
         self.generation.load(Ordering::Acquire)
     }
@@ -67,22 +66,22 @@ impl ClusterPin {
         transport: Option<&TcpTransport>,
     ) -> Result<(ServerConnection, u64), ConnectError> {
         if self.learns_id {
-            // Unlike a server, a client has no thread that watches the files of its credentials.
+            // Unlike a server, a client has no thread that watches its credential files.
             tcp.reload_credentials();
         }
         loop {
             let expected = self.id();
             let connection = connect_to_server(address, tcp, timeout, expected, transport)?;
             let mut id = self.id.lock();
-            // A server without a cluster has neither a log nor a state, so any client may talk to it.
+            // A server that has not joined a cluster holds no data, so any client may talk to it.
             if let Some(found) = connection.cluster.filter(|found| *id != Some(*found)) {
                 if *id != expected {
-                    // Another connection has changed the id meanwhile, and the server has only checked the
-                    // old one.
+                    // Another connection changed the ID concurrently, and the server only checked the old
+                    // one.
                     continue;
                 }
                 if let Some(expected) = expected {
-                    // No cluster has the id 0, but in a handshake it stands for any cluster.
+                    // No cluster has ID 0, but the handshake treats it as a wildcard.
                     if !self.follows_successors || expected == 0 {
                         return Err(ConnectError::OtherCluster { expected, found });
                     }

@@ -1,5 +1,5 @@
-//! Reads a [download](crate::rpc) from a server. It has a connection of its own, so a slow reader delays no
-//! other request.
+//! Reads a [download](crate::rpc) from a server. Each download uses a dedicated connection, so a slow reader
+//! does not delay other requests.
 
 use std::{
     io::{self, Read},
@@ -21,14 +21,14 @@ use crate::{
 pub(crate) struct Download {
     address: String,
     frames: FrameReader,
-    /// The pool has a weak reference, with which it interrupts a read.
+    /// The pool keeps a weak reference to the socket so that it can interrupt a read.
     pub(super) socket: Arc<Socket>,
     chunk: Bytes,
     is_complete: bool,
 }
 
 impl Download {
-    /// Sends the request that begins the download. If the server refuses it, the first read fails.
+    /// Sends the request that starts the download. If the server rejects it, the first read fails.
     pub(super) fn begin(address: &str, connection: ServerConnection, request: &Request) -> io::Result<Self> {
         let ServerConnection { reading, mut writing, socket, max_request_bytes, .. } = connection;
         writing.send_frame(Kind::Request, &protocol::encode(0, request))?;
@@ -45,9 +45,9 @@ impl Download {
             Some(Response::Done) => self.is_complete = true,
             Some(Response::Failed(reason)) => return Err(io::Error::other(reason)),
             Some(Response::Rejected { reason: RejectionReason::Busy, .. }) => {
-                return Err(io::Error::other("it already serves the maximum number of downloads"));
+                return Err(io::Error::other("too many concurrent downloads"));
             }
-            _ => return Err(io::Error::other("it is starting or stopping")),
+            _ => return Err(io::Error::other("server is starting or stopping")),
         }
         Ok(())
     }

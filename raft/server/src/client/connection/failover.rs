@@ -1,46 +1,45 @@
-//! Decides, without I/O, what a [router](super::router) does when a server has responded to a probe.
+//! I/O-free failover logic: decides how a [router](super::router) reacts to a probe response.
 //!
-//! No timeout is both short enough for a quick failover, and long enough for a busy server. So the client
-//! relies on the cluster's own decision. While its server does not respond, it **probes** the others: it asks
-//! them for the leader.
+//! No timeout is both short enough for fast failover and long enough for a busy server, so the client relies
+//! on the cluster's own leader election. While its current server is unresponsive, the client **probes** the
+//! others by asking them who the leader is.
 //!
-//! - If another server says that it leads, new requests go there. Unanswered commands are sent there too,
-//!   which is safe, because they take effect only once. Unanswered reads stay where they are, because they
-//!   may only be slow.
-//! - The client may be unable to reach the leader, or to recognize it behind a proxy. So after a longer time,
-//!   any other server that knows a leader takes the commands, and forwards them.
-//! - If the old server has also stopped sending pongs, and is not the leader any more, the reads leave it
-//!   too.
+//! - If another server reports that it is the leader, new requests go there. In-flight commands are retried
+//!   there too, which is safe because they are deduplicated. In-flight reads are not moved, because they may
+//!   just be slow.
+//! - The client may be unable to reach the leader, or to recognize it behind a proxy. After a longer delay,
+//!   commands therefore move to any other server that knows a leader, and that server forwards them.
+//! - If the old server has also stopped sending pongs and is no longer the leader, reads are moved as well.
 //!
-//! The client switches only to the server that has responded. That may name a leader which is dead, or which
-//! this client cannot reach.
+//! The client only switches to the server that responded, because the leader that it reports may be dead or
+//! unreachable from this client.
 
 use super::pool::Liveness;
 use crate::protocol::Topology;
 
-/// Which of the servers that can serve a group a router prefers.
+/// A router's policy for choosing among the servers that can serve a group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Preference {
     Leader,
-    /// The first one that responds, in the order in which the program has given them.
+    /// The first server that responds, in the order configured by the application.
     First,
 }
 
-/// What a server has said about its part in the group.
+/// A server's self-reported role in the group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum ServerRole {
     Leader,
     Follower,
-    /// It has no replica, and forwards requests.
+    /// The server has no replica and forwards requests.
     Forwarder,
 }
 
-/// What a router knows when the server at `source` has responded with a `topology`.
+/// Input to a failover decision: the router's state when the server at `source` responds with `topology`.
 pub(super) struct Observation<'a> {
     pub(super) preference: Preference,
     pub(super) source: &'a str,
     pub(super) topology: &'a Topology,
-    /// The server to which new requests go.
+    /// The server that receives new requests.
     pub(super) current: Option<CurrentServer<'a>>,
     /// The server from which commands were last [rerouted](Switch::Reroute).
     pub(super) avoided: Option<&'a str>,
@@ -51,36 +50,37 @@ pub(super) struct Observation<'a> {
 #[derive(Clone, Copy)]
 pub(super) struct CurrentServer<'a> {
     pub(super) address: &'a str,
-    /// `None` until it has responded to a probe.
+    /// `None` until the server responds to a probe.
     pub(super) role: Option<ServerRole>,
     pub(super) liveness: Liveness,
-    /// Whether commands have waited there for so long that another server should forward them.
+    /// Whether commands have been pending on this server long enough to reroute them through another one.
     pub(super) has_stuck_commands: bool,
 }
 
-/// What the router does.
+/// The result of a failover decision.
 #[derive(PartialEq, Eq, Debug)]
 pub(super) struct Failover {
-    /// Why new requests go to the source from now on, if they do.
+    /// The reason to send new requests to the probed server, or `None` to keep the current one.
     pub(super) switch: Option<Switch>,
-    /// The stalled servers that all requests leave.
+    /// Stalled servers whose commands and reads must all be retried elsewhere.
     pub(super) lost: Vec<String>,
-    /// The stalled servers that only commands leave.
+    /// Stalled servers whose commands must be retried elsewhere. Their reads are not moved.
     pub(super) slow: Vec<String>,
     pub(super) next_probe: Option<NextProbe>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Switch {
-    /// The source leads.
+    /// The probed server is the leader.
     Leader,
-    /// The source does not lead, but may get commands to the leader sooner than the current server.
+    /// The probed server is not the leader, but may get commands to the leader sooner than the current
+    /// server.
     Reroute,
-    /// The source has a replica, and the current server is lost or has none.
+    /// The probed server has a replica, and the current server is down or has none.
     Replica,
 }
 
-/// Where the router looks for a better server than the source.
+/// The servers to probe next in search of a better one.
 #[derive(PartialEq, Eq, Debug)]
 pub(super) enum NextProbe {
     Leader(String),
@@ -138,17 +138,17 @@ impl Observation<'_> {
         if saves_a_hop || is_lost { Some(Switch::Replica) } else { None }
     }
 
-    /// Returns whether the source may forward commands to another server than the `current` one.
+    /// Returns whether the probed server might forward commands to a server other than `current`.
     fn may_know_another_leader(&self, current: CurrentServer<'_>) -> bool {
         if self.topology.has_replica {
             return self.names_another_leader(current.address);
         }
-        // The source knows no leader, but finds it when it forwards a command.
+        // The probed server does not know the leader, but looks it up when it forwards a command.
         current.role != Some(ServerRole::Leader) || current.liveness == Liveness::Disconnected
     }
 
-    /// Returns whether all requests leave a stalled server. A leader that is only silent is left when the
-    /// others have replaced it, or when its stream is closed.
+    /// Returns whether to move all requests off a stalled server. A leader that is merely silent is abandoned
+    /// only once it has been replaced or its stream is closed.
     fn is_lost(&self, address: &str, liveness: Liveness) -> bool {
         if address == self.source || !self.topology.has_replica {
             return false;

@@ -1,7 +1,7 @@
-//! Forwards the commands and reads that a server receives for a group of which it has no replica.
+//! Forwards commands and reads for groups that have no replica on this server.
 //!
-//! A client switches to a server with a replica as soon as one has responded to it. So only its first
-//! requests are forwarded, unless it cannot reach such a server, for example because it is behind a proxy.
+//! A client switches to a server with a replica as soon as one responds. Only its first requests are
+//! therefore forwarded, unless it cannot reach such a server, for example because of a proxy.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -14,19 +14,18 @@ use crate::{
     protocol::{GroupRequest, PeerRequest, Response},
 };
 
-/// The maximum number of groups for which a server remembers where they run. It forgets the oldest groups
-/// first.
+/// Maximum number of groups whose location a server caches. The oldest groups are evicted first.
 const ROUTERS_MAX: usize = 4_096;
 
-/// The maximum number of forwarded requests without a response. Those of connections that were closed count
-/// too.
+/// Maximum number of forwarded requests in flight, including requests from connections that have since
+/// closed.
 const FORWARDED_MAX: usize = 16_384;
 
-/// The routers with which a server forwards requests.
+/// Forwards requests to other servers, using one router per group.
 pub(crate) struct Forwarder {
     pool: Arc<ConnectionPool>,
     routers: Mutex<BTreeMap<GroupId, Arc<Router>>>,
-    /// Each request in flight has a reference to this.
+    /// Counts in-flight requests: each one holds a reference.
     in_flight: Arc<()>,
 }
 

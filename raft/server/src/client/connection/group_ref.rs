@@ -1,11 +1,11 @@
-//! The group to which the requests of a handle go.
+//! Identifies the target group of a handle's requests.
 //!
-//! The first request looks up the id of the group by its name. If the group is removed and another one is
-//! created with the same name, requests must not go to the new one, because that does not know their
-//! sessions. But a server that is cut off may name a group that was removed long ago. So the id is final only
-//! when the group has served a request.
+//! The first request resolves the group name to an ID. If the group is removed and recreated under the same
+//! name, requests must not go to the new group, which does not know their sessions. However, a partitioned
+//! server may return the ID of a group that was removed long ago, so the ID becomes final only once the group
+//! has served a request.
 //!
-//! A restored cluster keeps the ids of its groups, and never uses those of lost groups again.
+//! A restored cluster keeps its group IDs and never reuses the IDs of lost groups.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use crate::{
     protocol::Response,
 };
 
-/// The name of a group, and what is known about its id.
+/// A group name and, once resolved, its ID.
 pub(crate) struct GroupRef {
     pub(crate) name: String,
     state: Mutex<Resolution>,
@@ -53,7 +53,7 @@ impl GroupRef {
         }
     }
 
-    /// Uses the id that a server has named, unless another one is in use.
+    /// Provisionally adopts the ID reported by a server, unless one is already in use.
     pub(crate) fn suggest(&self, id: GroupId) {
         let mut state = self.state.lock();
         if *state == Resolution::Unknown {
@@ -61,8 +61,8 @@ impl GroupRef {
         }
     }
 
-    /// Learns from the outcome of a request that was sent to a provisional `id`. Returns the outcome for its
-    /// caller.
+    /// Confirms or discards the provisional `id` based on the outcome of a request sent to it. Returns the
+    /// outcome to report to the caller.
     pub(super) fn check(&self, id: GroupId, outcome: RpcResult) -> RpcResult {
         let mut state = self.state.lock();
         let is_in_use = *state == Resolution::Provisional(id);
@@ -71,7 +71,7 @@ impl GroupRef {
             Ok(Response::Applied(_) | Response::Read { .. }) if is_in_use => {
                 *state = Resolution::Final(id);
             }
-            // Another request has found out meanwhile that this group was removed.
+            // A concurrent request discovered that this group was removed.
             Ok(Response::Applied(_) | Response::Read { .. }) => {
                 return Err(CallError::UNDECIDED);
             }
@@ -94,7 +94,7 @@ mod tests {
     use crate::protocol::ReadResult;
 
     #[test]
-    fn a_removed_group_is_looked_up_again_only_if_it_has_served_nothing() {
+    fn removed_group_is_resolved_again_only_while_provisional() {
         let removed = || Ok(Response::GroupRemoved);
         let served = || Ok(Response::Read { results: vec![ReadResult::Unchanged], index: 1 });
         let (target, old, new) = (GroupRef::new("orders", None), GroupId(1), GroupId(2));
@@ -103,7 +103,7 @@ mod tests {
         target.suggest(new);
         assert!(
             matches!(target.check(old, served()), Err(CallError::Unknown(_))),
-            "a late response of the old group"
+            "a late response from the old group"
         );
         assert!(target.check(new, served()).is_ok());
         assert!(matches!(target.check(new, removed()), Ok(Response::GroupRemoved)));

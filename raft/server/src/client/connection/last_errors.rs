@@ -1,50 +1,51 @@
-//! What a router has seen go wrong with each server. It tries the others first, and its errors tell the user.
+//! Tracks the last error from each server, so that a router can try healthy servers first and explain
+//! failures to the user.
 
 use std::fmt;
 
 use super::pool::RpcError;
 use crate::{node::RejectionReason, protocol::Response};
 
-/// What is wrong with a server.
+/// The reason a server failed to serve a request.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(super) enum ServerProblem {
     #[error("{0}")]
     Down(RpcError),
-    #[error("it is running, but it is overloaded, its state machine is slow, or it cannot reach a majority")]
+    #[error("server is up, but is overloaded, has a slow state machine, or cannot reach a majority")]
     Slow,
-    #[error("it knows no group with this name")]
+    #[error("no such group")]
     NoGroup,
-    /// It has responded, and has not served the request for this reason.
+    /// The server responded, but did not serve the request for the given reason.
     #[error("{0}")]
     Rejected(&'static str),
 }
 
 impl ServerProblem {
-    /// Returns what is wrong with a server that gives this response.
+    /// Returns the server problem that `response` indicates, if any.
     pub(super) const fn of(response: &Response) -> Option<Self> {
         Some(Self::Rejected(match response {
-            Response::Rejected { reason: RejectionReason::NoLeader, .. } => "it knows no leader",
-            Response::Rejected { reason: RejectionReason::NotLeader, .. } => "it is not the leader",
-            Response::NoReplica => "it runs no replica of the group",
+            Response::Rejected { reason: RejectionReason::NoLeader, .. } => "no known leader",
+            Response::Rejected { reason: RejectionReason::NotLeader, .. } => "not the leader",
+            Response::NoReplica => "server runs no replica of the group",
             Response::Rejected { reason: RejectionReason::ReadTimeout, .. } => {
-                "it knows no leader, or its state machine is busy"
+                "no known leader, or the state machine is busy"
             }
-            Response::Rejected { reason: RejectionReason::Stopped, .. } => "it has stopped",
+            Response::Rejected { reason: RejectionReason::Stopped, .. } => "server has stopped",
             Response::Rejected { reason: RejectionReason::StateMachineFailed { .. }, .. } => {
-                "its state machine has failed"
+                "state machine failed"
             }
             Response::Rejected { reason: RejectionReason::StorageFull, .. } => {
-                "its disk, or its leader's, is full"
+                "disk is full on this server or the leader"
             }
-            Response::Unknown => "it could not reach a majority of the servers",
-            Response::NoMember => "it does not belong to a cluster yet",
+            Response::Unknown => "could not reach a majority of the servers",
+            Response::NoMember => "server does not belong to a cluster yet",
             Response::NoGroup => return Some(Self::NoGroup),
             _ => return None,
         }))
     }
 }
 
-/// The address of each server and its latest problem, in the order in which the problems have occurred.
+/// Each server's address and latest problem, oldest first.
 #[derive(Clone, Default)]
 pub(super) struct LastErrors(Vec<(String, ServerProblem)>);
 
@@ -54,12 +55,13 @@ impl LastErrors {
         self.0.push((server.to_owned(), problem));
     }
 
-    /// Removes the problem with this server, because the server works again.
+    /// Clears the problem recorded for a server that has recovered.
     pub(super) fn clear(&mut self, server: &str) {
         self.0.retain(|(other, _)| other != server);
     }
 
-    /// Records that a server has responded to a probe, which does not show that it can serve requests.
+    /// Records a probe response, which proves that the server is reachable but not that it can serve
+    /// requests.
     pub(super) fn on_reached(&mut self, server: &str) {
         self.0.retain(|(other, problem)| other != server || !matches!(problem, ServerProblem::Down(_)));
     }
@@ -68,7 +70,7 @@ impl LastErrors {
         self.0.iter().map(|(_, problem)| problem)
     }
 
-    /// Returns a number that is the greater the more recently the server has failed, and 0 if it works.
+    /// Returns a sort key: 0 for a healthy server, and higher for more recent failures.
     pub(super) fn order_of(&self, server: &str) -> usize {
         self.0.iter().position(|(other, _)| other == server).map_or(0, |place| place + 1)
     }
@@ -80,7 +82,7 @@ impl fmt::Display for LastErrors {
             self.0.iter().map(|(server, problem)| format!("{server}: {problem}")).collect();
         errors.sort();
         if errors.is_empty() {
-            f.write_str("no server has answered yet")
+            f.write_str("no server has responded yet")
         } else {
             f.write_str(&errors.join("; "))
         }
@@ -92,18 +94,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_error_of_each_server_is_shown_and_the_latest_one_is_tried_last() {
+    fn last_errors_are_kept_per_server_and_ordered_by_recency() {
         let mut errors = LastErrors::default();
-        assert_eq!(errors.to_string(), "no server has answered yet");
-        errors.record("b", ServerProblem::Rejected("it has stopped"));
-        errors.record("a", ServerProblem::Rejected("it knows no leader"));
+        assert_eq!(errors.to_string(), "no server has responded yet");
+        errors.record("b", ServerProblem::Rejected("server has stopped"));
+        errors.record("a", ServerProblem::Rejected("no known leader"));
         errors.record("b", ServerProblem::Down(RpcError::NoResponse));
-        assert_eq!(errors.to_string(), "a: it knows no leader; b: it has not answered");
+        assert_eq!(errors.to_string(), "a: no known leader; b: server did not respond");
         assert!(errors.order_of("c") < errors.order_of("a") && errors.order_of("a") < errors.order_of("b"));
         errors.on_reached("a");
         assert_eq!(errors.problems().count(), 2);
         errors.clear("a");
-        assert_eq!(errors.to_string(), "b: it has not answered");
+        assert_eq!(errors.to_string(), "b: server did not respond");
         errors.on_reached("b");
         assert_eq!(errors.problems().count(), 0);
     }

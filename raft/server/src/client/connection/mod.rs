@@ -1,5 +1,5 @@
-//! How requests reach other servers: a [`Router`] for each group chooses the server, and all routers share
-//! one [`ConnectionPool`].
+//! Routes requests to other servers. A per-group [`Router`] chooses the server, and all routers share one
+//! [`ConnectionPool`].
 
 mod cluster_pin;
 mod download;

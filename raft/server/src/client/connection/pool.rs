@@ -1,9 +1,8 @@
-//! The connections of a program to the servers of its cluster. All groups and all kinds of requests share
-//! them.
+//! A pool of connections to the cluster's servers, shared by all groups and request types.
 //!
-//! A separate thread connects when there is a request, and then reads the responses. No other thread blocks:
-//! requests are queued until there is a [stream](super::stream). The thread closes a stream that is idle,
-//! unless a router still sends its new requests there.
+//! A dedicated thread connects on demand and then reads responses. No other thread blocks: requests are
+//! queued until a [stream](super::stream) is available. The thread closes an idle stream unless a router
+//! still uses it for new requests.
 
 use serde::de::DeserializeOwned;
 use std::{
@@ -40,34 +39,35 @@ use crate::{
     util::backoff::Backoff,
 };
 
-/// A write fails if the server accepts no byte for this time, although it sends pongs.
+/// A write fails if it makes no progress for this long, even if the server keeps sending pongs.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A download fails if no byte arrives for this time. A server that is still preparing the data sends pongs.
+/// A download fails if nothing is received for this long. A server that is still preparing the data sends
+/// pongs.
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The longest pause before a [`Attempt::Retry`] dials an address that keeps failing.
+/// Maximum backoff before an [`Attempt::Retry`] redials a failing address.
 const REDIAL_BACKOFF_MAX: Duration = Duration::from_secs(2);
 
-/// Whether a request is worth a connection to an address that keeps failing.
+/// Determines whether a request bypasses the reconnect backoff of a failing address.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Attempt {
-    /// A new request, or one for a leader that was just named. The address is dialled at once.
+    /// A new request, or one for a newly reported leader. The address is dialed immediately.
     First,
-    /// The request is refused until the pause of the address has ended.
+    /// The request is rejected while the address is in backoff.
     Retry,
 }
 
-/// What the connection to a server shows about it.
+/// A server's liveness, as observed on its connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Liveness {
     Alive,
-    /// It owes a response, and has been silent for longer than the interval of its pongs explains.
+    /// A response is outstanding, and the server has missed several pong intervals.
     Silent,
     Disconnected,
 }
 
-/// An address, and the node that a connection expects there.
+/// An address and the server ID expected there.
 type Endpoint = (String, Option<ServerId>);
 
 /// One connection to each server, and the addresses of the servers.
@@ -80,15 +80,15 @@ pub(crate) struct ConnectionPool {
     for_forwarding: OnceLock<Arc<Self>>,
 }
 
-/// What all connections of a pool have in common.
+/// State shared by all connections in a pool.
 struct Dialer {
     tcp: TcpOptions,
-    /// The transport of the server that owns the pool, if one does.
+    /// The owning server's transport, if the pool belongs to a server.
     transport: Weak<TcpTransport>,
     pin: Arc<ClusterPin>,
     is_closed: AtomicBool,
-    /// Returns the configured addresses. They are never forgotten, because the cluster may list its servers with
-    /// addresses that this process cannot reach.
+    /// Returns the configured addresses. These are always kept, because the cluster may advertise addresses
+    /// that this process cannot reach.
     seeds: Box<dyn Fn() -> Vec<String> + Send + Sync>,
     /// The servers behind each seed, as of the last connection attempt to that seed.
     expanded_seeds: Mutex<BTreeMap<String, Vec<String>>>,
@@ -97,7 +97,7 @@ struct Dialer {
     downloads: Mutex<Vec<Weak<Socket>>>,
 }
 
-/// Sends requests to one server, if it belongs to the pool's cluster. Connects again when necessary.
+/// Sends requests to one server, provided it belongs to the pool's cluster. Reconnects as needed.
 pub(crate) struct Connection {
     pub(crate) address: String,
     /// The server that must be at the address, or `None` if any will do.
@@ -111,19 +111,19 @@ pub(crate) struct Connection {
 struct ConnectionState {
     stream: Option<Arc<Stream>>,
     is_connecting: bool,
-    /// Requests that wait for a stream.
+    /// Requests waiting for a stream.
     queue: Vec<Outgoing>,
-    /// Why the last attempt to connect has failed.
+    /// The error from the last connection attempt.
     error: Option<Arc<ConnectError>>,
-    /// When an attempt to connect has first failed since the server last responded.
+    /// Time of the first failed connection attempt since the server last responded.
     failing_since: Option<Instant>,
-    /// When the pause after the last such attempt ends.
+    /// The end of the current reconnect backoff.
     redial_at: Option<Instant>,
 }
 
 impl ConnectionState {
-    /// Begins a pause of up to a quarter of the time for which the address has been failing. So the client
-    /// finds a server quickly after a restart, however many requests have failed meanwhile.
+    /// Backs off for up to a quarter of the time that the address has been failing. This lets the client
+    /// reconnect quickly after a server restart, no matter how many requests failed in the meantime.
     fn on_failure(&mut self) {
         let now = Instant::now();
         let failing = now - *self.failing_since.get_or_insert(now);
@@ -131,7 +131,7 @@ impl ConnectionState {
         self.redial_at = Some(now + Backoff::new(pause, pause, random_u64()).next());
     }
 
-    /// Returns the error for requests that were not sent, because the last attempt to connect has failed.
+    /// Returns the error for requests that were not sent because the last connection attempt failed.
     fn rejection(&self) -> CallError {
         match self.error.as_deref() {
             Some(&ConnectError::OtherCluster { expected, found }) => {
@@ -142,37 +142,37 @@ impl ConnectionState {
     }
 }
 
-/// Why a server has not answered a request.
+/// The reason an RPC failed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum RpcError {
     #[error("{0}")]
     Unreachable(Arc<ConnectError>),
-    #[error("no address of it is known")]
+    #[error("no known address for this server")]
     NoAddress,
     /// The server may have executed the request.
-    #[error("it has not answered")]
+    #[error("server did not respond")]
     NoResponse,
     #[error("{}", CallError::Forbidden { needs: *.0 })]
     Forbidden(Role),
-    /// The server has said why.
+    /// The server rejected the request for the given reason.
     #[error("{0}")]
     Rejected(String),
 }
 
 impl RpcError {
-    /// Returns whether this program and the server do not accept each other's secret or certificate.
+    /// Returns whether either side rejected the other's secret or certificate.
     pub(crate) fn is_credentials_error(&self) -> bool {
         matches!(self, Self::Unreachable(error) if error.is_credentials_error())
     }
 }
 
-/// Decodes the [value](Response::Value) in a response, or says why there is none.
+/// Decodes the [value](Response::Value) in a response. Any other response becomes an error.
 pub(crate) fn value_in<T: DeserializeOwned>(response: Response) -> Result<T, RpcError> {
     Err(RpcError::Rejected(match response {
         Response::Value(json) => match serde_json::from_slice(&json) {
             Ok(value) => return Ok(value),
             Err(error) => {
-                format!("its answer is not understood ({error}): use the same release for both programs")
+                format!("cannot decode the response ({error}); use the same release on client and server")
             }
         },
         Response::Forbidden(needs) => return Err(RpcError::Forbidden(needs)),
@@ -180,10 +180,10 @@ pub(crate) fn value_in<T: DeserializeOwned>(response: Response) -> Result<T, Rpc
             reason
         }
         Response::Rejected { reason, .. } => reason.to_string(),
-        Response::NoReplica | Response::GroupRemoved => "it runs no replica of the group".to_owned(),
-        Response::NoMember => "it does not belong to a cluster yet".to_owned(),
-        Response::Unknown => "it could not reach a majority of the servers".to_owned(),
-        _ => "it runs a release that does not understand this program: use the same release for both"
+        Response::NoReplica | Response::GroupRemoved => "server runs no replica of the group".to_owned(),
+        Response::NoMember => "server does not belong to a cluster yet".to_owned(),
+        Response::Unknown => "could not reach a majority of the servers".to_owned(),
+        _ => "server runs an incompatible release; use the same release on client and server"
             .to_owned(),
     }))
 }
@@ -216,16 +216,15 @@ impl ConnectionPool {
         })
     }
 
-    /// Returns a pool with further connections to the same servers, for the commands and reads that a server
-    /// sends to others. An overloaded server stops reading these, which must not delay the requests with
-    /// which the servers run the cluster.
+    /// Returns a separate pool for the commands and reads that a server sends to its peers. An overloaded
+    /// server stops reading from these connections, and that must not delay cluster management requests.
     pub(crate) fn for_groups(&self) -> Arc<Self> {
         let new = || Self::with(Arc::clone(&self.dialer));
         Arc::clone(self.for_groups.get_or_init(new))
     }
 
-    /// Returns a pool for the requests that a server forwards. A request [for a group](Self::for_groups)
-    /// stays charged to its connection while it is forwarded. If such requests filled the connections that
+    /// Returns a separate pool for forwarded requests. A [group request](Self::for_groups) counts against its
+    /// connection's limit while it is being forwarded. If such requests filled up the connections needed to
     /// forward them, servers would deadlock.
     pub(crate) fn for_forwarding(&self) -> Arc<Self> {
         let new = || Self::with(Arc::clone(&self.dialer));
@@ -241,8 +240,8 @@ impl ConnectionPool {
         self.connection(address, None)
     }
 
-    /// Returns a connection that fails unless the server at `address` is `node`. Another server may have got
-    /// the address, and its promise or its state must not be taken for that of `node`.
+    /// Returns a connection that fails unless the server at `address` is `node`. The address may have been
+    /// reassigned, and another server's promise or state must not be attributed to `node`.
     pub(crate) fn to_node(&self, node: ServerId, address: &str) -> Arc<Connection> {
         self.connection(address, Some(node))
     }
@@ -256,8 +255,8 @@ impl ConnectionPool {
         Arc::clone(self.connections.lock().entry((address.to_owned(), node)).or_insert_with(new))
     }
 
-    /// Returns the configured addresses. A name for several servers follows their addresses, so that it is dialed
-    /// and resolved again when all of them fail.
+    /// Returns the configured addresses. A name that resolves to several servers is listed after their
+    /// addresses, so that it is dialed and re-resolved when all of them fail.
     pub(crate) fn seeds(&self) -> Vec<String> {
         let mut addresses = Vec::new();
         for seed in (self.dialer.seeds)() {
@@ -269,7 +268,7 @@ impl ConnectionPool {
         addresses
     }
 
-    /// Returns the addresses that the transport of this pool's server uses.
+    /// Returns the peer addresses used by the owning server's transport.
     pub(crate) fn transport_addresses(&self) -> Vec<String> {
         self.dialer.transport.upgrade().map(|transport| transport.peer_addresses()).unwrap_or_default()
     }
@@ -278,8 +277,8 @@ impl ConnectionPool {
         self.dialer.members.lock().clone()
     }
 
-    /// Records the addresses of the cluster's servers. If they may be outdated, keeps those that are known
-    /// already.
+    /// Records the addresses of the cluster's servers. A possibly stale list extends the known addresses
+    /// instead of replacing them.
     pub(crate) fn learn(&self, addresses: Vec<String>, has_synced: bool) {
         if has_synced {
             *self.dialer.members.lock() = addresses;
@@ -288,7 +287,7 @@ impl ConnectionPool {
         }
     }
 
-    /// Closes all connections, and opens no more.
+    /// Closes all connections and prevents new ones.
     pub(crate) fn close(&self) {
         self.dialer.is_closed.store(true, Ordering::SeqCst);
         for socket in self.dialer.downloads.lock().iter().filter_map(Weak::upgrade) {
@@ -326,7 +325,7 @@ impl Dialer {
 }
 
 impl Connection {
-    /// Sends a request, and returns a ticket that is applied if there is a response. Does not wait.
+    /// Sends a request without blocking. The ticket completes as applied if a response arrives.
     pub(crate) fn send(self: &Arc<Self>, request: &Request) -> Ticket<Response> {
         let (completion, ticket) = Completion::ticket();
         let on_response =
@@ -335,7 +334,7 @@ impl Connection {
         ticket
     }
 
-    /// Sends a request that is safe to repeat, and waits for the response at most for `limit`.
+    /// Sends an idempotent request and waits up to `limit` for the response.
     pub(crate) async fn call(
         self: &Arc<Self>,
         request: &Request,
@@ -344,7 +343,7 @@ impl Connection {
         let attempts = async {
             let was_connected = self.liveness() != Liveness::Disconnected;
             match self.send(request).await {
-                // The server may have closed the old stream at this very moment, or may have been restarted.
+                // The server may have just closed the old stream, or restarted.
                 Outcome::Unknown(_) | Outcome::Rejected(_) if was_connected => self.send(request).await,
                 outcome => outcome,
             }
@@ -352,12 +351,12 @@ impl Connection {
         timeout(limit, attempts).await.and_then(Outcome::applied).ok_or_else(|| self.last_error())
     }
 
-    /// Returns an id for one request.
+    /// Allocates a request ID.
     pub(super) fn next_id(&self) -> u64 {
         self.next_id.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Sends a request, and passes the outcome to `on_response`. Does not wait.
+    /// Sends a request without blocking, and passes the outcome to `on_response`.
     pub(super) fn send_with(
         self: &Arc<Self>,
         id: u64,
@@ -386,8 +385,8 @@ impl Connection {
         }
     }
 
-    /// Drops a request whose response is no longer needed, unless writing it has begun. Its callback is
-    /// dropped while the connection is locked.
+    /// Cancels a request, unless its transmission has started. The callback is dropped while the connection
+    /// is locked.
     pub(super) fn cancel(&self, id: u64) {
         let mut state = self.state.lock();
         state.queue.retain(|outgoing| outgoing.id != id);
@@ -396,7 +395,7 @@ impl Connection {
         }
     }
 
-    /// Returns why a request has got no response.
+    /// Returns the error to report for a request that received no response.
     pub(crate) fn last_error(&self) -> RpcError {
         self.state.lock().error.clone().map_or(RpcError::NoResponse, RpcError::Unreachable)
     }
@@ -409,7 +408,7 @@ impl Connection {
         }
     }
 
-    /// Starts a thread that connects, unless such a thread is running.
+    /// Spawns the connection thread, unless a connection attempt is already in progress.
     fn connect(self: &Arc<Self>, mut state: MutexGuard<'_, ConnectionState>) {
         if state.is_connecting {
             return;
@@ -437,7 +436,7 @@ impl Connection {
         }
     }
 
-    /// Begins a download. Blocks while it connects.
+    /// Starts a download. Blocks while connecting.
     pub(crate) fn download(&self, request: &Request) -> io::Result<Download> {
         let failed = |error: &dyn fmt::Display| io::Error::other(format!("{}: {error}", self.address));
         let (connection, _) = self.dial(DOWNLOAD_TIMEOUT).map_err(|error| failed(&error))?;
@@ -452,7 +451,7 @@ impl Connection {
         }
     }
 
-    /// Connects, and reads the responses of the server until the stream ends.
+    /// Connects, then reads responses until the stream closes.
     fn run(self: Arc<Self>) {
         let dialer = Arc::clone(&self.dialer);
         dialer.refresh_seed(&self.address);
@@ -472,9 +471,9 @@ impl Connection {
         // Keep only a weak reference, so that this thread does not keep the client alive.
         let connection = Arc::downgrade(&self);
         drop(self);
-        // The server may lag behind the others, so no address is forgotten because of it.
+        // This server's member list may be stale, so only add addresses and never remove any.
         let on_members = |members| dialer.add_members(members);
-        // One reference is that of the pool.
+        // The pool itself holds one reference.
         let is_used = || connection.strong_count() > 1;
         let has_responded = stream.receive(reading, on_members, is_used);
         if let Some(connection) = connection.upgrade() {
@@ -488,7 +487,7 @@ impl Connection {
         stream.fail_all();
     }
 
-    /// Refuses the requests that have waited for an attempt to connect.
+    /// Records a failed connection attempt and rejects the queued requests.
     fn fail(&self, error: Option<ConnectError>) {
         let mut state = self.state.lock();
         state.is_connecting = false;
@@ -506,7 +505,7 @@ impl Connection {
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        // Close the stream only after the responses to the requests that were already sent.
+        // Keep the stream open until in-flight requests have received their responses.
         if let Some(stream) = &self.state.get_mut().stream {
             stream.retire();
         }
@@ -538,6 +537,6 @@ mod tests {
         };
         ask(ServerId::of(node)).unwrap();
         let error = ask(ServerId(9)).unwrap_err().to_string();
-        assert!(error.contains("n1 is there where n9 was expected"), "{error}");
+        assert!(error.contains("found n1 where n9 was expected"), "{error}");
     }
 }

@@ -1,20 +1,21 @@
-//! Chooses the server to which a client sends the requests for a group.
+//! Chooses the server that receives a client's requests for a group.
 //!
-//! Every replica can forward commands, but the leader responds fastest, so the client switches to the leader
-//! as soon as that has responded itself. The routers of all groups share one [pool](super::pool) of
-//! connections, and the addresses that any of them has learned. A server without a replica
-//! [forwards](super::forwarder) requests, and is left as soon as one with a replica has responded.
+//! Any replica can forward commands, but the leader responds fastest, so the client switches to the leader as
+//! soon as it hears from it directly. All routers share one connection [pool](super::pool) and the addresses
+//! they discover. A server without a replica [forwards](super::forwarder) requests, and is used only until a
+//! server with a replica responds.
 //!
-//! The router probes the other servers while its own does not respond, and [another file](super::failover)
-//! decides what their responses mean.
+//! While its current server is unresponsive, the router probes the others. The [`failover`](super::failover)
+//! module interprets their responses.
 //!
-//! While a server does not respond or knows no leader, the client also sends a probe that the others answer
-//! only when there is a leader. So it learns of a new one when that is elected, and not with its next probe
-//! or attempt.
+//! While a server is unresponsive or does not know the leader, the client also sends the others a
+//! long-polling probe that returns only once there is a leader. The client thus learns of a new leader as
+//! soon as it is elected, without waiting for the next probe or retry.
 //!
 //! # Locking
-//! A connection may call back at once, so nothing is sent and no caller is completed under the lock. [`RouterState`]
-//! records each event and returns the work that follows from it. [`Router`] then does that work without the lock.
+//! A connection may invoke a callback synchronously, so requests are never sent or completed under the lock.
+//! [`RouterState`] records each event and returns the resulting work, which [`Router`] performs after
+//! releasing the lock.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -39,14 +40,14 @@ use crate::{
     task::wake_after,
 };
 
-/// The interval at which a router that is in use asks for the leader and the members of the cluster.
+/// How often an active router refreshes the leader and the cluster's member list.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// If a client cannot reach the leader, it sends commands to another follower after this time without a
+/// A client that cannot reach the leader reroutes commands through another follower after this long without a
 /// response.
 const REROUTE_AFTER: Duration = Duration::from_secs(1);
 
-/// The time until the next probe after a sign that the leader changes. It doubles with each probe.
+/// Initial probe interval when a leader change is suspected. Doubles with each probe.
 const PROBE_SOON: Duration = Duration::from_millis(20);
 
 /// Sends the requests for one group to other servers.
@@ -57,10 +58,10 @@ pub(crate) struct Router {
     state: Mutex<RouterState>,
 }
 
-/// The servers that have certainly not executed a request, each with the reason.
+/// The servers known not to have executed a request, each with the reason.
 type Skipped = Vec<(String, CallError)>;
 
-/// A request on its way from one server to the next.
+/// A request and its routing state.
 struct RoutedRequest {
     request: Request,
     attempt: Attempt,
@@ -68,20 +69,20 @@ struct RoutedRequest {
     skipped: Skipped,
 }
 
-/// One transmission of a request. The connection's callback keeps this, even if the request has moved on.
+/// One transmission of a request. The connection's callback keeps this even if the request is rerouted.
 struct Transmission {
     /// The key in [`RouterState::in_flight`].
     number: u64,
     connection: Arc<Connection>,
-    /// The id of the request on that connection.
+    /// The request ID on `connection`.
     id: u64,
     is_read: bool,
     sent_at: Instant,
 }
 
-/// The work that follows from a [failover decision](super::failover).
+/// The actions required by a [failover decision](super::failover).
 struct FailoverWork {
-    /// The requests that leave their stalled servers.
+    /// The requests to move off stalled servers.
     moved: Vec<InFlight>,
     next_probe: Option<NextProbe>,
 }
@@ -91,12 +92,12 @@ impl Router {
         Arc::new(Self { pool: Arc::clone(pool), target: Arc::clone(to), preference, state: Mutex::default() })
     }
 
-    /// Sends any request to a server of the group. Does not wait.
+    /// Sends an arbitrary request to one of the group's servers. Does not block.
     pub(crate) fn send(self: &Arc<Self>, request: &Request, on_response: OnResponse) {
         self.start(request.clone(), Attempt::First, on_response);
     }
 
-    /// Sends a request to the group, after looking up its id if necessary. Does not wait.
+    /// Sends a request to the group, resolving the group ID first if necessary. Does not block.
     pub(crate) fn send_to_group(
         self: &Arc<Self>,
         request: GroupRequest,
@@ -122,7 +123,7 @@ impl Router {
                 router.state.lock().probed_at = None;
                 router.send_to_group(request, attempt, on_response);
             }
-            // The request itself was not sent yet.
+            // Only the lookup was sent, not the request itself.
             Err(CallError::Unknown(_)) => on_response(Err(CallError::unreachable())),
             outcome => on_response(outcome),
         };
@@ -130,8 +131,9 @@ impl Router {
         self.start(find, attempt, Box::new(on_found));
     }
 
-    /// Returns a ticket that is applied when a server has responded as the leader, and the router has
-    /// switched to it. Or when all servers have responded, because this client may not reach the leader.
+    /// Returns a ticket that completes once a server responds as the leader and the router has switched to
+    /// it. The ticket also completes once all servers have responded, because the leader may be unreachable
+    /// from this client.
     pub(crate) fn await_leader(self: &Arc<Self>) -> Ticket<()> {
         let (completion, ticket) = Completion::ticket();
         self.state.lock().leader_waiters.push(completion);
@@ -147,7 +149,7 @@ impl Router {
         self.target.id().is_none() && self.state.lock().errors.problems().any(is_no_group)
     }
 
-    /// Returns whether so many servers are down that the others may be no majority.
+    /// Returns whether so many servers are down that the rest may not form a majority.
     pub(crate) fn lacks_majority(&self) -> bool {
         let state = self.state.lock();
         let errors = state.current_errors();
@@ -155,7 +157,7 @@ impl Router {
         2 * down >= state.replicas.len().max(1)
     }
 
-    /// Returns whether no server is connected, and one has failed because of a secret or a certificate.
+    /// Returns whether no server is connected and at least one connection failed authentication.
     pub(crate) fn is_unauthenticated(&self) -> bool {
         let addresses = self.all_candidates();
         let connections: Vec<_> = addresses.iter().map(|address| self.pool.to(address)).collect();
@@ -163,7 +165,7 @@ impl Router {
             && connections.iter().any(|connection| connection.last_error().is_credentials_error())
     }
 
-    /// Describes why the servers do not respond, as far as this is known.
+    /// Describes the last known problem with each server.
     pub(crate) fn last_errors(&self) -> Arc<str> {
         self.state.lock().current_errors().to_string().into()
     }
@@ -172,7 +174,7 @@ impl Router {
         self.try_next_server(RoutedRequest { request, attempt, on_response, skipped: Vec::new() });
     }
 
-    /// Sends a request to the best server that it has not skipped, or fails it if there is none.
+    /// Sends a request to the best server not yet tried, or fails the request if none is left.
     fn try_next_server(self: &Arc<Self>, routed: RoutedRequest) {
         let request = routed.request.clone();
         let attempt = routed.attempt;
@@ -204,7 +206,7 @@ impl Router {
         );
     }
 
-    /// Completes a request, or tries the next server if this one has certainly not executed it.
+    /// Completes a request, or tries the next server if this one definitely did not execute it.
     fn on_outcome(self: &Arc<Self>, sent: &Transmission, outcome: RpcResult) {
         let Some(mut routed) = self.state.lock().on_outcome(sent, &outcome) else { return };
         if let Ok(Response::Rejected { redirect: Some(address), .. }) = &outcome {
@@ -219,7 +221,7 @@ impl Router {
         }
     }
 
-    /// Returns the connection to the current server, or to the best other one. `None` if all of them were
+    /// Returns the connection to the current server or the best alternative, or `None` if all servers were
     /// `skipped`.
     fn choose(&self, state: &mut RouterState, skipped: &Skipped) -> Option<Arc<Connection>> {
         let is_untried = |address: &String| skipped.iter().all(|(tried, _)| tried != address);
@@ -230,7 +232,7 @@ impl Router {
         }
         let untried = self.candidates(state).into_iter().filter(is_untried);
         let connection = untried.map(|address| self.pool.to(&address)).min_by_key(|connection| {
-            // An address that was never tried may be one that this client cannot reach.
+            // An untried address may be unreachable from this client.
             let is_unproven =
                 self.preference == Preference::Leader && connection.liveness() == Liveness::Disconnected;
             (state.errors.order_of(&connection.address), is_unproven)
@@ -241,7 +243,7 @@ impl Router {
         Some(connection)
     }
 
-    /// Returns the addresses of all servers that are known, in the order of preference.
+    /// Returns all known server addresses in order of preference.
     fn candidates(&self, state: &RouterState) -> Vec<String> {
         let replicas = state.replicas.clone();
         let members = self.pool.members();
@@ -270,14 +272,14 @@ impl Router {
         true
     }
 
-    /// [Checks](Self::check_stalls) this router at intervals, while it has requests in flight.
+    /// Periodically [checks for stalls](Self::check_stalls) while requests are in flight.
     fn start_stall_timer(self: &Arc<Self>) {
         let router = Arc::downgrade(self);
         let started = Instant::now();
         wake_after(PONG_INTERVAL, move || {
             let Some(router) = router.upgrade() else { return };
             if started.elapsed() < PONG_INTERVAL {
-                // The system cannot start the timer's thread. The next request tries again.
+                // The timer thread could not be spawned. The next request tries again.
                 router.state.lock().has_timer = false;
             } else if router.check_stalls() {
                 router.start_stall_timer();
@@ -285,7 +287,7 @@ impl Router {
         });
     }
 
-    /// Asks a server where the group runs, unless it has not responded to the last such request yet.
+    /// Asks a server for the group's topology, unless the same probe is already in flight.
     fn probe(self: &Arc<Self>, address: &str, probe: Probe, attempt: Attempt) {
         if !self.state.lock().probing.insert((probe, address.to_owned())) {
             return;
@@ -303,8 +305,8 @@ impl Router {
         connection.send_with(connection.next_id(), &request, attempt, Box::new(on_outcome));
     }
 
-    /// Handles the outcome of a probe, which has asked about the main group if the id of the `group` was
-    /// unknown.
+    /// Handles the outcome of a probe. If `group` is `None`, the group ID was unknown and the probe asked
+    /// about the main group.
     fn on_probe(
         self: &Arc<Self>,
         source: &Arc<Connection>,
@@ -328,7 +330,7 @@ impl Router {
         }
     }
 
-    /// Executes the [decision](super::failover) that follows from what `source` has said about the group.
+    /// Makes and executes a [failover decision](super::failover) based on the topology reported by `source`.
     fn fail_over(self: &Arc<Self>, source: &Arc<Connection>, topology: Topology) {
         let FailoverWork { moved, next_probe } =
             self.state.lock().fail_over(self.preference, source, topology);
@@ -347,9 +349,9 @@ impl Router {
     }
 }
 
-/// Returns why no server could be reached. The client gives up only if all of them belong to other clusters,
-/// because a server that is down may come back with its own. It also gives up if the state has failed on all
-/// servers that answer.
+/// Returns the error for a request that no server accepted. A cluster mismatch is fatal only if all servers
+/// report it, because a server that is down may still belong to the right cluster. The client also gives up
+/// if the state machine has failed on all responding servers.
 fn error_of(skipped: &Skipped) -> CallError {
     let rank = |error: &&CallError| match error {
         CallError::Rejected(_) => 0,
@@ -359,41 +361,41 @@ fn error_of(skipped: &Skipped) -> CallError {
     skipped.iter().map(|(_, error)| error).min_by_key(rank).cloned().unwrap_or_else(CallError::unreachable)
 }
 
-/// What a router knows about the servers, and the requests to which they have not responded yet.
+/// A router's view of the servers, and its in-flight requests.
 #[derive(Default)]
 struct RouterState {
     current: Option<Current>,
-    /// How often commands were moved to a server that does not lead, since the last quick response.
+    /// Number of times commands were rerouted to a non-leader since the last fast response.
     reroutes: u32,
-    /// The server from which commands were last moved away. A server that forwards them is better than that
-    /// one.
+    /// The server that commands were last rerouted away from. Even a server without a replica is preferred
+    /// over it.
     avoided: Option<String>,
     /// The addresses of the servers with a replica, from the latest probe.
     replicas: Vec<String>,
     errors: LastErrors,
     /// When the current server was last probed.
     probed_at: Option<Instant>,
-    /// The time until the next probe, while it is shorter than usual because the leader may be changing.
+    /// The shortened probe interval, used while a leader change is suspected.
     probe_after: Option<Duration>,
-    /// The servers that have not responded to a probe yet.
+    /// In-flight probes and their target addresses.
     probing: BTreeSet<(Probe, String)>,
-    /// The queues that pause until a leader has responded to a [`Probe::AwaitLeader`].
+    /// Request queues that are backing off until a leader responds to a [`Probe::AwaitLeader`].
     leader_waiters: Vec<Completion<()>>,
-    /// The requests that are in flight, by their numbers.
+    /// In-flight requests, keyed by transmission number.
     in_flight: BTreeMap<u64, InFlight>,
     next_number: u64,
     /// Whether the timer that checks for stalls is running.
     has_timer: bool,
 }
 
-/// The server to which new requests go.
+/// The server that receives new requests.
 struct Current {
     connection: Arc<Connection>,
-    /// `None` until it has responded to a probe.
+    /// `None` until the server responds to a probe.
     role: Option<ServerRole>,
-    /// When it last responded to a request.
+    /// Time of the server's last response.
     responded_at: Option<Instant>,
-    /// Since when all its responses have been refusals of reads as busy.
+    /// Start of the current streak in which every response was a read rejected as busy.
     busy_since: Option<Instant>,
 }
 
@@ -403,7 +405,7 @@ impl Current {
     }
 }
 
-/// When a server responds to the question where a group runs.
+/// Determines when a server responds to a topology probe.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Probe {
     AtOnce,
@@ -411,13 +413,13 @@ enum Probe {
     AwaitLeader,
 }
 
-/// A request to which a server has not responded yet.
+/// A request awaiting a response.
 struct InFlight {
     connection: Arc<Connection>,
-    /// Its id on that connection.
+    /// The request ID on `connection`.
     id: u64,
     is_command: bool,
-    /// When the response could have arrived, if the server were fast.
+    /// The time at which a fast server would have responded.
     expected_at: Instant,
     routed: RoutedRequest,
 }
@@ -426,7 +428,7 @@ impl RouterState {
     fn add_in_flight(&mut self, connection: &Arc<Connection>, routed: RoutedRequest) -> Transmission {
         debug_assert!(
             routed.skipped.iter().all(|(tried, _)| *tried != connection.address),
-            "each server is tried once"
+            "each server must be tried at most once"
         );
         let request = routed.request.for_group();
         let is_command = matches!(request, Some(GroupRequest::Propose(_)));
@@ -444,8 +446,8 @@ impl RouterState {
         Transmission { number, connection: Arc::clone(connection), id, is_read, sent_at: now }
     }
 
-    /// Returns the request, unless a failover has moved it. Its response then still shows that the server works.
-    /// Otherwise, the requests behind it would be moved too, again and again.
+    /// Returns the request, unless a failover has moved it. A late response still counts as proof that the
+    /// server works; otherwise the requests queued behind it would be moved over and over.
     fn on_outcome(&mut self, sent: &Transmission, outcome: &RpcResult) -> Option<RoutedRequest> {
         self.record(&sent.connection, outcome, sent.is_read, sent.sent_at.elapsed());
         Some(self.in_flight.remove(&sent.number)?.routed)
@@ -457,7 +459,7 @@ impl RouterState {
             self.has_timer = false;
             return None;
         }
-        // A slow read stays with a server that is alive, whatever the others say.
+        // A slow read is never moved off a live server, regardless of what other servers report.
         Some(self.stalled(|request| {
             request.is_command
                 || self.is_current(&request.connection)
@@ -465,7 +467,7 @@ impl RouterState {
         }))
     }
 
-    /// Records the outcome of a probe. Returns the queues whose wait for a leader is over.
+    /// Records the outcome of a probe. Returns the leader waiters to wake.
     fn end_probe(&mut self, source: &Connection, probe: Probe, outcome: &RpcResult) -> Vec<Completion<()>> {
         self.probing.remove(&(probe, source.address.clone()));
         match outcome {
@@ -537,7 +539,7 @@ impl RouterState {
 
     fn observe_current(&self) -> Option<CurrentServer<'_>> {
         let current = self.current.as_ref()?;
-        // The time doubles with each attempt, because the commands themselves may be slow.
+        // The limit doubles with each reroute, because the commands themselves may be slow.
         let limit = REROUTE_AFTER * (1 << self.reroutes.min(6));
         let is_stuck = |request: &InFlight| {
             request.is_command
@@ -552,7 +554,7 @@ impl RouterState {
         })
     }
 
-    /// Returns whether the current server is probed now.
+    /// Returns whether the current server is due for a probe, and if so schedules the next one.
     fn begin_probe(&mut self, now: Instant) -> bool {
         let interval = self.probe_after.unwrap_or(PROBE_INTERVAL);
         let is_due = self.probed_at.is_none_or(|probed_at| now >= probed_at + interval);
@@ -563,8 +565,8 @@ impl RouterState {
         is_due
     }
 
-    /// Records whether and how a server has responded to a request that `took` this time.
-    /// Leaves it if another one may do better.
+    /// Records the outcome of a request and the time it `took`. Abandons the server if another one may do
+    /// better.
     fn record(&mut self, source: &Arc<Connection>, outcome: &RpcResult, is_read: bool, took: Duration) {
         let rejection =
             if let Ok(Response::Rejected { reason, .. }) = outcome { Some(*reason) } else { None };
@@ -580,7 +582,7 @@ impl RouterState {
             current.responded_at = Some(now);
             current.busy_since = if is_busy && is_read { current.busy_since.or(Some(now)) } else { None };
             if current.busy_since.is_some_and(|since| now >= since + STALL_TIMEOUT) {
-                problem = Some(ServerProblem::Rejected("it is busy"));
+                problem = Some(ServerProblem::Rejected("server is busy"));
             }
             if problem.is_some() || rejection == Some(RejectionReason::TransferringLeadership) {
                 self.probe_after = Some(PROBE_SOON);
@@ -589,20 +591,20 @@ impl RouterState {
                 self.current = None;
                 self.probed_at = None;
             } else if took < REROUTE_AFTER {
-                // If all servers are slow, the client must stay patient, or it would leave a backlog of
-                // copies on each.
+                // Reset the backoff only on a fast response. If all servers are slow, rerouting would pile up
+                // duplicates on each.
                 self.reroutes = 0;
             }
         }
         match problem {
             Some(problem) => self.errors.record(&source.address, problem),
-            // A server whose state machine hangs can still refuse requests as busy.
+            // A busy rejection does not prove recovery: a server with a hung state machine sends it too.
             None if is_busy => {}
             None => self.errors.clear(&source.address),
         }
     }
 
-    /// Returns the connections on which the response to one of these requests is overdue, by their addresses.
+    /// Returns the connections that have an overdue request matching `is_relevant`, keyed by address.
     fn stalled(&self, is_relevant: impl Fn(&InFlight) -> bool) -> BTreeMap<String, Arc<Connection>> {
         let now = Instant::now();
         let is_busy =
@@ -637,8 +639,8 @@ impl RouterState {
     }
 }
 
-/// Returns an error if the server has certainly not executed the request, and another one can be tried at
-/// once.
+/// Returns an error if the server definitely did not execute the request, so that another server can be tried
+/// immediately.
 fn reason_to_skip(outcome: &RpcResult) -> Option<CallError> {
     match outcome {
         Err(error @ (CallError::Unreachable(_) | CallError::OtherCluster { .. })) => Some(error.clone()),
@@ -669,7 +671,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rejection_as_busy_does_not_show_that_a_server_works_again() {
+    fn busy_rejection_does_not_clear_server_error() {
         let pool =
             ConnectionPool::new(TcpOptions::default(), Weak::new(), ClusterPin::of_server(None), Vec::new);
         let server = pool.to("a:7000");

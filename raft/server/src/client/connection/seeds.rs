@@ -1,7 +1,7 @@
-//! Expands seed names that stand for several servers, such as a Kubernetes headless service.
+//! Expands seed names that resolve to several servers, such as a Kubernetes headless service.
 //!
-//! A connection to a name ends at the first IP address that accepts it. That server may be the caller itself,
-//! or may not be a member yet, so each IP address must also be tried as a seed of its own.
+//! Connecting to a name only reaches the first IP address that accepts. That server may be the caller itself,
+//! or may not be a member yet, so each IP address must also be tried as a separate seed.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -11,7 +11,7 @@ use crate::{
     task::{join_all, timeout},
 };
 
-/// A name that takes longer to resolve is used as it is.
+/// DNS lookup timeout, after which the name is used unexpanded.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns one address for each server behind `seed`. Blocks during the DNS lookup.

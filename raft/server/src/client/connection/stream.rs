@@ -1,8 +1,8 @@
-//! One TCP connection of a client to a server, from the handshake to its end.
+//! A single client-to-server TCP connection, from handshake to close.
 //!
-//! Only received bytes show that the server is alive. A successful write does not, because the operating
-//! system accepts bytes long after the link has failed. A missing response does not show the opposite,
-//! because the state machine may be slow. So a server that owes a response sends pongs meanwhile.
+//! Only received bytes prove that the server is alive. A successful write does not, because the OS accepts
+//! bytes long after the link has failed. Nor does a missing response prove that the server is dead, because
+//! the state machine may be slow. A server therefore sends pongs while a response is outstanding.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -32,28 +32,28 @@ use crate::{
     },
 };
 
-/// After this number of checks without a received byte, the server is suspected to be dead. The client leaves
-/// it if there is a better one.
+/// After this many liveness checks with no data received, the client suspects the server is dead and switches
+/// to a better one if available.
 const SUSPECT_CHECKS: u32 = 3;
 
-/// A server that owes only responses to watches begins its pongs this number of checks later.
+/// Extra liveness checks to allow when only watches are outstanding, because the server then starts sending
+/// pongs later.
 const QUIET_CHECKS: u32 = 4;
 
-/// After this number of checks without a received byte, the client closes the stream.
+/// After this many liveness checks with no data received, the client closes the stream.
 const DEAD_CHECKS: u32 = 12;
 
-/// After this time without a received byte, the client closes a stream that it does not use.
+/// The client closes an unused stream after receiving nothing for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(25);
 
-/// The maximum number of requests that wait for a stream, or for a server that has stopped responding.
+/// Maximum number of requests queued while connecting or while the server is unresponsive.
 pub(super) const QUEUED_MAX: usize = 4_096;
 
-/// The socket buffers can hold this number of bytes, so a write does not block while no more than these are
-/// unanswered.
+/// Number of bytes that fit in the socket buffers. A write does not block as long as outstanding requests
+/// stay within this size.
 const BUFFERED_BYTES: usize = 64 << 10;
 
-/// The response to a request, or why there is none. The request was not sent, unless the error is
-/// [`CallError::Unknown`].
+/// The result of an RPC. Any error other than [`CallError::Unknown`] means that the request was not sent.
 pub(crate) type RpcResult = Result<Response, CallError>;
 
 pub(crate) type OnResponse = Box<dyn FnOnce(RpcResult) + Send>;
@@ -62,13 +62,12 @@ pub(crate) type OnResponse = Box<dyn FnOnce(RpcResult) + Send>;
 pub(super) struct Outgoing {
     pub(super) id: u64,
     frame: Vec<u8>,
-    /// The [generation](ClusterPin::generation) of the cluster in which the request is valid, if it is not
-    /// valid in all.
+    /// The cluster [generation](ClusterPin::generation) that the request is restricted to, if any.
     generation: Option<u64>,
     caller: Caller,
 }
 
-/// What the stream keeps of a request until its response arrives.
+/// Per-request state, kept until the response arrives.
 struct Caller {
     bytes: usize,
     is_watch: bool,
@@ -77,9 +76,9 @@ struct Caller {
 
 /// A TCP connection to a server.
 ///
-/// If no other request is in progress, the caller's thread writes its request itself, because waking another
-/// thread would take longer. Otherwise the [writer thread](Self::start_writer) sends the request, together
-/// with all others that have arrived meanwhile. A third thread [receives](Self::receive) the responses.
+/// If no other request is in flight, the calling thread writes its request directly, which is faster than
+/// waking another thread. Otherwise the [writer thread](Self::start_writer) batches the request with any
+/// others that arrive in the meantime. A third thread [receives](Self::receive) the responses.
 pub(super) struct Stream {
     pin: Arc<ClusterPin>,
     /// The generation of the server's cluster.
@@ -89,33 +88,33 @@ pub(super) struct Stream {
     requests: Mutex<Requests>,
     /// Wakes the writer thread, which is started when it is first needed.
     writer: OnceLock<Sender<()>>,
-    /// The size of the largest request that the server accepts, and of the largest response that it sends.
+    /// The server's size limit for both requests and responses.
     max_request_bytes: usize,
 }
 
 #[derive(Default)]
 struct Requests {
     unsent: VecDeque<Outgoing>,
-    /// The requests that were sent but not answered yet, by their ids.
+    /// In-flight requests, keyed by request ID.
     sent: BTreeMap<u64, Caller>,
     sent_bytes: usize,
     /// The number of watches in `sent`.
     sent_watches: usize,
     /// Whether a thread is writing.
     is_writing: bool,
-    /// When the last response arrived. If the server owed none after that, when the next request was sent.
+    /// Time of the last response, or of the next request sent if nothing was outstanding in between.
     responded_at: Option<Instant>,
-    /// The number of bytes that had been received at the last check.
+    /// Total bytes received as of the last liveness check.
     received_bytes: u64,
-    /// The number of checks since a byte was received.
+    /// Number of consecutive liveness checks with no data received.
     silent_checks: u32,
-    /// How many of these checks found that the server owed only responses to watches, up to [`QUIET_CHECKS`].
-    /// It was right to be silent then, whatever the client has sent since.
+    /// Number of silent checks during which only watches were outstanding, capped at [`QUIET_CHECKS`].
+    /// Silence was expected then, regardless of what the client has sent since.
     quiet_checks: u32,
-    /// Whether the reading thread is passing a response to its caller, whose code may take long. It does not
-    /// read meanwhile, so the silence says nothing about the server.
+    /// Whether the reader thread is running a response callback, which may be slow. Nothing is read during
+    /// that time, so silence says nothing about the server.
     is_delivering: bool,
-    /// Whether the timer that checks for silence is running.
+    /// Whether the liveness check timer is running.
     has_timer: bool,
     /// The client sends no further requests. The stream is closed after its last response.
     is_retired: bool,
@@ -135,7 +134,7 @@ impl Outgoing {
             }
         );
         let caller = Caller { bytes: frame.len(), is_watch, on_response };
-        // An index of the log means nothing in another cluster.
+        // A log index is meaningless in another cluster.
         Self { id, frame, generation: has_index.then(|| pin.generation()), caller }
     }
 
@@ -146,14 +145,14 @@ impl Outgoing {
 }
 
 impl Stream {
-    /// Returns the stream, and the direction from which to [receive](Self::receive) its responses.
+    /// Returns the stream and the read half to pass to [`receive`](Self::receive).
     pub(super) fn new(
         connection: ServerConnection,
         pin: Arc<ClusterPin>,
         generation: u64,
     ) -> (Arc<Self>, ReadHalf) {
         let ServerConnection { reading, writing, socket, max_request_bytes, .. } = connection;
-        // Without the timeout, an unused stream only stays open for longer.
+        // Failing to set the timeout is harmless: an unused stream just stays open longer.
         let _limit = socket.set_read_timeout(Some(IDLE_TIMEOUT));
         let writing = Mutex::new(writing);
         let requests = Mutex::default();
@@ -161,7 +160,7 @@ impl Stream {
         (Arc::new(Self { pin, generation, socket, writing, requests, writer, max_request_bytes }), reading)
     }
 
-    /// Returns whether the server belongs to a cluster that the client has left for a restored one.
+    /// Returns whether the client has switched from this server's cluster to a restored one.
     pub(super) fn is_outdated(&self) -> bool {
         self.generation != self.pin.generation()
     }
@@ -174,7 +173,7 @@ impl Stream {
             return outgoing.reject(CallError::rejected(RejectionReason::TooLarge { size, max }));
         }
         if outgoing.generation.is_some_and(|generation| generation != self.generation) {
-            // The caller tries again with a request for the restored cluster.
+            // The caller retries with a request built for the restored cluster.
             return outgoing.reject(CallError::rejected(RejectionReason::NoLeader));
         }
         let mut requests = self.requests.lock();
@@ -197,7 +196,7 @@ impl Stream {
         }
     }
 
-    /// Drops a request without a response, unless writing it has begun.
+    /// Drops a request without completing it, unless its transmission has started.
     pub(super) fn cancel(&self, id: u64) {
         let mut requests = self.requests.lock();
         if let Some(position) = requests.unsent.iter().position(|outgoing| outgoing.id == id) {
@@ -205,7 +204,7 @@ impl Stream {
         }
     }
 
-    /// Has the writer thread send the waiting requests.
+    /// Wakes the writer thread to send the queued requests.
     fn wake_writer(self: &Arc<Self>) {
         let woken = self.writer.get_or_init(|| self.start_writer()).try_send(());
         if woken.is_err_and(|error| error.is_disconnected()) {
@@ -219,7 +218,7 @@ impl Stream {
         let (writer, wakeups) = bounded(1);
         let stream = Arc::downgrade(self);
         let write = move || {
-            // After the stream was dropped, the channel is closed and this loop ends.
+            // Dropping the stream closes the channel, which exits this loop.
             for () in wakeups.iter() {
                 if let Some(stream) = stream.upgrade() {
                     while stream.write_batch(send_paced) {}
@@ -230,8 +229,8 @@ impl Stream {
         writer
     }
 
-    /// Writes some of the waiting requests, unless another thread is writing. Returns whether the caller must
-    /// see to it that more are written.
+    /// Writes a batch of queued requests, unless another thread is writing. Returns whether the caller must
+    /// arrange for more to be written.
     fn write_batch(self: &Arc<Self>, send: fn(&mut WriteHalf, &[u8]) -> io::Result<()>) -> bool {
         let mut requests = self.requests.lock();
         if requests.is_writing || requests.unsent.is_empty() {
@@ -254,8 +253,8 @@ impl Stream {
         !requests.unsent.is_empty()
     }
 
-    /// Reads responses until the stream ends. Calls `on_members` when the server announces new addresses of
-    /// the cluster, and `is_used` when the stream is idle. Returns whether there was any response.
+    /// Reads responses until the stream closes. Calls `on_members` when the server announces new member
+    /// addresses, and `is_used` when the stream is idle. Returns whether any response was received.
     pub(super) fn receive(
         &self,
         reading: ReadHalf,
@@ -267,8 +266,8 @@ impl Stream {
         let mut has_responded = false;
         loop {
             let frame = match frames.read_next() {
-                // A caller that has seen the restored cluster must not get a response of the old one
-                // afterwards.
+                // Once a caller has seen the restored cluster, it must not receive responses from the old
+                // one.
                 Ok(frame) if !self.is_outdated() => frame,
                 Err(FrameError::Broken(error)) if is_timeout(&error) && is_used() => continue,
                 _ => break,
@@ -288,7 +287,7 @@ impl Stream {
                     continue;
                 }
                 Response::Partial(_) => break,
-                // A server sends the parts of a response one after the other.
+                // A server sends the parts of a response consecutively.
                 Response::Applied(replies) => drop(replies.splice(..0, partial.drain(..))),
                 _ => {}
             }
@@ -304,8 +303,7 @@ impl Stream {
         has_responded
     }
 
-    /// Tells all remaining callers that they will not get a response. Call this after
-    /// [`receive`](Self::receive).
+    /// Fails all remaining requests. Call this after [`receive`](Self::receive) returns.
     pub(super) fn fail_all(&self) {
         let (sent, unsent) = {
             let mut requests = self.requests.lock();
@@ -320,13 +318,13 @@ impl Stream {
         }
     }
 
-    /// Returns whether the server has been silent for longer than the interval of its pongs explains.
+    /// Returns whether the server has missed enough pong intervals to be suspected dead.
     pub(super) fn is_suspect(&self) -> bool {
         let requests = self.requests.lock();
         requests.silent_checks >= SUSPECT_CHECKS + requests.quiet_checks
     }
 
-    /// Closes the stream at once. The reading thread notices this, and tells all callers.
+    /// Closes the stream immediately. The reader thread then fails all outstanding requests.
     pub(super) fn close(&self) {
         self.socket.shut();
     }
@@ -344,8 +342,8 @@ impl Stream {
         }
     }
 
-    /// Checks at intervals whether the server is alive. This is necessary because a server whose machine has
-    /// failed does not close its connections.
+    /// Periodically checks whether the server is alive, because a failed machine does not close its
+    /// connections.
     fn start_silence_timer(self: &Arc<Self>) {
         let stream = Arc::downgrade(self);
         wake_after(PONG_INTERVAL, move || {
@@ -372,7 +370,8 @@ fn is_timeout(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut)
 }
 
-/// Like [`WriteHalf::send`], but waits for the pacer before each piece, which only the writer thread may do.
+/// Like [`WriteHalf::send`], but waits for the pacer before each chunk. Only the writer thread may block this
+/// way.
 fn send_paced(writing: &mut WriteHalf, mut bytes: &[u8]) -> io::Result<()> {
     while !bytes.is_empty() {
         let size = block_on(poll_fn(|context| writing.poll_piece(context, bytes.len())));
@@ -388,7 +387,7 @@ impl Requests {
         self.sent.len() == self.sent_watches
     }
 
-    /// Records a check for silence, at which the stream had received `received_bytes` in total.
+    /// Records a liveness check. `received_bytes` is the total received on the stream so far.
     fn count_check(&mut self, received_bytes: u64) {
         let has_received = received_bytes != self.received_bytes;
         self.received_bytes = received_bytes;
@@ -403,7 +402,8 @@ impl Requests {
         }
     }
 
-    /// Moves the next requests to `sent`, and returns their bytes. A large request is taken alone.
+    /// Moves the next batch of requests to `sent` and returns their bytes. A large request forms its own
+    /// batch.
     fn take_batch(&mut self) -> Vec<u8> {
         if self.sent.is_empty() {
             self.responded_at = Some(Instant::now());
@@ -418,9 +418,9 @@ impl Requests {
             let earlier = self.sent.insert(id, caller);
             assert!(
                 earlier.is_none(),
-                "each request of a connection has its own id, but {id} was used twice"
+                "duplicate request ID {id} on one connection"
             );
-            // The first one is not copied.
+            // Avoid copying the first frame.
             if bytes.is_empty() { bytes = frame } else { bytes.extend(frame) }
         }
         bytes

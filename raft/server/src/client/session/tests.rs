@@ -16,43 +16,43 @@ use crate::{
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What happens to a request between client and cluster.
+/// A fault injected into a request between the client and the cluster.
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Event {
     /// There is no connection, and the command is not sent.
     Unreachable,
-    /// The connection breaks before the command has arrived.
+    /// The connection breaks before the command arrives.
     RequestLost,
-    /// The connection breaks before the answer has arrived.
+    /// The connection breaks before the response arrives.
     AnswerLost,
-    /// The cluster has ended the command's session.
+    /// The cluster has expired the command's session.
     SessionEnded,
-    /// The command is refused for a reason that only an operator can remove.
+    /// The command is rejected for a reason that requires operator action.
     Stopped,
     /// All servers belong to another cluster now.
     OtherCluster,
     /// The leader is unknown.
     NoLeader,
-    /// The command needs a later version of the state.
+    /// The command needs a newer state machine version.
     VersionPending,
-    /// Nothing is wrong.
+    /// The request is delivered normally.
     Delivered,
 }
 
 const EVENTS: [Event; 5] =
     [Event::Unreachable, Event::RequestLost, Event::AnswerLost, Event::SessionEnded, Event::Delivered];
 
-/// A cluster of one node, and a connection to it.
+/// A single-node cluster and a connection to it.
 #[derive(Default)]
 struct Remote {
     replica: Mutex<Replica>,
-    /// What happens to the next requests. All later ones arrive normally.
+    /// Faults for the next requests. Later requests are delivered normally.
     events: Mutex<VecDeque<Event>>,
-    /// The responses that were held back, with their receivers.
+    /// Withheld responses and their callbacks.
     held: Mutex<Option<Vec<Held>>>,
     /// The number of commands in each request so far.
     requests: Mutex<Vec<usize>>,
-    /// The clients that wait for a leader.
+    /// Clients waiting for a leader.
     waiting: Mutex<Vec<Completion<()>>>,
 }
 
@@ -87,15 +87,15 @@ impl Remote {
 
     /// Sends the responses that were held back. Returns how many there were.
     fn release(&self) -> usize {
-        let held = mem::take(self.held.lock().as_mut().expect("answers are held back"));
+        let held = mem::take(self.held.lock().as_mut().expect("responses are held back"));
         let count = held.len();
         held.into_iter().for_each(|(on_replies, outcome)| on_replies(outcome));
         count
     }
 
-    /// Sends the responses that were held back, and all later ones at once.
+    /// Delivers the withheld responses and stops withholding new ones.
     fn stop_holding(&self) {
-        let held = self.held.lock().take().expect("answers are held back");
+        let held = self.held.lock().take().expect("responses are held back");
         held.into_iter().for_each(|(on_replies, outcome)| on_replies(outcome));
     }
 }
@@ -132,12 +132,12 @@ fn session(remote: &Arc<Remote>, window: u64) -> Session {
     Session { queue: RequestQueue::new(Arc::clone(remote) as _, options, None) }
 }
 
-/// Keeps the timer from ending the pause of the queue.
+/// Prevents the queue's backoff from expiring.
 fn pause_for_long(session: &Session) {
     session.queue.update(|state| state.pause.end = Some(Instant::now() + 10 * TIMEOUT));
 }
 
-/// Returns a session that is open, because it has sent one command.
+/// Returns a session that was opened by sending one command.
 fn open(window: u64) -> (Arc<Remote>, Session) {
     let remote = Arc::new(Remote::default());
     let session = session(&remote, window);
@@ -146,9 +146,9 @@ fn open(window: u64) -> (Arc<Remote>, Session) {
     (remote, session)
 }
 
-/// Returns the number of commands that the cluster had applied when it made this reply.
+/// Returns the number of commands that the cluster had applied when it produced this reply.
 fn count(result: Result<Reply, CallError>) -> Result<u64, CallError> {
-    let Reply::User(count) = result? else { panic!("not a reply of the state") };
+    let Reply::User(count) = result? else { panic!("expected a state machine reply") };
     Ok(str::from_utf8(&count).unwrap().parse().unwrap())
 }
 
@@ -200,11 +200,11 @@ fn live_through(events: &[Event], is_task: bool) {
 }
 
 #[test]
-fn a_command_takes_effect_once_whatever_happens_to_connections_and_sessions() {
+fn command_applies_at_most_once_despite_connection_and_session_loss() {
     thread::scope(|scope| {
         for first in EVENTS {
             for second in EVENTS {
-                // Run the cases at the same time, because most of the time they wait for the next attempt.
+                // Run the cases concurrently, because they spend most of their time in backoff.
                 scope.spawn(move || {
                     for third in EVENTS {
                         live_through(&[first, second, third, Event::SessionEnded], false);
@@ -236,7 +236,7 @@ fn commands_queued_while_the_session_opens_are_sent_in_one_request() {
 }
 
 #[test]
-fn commands_that_wait_for_a_session_try_again_when_none_could_be_opened() {
+fn queued_commands_retry_after_session_open_fails() {
     let remote = Arc::new(Remote::default());
     remote.hold();
     let session = session(&remote, 2);
@@ -248,7 +248,7 @@ fn commands_that_wait_for_a_session_try_again_when_none_could_be_opened() {
 }
 
 #[test]
-fn a_few_commands_are_sent_at_once_and_many_in_batches_in_their_order() {
+fn commands_are_batched_in_order_only_under_load() {
     let (remote, session) = open(1_024);
     remote.hold();
     let calls: Vec<_> = (0..1_000).map(|_| session.call("command".into())).collect();
@@ -260,7 +260,7 @@ fn a_few_commands_are_sent_at_once_and_many_in_batches_in_their_order() {
 }
 
 #[test]
-fn a_rejection_of_one_command_does_not_end_the_others_in_its_batch() {
+fn rejected_command_does_not_fail_its_batch() {
     let remote = Arc::new(Remote::default());
     remote.hold();
     let session = session(&remote, 1_024);
@@ -290,7 +290,7 @@ fn dropped_commands_keep_their_window_slots_and_queued_ones_are_not_sent() {
 }
 
 #[test]
-fn a_long_queue_of_commands_that_are_answered_at_once_needs_no_deep_stack() {
+fn synchronous_responses_do_not_overflow_stack() {
     let (remote, session) = open(2);
     remote.hold();
     let mut calls: Vec<_> = (0..20_000).map(|_| session.call("command".into())).collect();
@@ -298,9 +298,9 @@ fn a_long_queue_of_commands_that_are_answered_at_once_needs_no_deep_stack() {
     assert!(calls.iter_mut().all(|call| call.wait(Duration::ZERO).is_ok()));
 }
 
-/// Whatever has happened to a command that is kept, later commands go on, and its result stays right.
+/// No fault on a pending command may block later commands or make its own result incorrect.
 #[test]
-fn a_command_that_nobody_waits_for_holds_up_no_later_one() {
+fn unawaited_command_does_not_block_later_commands() {
     use Event::{AnswerLost, RequestLost, SessionEnded, Stopped, Unreachable};
     let cases: [(&[Event], &[_]); 6] = [
         (&[Unreachable], &[Ok(())]),
@@ -314,7 +314,7 @@ fn a_command_that_nobody_waits_for_holds_up_no_later_one() {
         let (remote, session) = open(2);
         remote.events.lock().extend(events);
         let mut kept = session.call("kept".into());
-        wait_until("the command is sent again", || remote.events.lock().is_empty());
+        wait_until("the command is retried", || remote.events.lock().is_empty());
         (0..5).for_each(|_| assert!(call(&session, "later").is_ok(), "{events:?}"));
         for result in results {
             assert_eq!(kept.wait(TIMEOUT).map(drop), *result, "{events:?}");
@@ -362,7 +362,7 @@ fn election_ends_only_a_backoff_that_waits_for_a_leader() {
 }
 
 #[test]
-fn a_session_is_closed_when_it_is_dropped_and_its_commands_have_ended() {
+fn dropped_session_closes_after_its_commands_complete() {
     let (remote, session) = open(2);
     remote.hold();
     let mut calls = [(); 3].map(|()| session.call("command".into()));

@@ -1,8 +1,9 @@
-//! Decides whether a server has caught up, so that its join or its promotion may end.
+//! Decides whether a server has caught up enough to complete its join or promotion.
 //!
-//! Before it votes, the server must have restored and applied all its groups. As in the thesis (§4.2.1), this
-//! is measured in rounds: in each, it must apply what was committed when the round began. A group that has
-//! failed or lost its majority on the other servers is not awaited, because it may never send its state.
+//! Before it becomes a voter, a server must restore and apply all its groups. As in the thesis (§4.2.1),
+//! progress is measured in rounds: in each round, the server must apply everything that was committed when
+//! the round started. Groups that have failed or lost quorum on the other servers are skipped, because they
+//! may never send their state.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -16,30 +17,29 @@ use crate::{
     replica::{GroupConfig, MetadataCache},
 };
 
-/// A round that takes less than this is the last one.
+/// Catch-up is complete once a round takes less than this.
 const SHORT_ROUND: Duration = Duration::from_secs(3);
 
-/// The round with this number is the last one too. If the states are busy all the time, rounds never get
-/// shorter.
+/// Maximum number of catch-up rounds. If the state machines are constantly busy, rounds never get shorter.
 const ROUNDS_MAX: u32 = 3;
 
-/// A group is still awaited until it has been unavailable for so many election timeouts. It may only be
-/// electing a leader.
+/// Number of election timeouts to wait before skipping an unavailable group, which may just be electing a
+/// leader.
 const UNAVAILABLE_TIMEOUTS: u32 = 10;
 
 /// The progress of one server that is catching up.
 #[derive(Default)]
 pub(in crate::cluster) struct CatchUp {
-    /// The number of rounds that have ended, and the start of the current one.
+    /// Number of completed rounds.
     rounds: u32,
     round_start: Option<Instant>,
-    /// The entry of each group that the server must apply in this round.
+    /// For each group, the index that the server must apply in this round.
     targets: BTreeMap<GroupId, u64>,
     unavailable_since: BTreeMap<GroupId, Instant>,
 }
 
 impl CatchUp {
-    /// Asks all servers how far they have got. Returns why `server` has not caught up yet.
+    /// Polls all servers for their progress. Returns why `server` has not caught up, or `None` if it has.
     pub(in crate::cluster) async fn blocker(
         &mut self,
         metadata: &MetadataCache,
@@ -53,12 +53,13 @@ impl CatchUp {
         let round_start = *self.round_start.get_or_insert_with(Instant::now);
         let answers =
             peers.call_all(snapshot.members.iter().map(|(id, _)| id), request.clone(), PROBE_TIMEOUT).await;
-        // These come last, because a server that is down may have delayed the other answers.
+        // Query `server` last, because a peer that is down may have delayed the other responses.
         let status = peers.call(server, rpc::GetServerStatus, PROBE_TIMEOUT).await;
         let (Ok(status), Ok(own)) = (status, peers.call(server, request, PROBE_TIMEOUT).await) else {
             self.unavailable_since.clear();
             return Some(format!(
-                "{server} does not answer: check that it is running. To give up, remove it, or demote it if it is being promoted"
+                "{server} is not responding; if it cannot be started, remove it (or demote it if it is \
+                 being promoted)"
             ));
         };
         let statuses = BTreeMap::from([(server.node_id(), status)]);
@@ -72,7 +73,7 @@ impl CatchUp {
             let Some(committed) = commit_index(replicas) else {
                 let since = self.unavailable_since.entry(group).or_insert_with(Instant::now);
                 if since.elapsed() / UNAVAILABLE_TIMEOUTS < election_timeout {
-                    unavailable = Some(format!("{server} waits a moment for {}", metadata.describe(group)));
+                    unavailable = Some(format!("{server} is waiting for {} to become available", metadata.describe(group)));
                 }
                 continue;
             };
@@ -80,7 +81,7 @@ impl CatchUp {
             let target = *self.targets.entry(group).or_insert(committed);
             match health.problem(server.node_id(), &metadata.name_of(group)) {
                 Some(problem) if problem.is_fault() => {
-                    // The targets will be out of date when the fault has ended.
+                    // The targets will be stale by the time the fault clears.
                     *self = Self::default();
                     return Some(format!("{server} {problem}"));
                 }
@@ -99,7 +100,7 @@ impl CatchUp {
         self.round_start = None;
         self.targets.clear();
         let is_last = round_start.elapsed() < SHORT_ROUND || self.rounds >= ROUNDS_MAX;
-        (!is_last).then(|| format!("{server} must apply the latest entries"))
+        (!is_last).then(|| format!("{server} has not applied the latest entries yet"))
     }
 }
 
@@ -114,8 +115,7 @@ fn awaited_groups(metadata: &ClusterMetadata, server: ServerId) -> Vec<GroupId> 
     groups
 }
 
-/// Returns the commit index of a group, unless the group has no leader with a majority, or no state that
-/// works.
+/// Returns a group's commit index, or `None` if it has no leader with a quorum or no working state machine.
 fn commit_index<'a>(mut replicas: impl Iterator<Item = &'a ReplicaProgress> + Clone) -> Option<u64> {
     let committed = replicas.clone().filter_map(|replica| replica.committed).max()?;
     // A new leader is about to commit its first entry.

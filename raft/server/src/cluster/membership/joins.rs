@@ -1,9 +1,10 @@
-//! Decides when the join of a server ends. Only the leader of the metadata does this.
+//! Completes or cancels server joins. Runs only on the metadata leader.
 //!
-//! A new server is a learner in all its groups, until it has [caught up](super::catch_up). So nothing
-//! depends on it during that time. If it stops answering meanwhile, its join is cancelled.
+//! A new server is a learner in all its groups until it has [caught up](super::catch_up), so nothing depends
+//! on it yet. If it stops responding in the meantime, its join is canceled.
 //!
-//! The join of a voter ends when it gets its vote on the metadata. That of a read replica ends here.
+//! A voter's join completes when it is promoted in the metadata group. A read replica's join is completed
+//! here.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -19,13 +20,13 @@ use crate::{
 };
 
 struct Joiner {
-    /// When it last responded to this leader, or was first seen.
+    /// When the server last responded to this leader, or was first seen.
     last_seen: Instant,
     catch_up: CatchUp,
 }
 
 impl MembershipController {
-    /// Completes the joins of learners, and cancels those of servers that have not answered for `timeout`.
+    /// Completes learner joins, and cancels the join of any server that has not responded for `timeout`.
     pub(crate) async fn watch_joins(&self, timeout: Duration) {
         let mut joiners = BTreeMap::new();
         loop {
@@ -45,7 +46,7 @@ impl MembershipController {
     }
 
     async fn check_join(&self, node: ServerId, joiner: &mut Joiner, timeout: Duration) {
-        // If a command is lost, it is repeated after the next check.
+        // A lost command is retried after the next check.
         let submit = |change| self.metadata.submit(&MetadataCommand::Members(change));
         let Some(member) = self.metadata.snapshot().members.get(node).cloned() else { return };
         if self.peers.is_running(GroupId::METADATA, node).await {
@@ -62,8 +63,8 @@ impl MembershipController {
         } else if joiner.last_seen.elapsed() >= timeout {
             warn!(
                 self.conditions.logger(),
-                "cancelling the join of {node}, which has not answered for {timeout:.0?}: start it again with an empty \
-                 directory"
+                "canceling the join of {node}, which has not responded for {timeout:.0?}; restart it with \
+                 an empty directory"
             );
             submit(MemberChange::CancelJoin(node));
         }

@@ -1,4 +1,4 @@
-//! Makes the Raft memberships of the groups that this server leads match the metadata.
+//! Reconciles the Raft membership of each group that this server leads with the metadata.
 
 mod catch_up;
 mod joins;
@@ -19,14 +19,14 @@ use crate::{
     util::backoff::{Backoff, BackoffRange},
 };
 
-/// The maximum number of named groups whose members are changed at the same time. Each change may have to
-/// send the whole state of a group.
+/// Maximum number of concurrent membership changes in named groups. Each may have to transfer a group's
+/// entire state.
 const CHANGES_MAX: usize = 16;
 
-/// The backoff before a change of members that has failed is repeated.
+/// Backoff before retrying a failed membership change.
 const BACKOFF: BackoffRange = BackoffRange { min: Duration::from_millis(100), max: Duration::from_secs(1) };
 
-/// Changes the members of groups, and ends the joins of servers.
+/// Runs membership changes, and completes or cancels server joins.
 pub(crate) struct MembershipController {
     metadata: Arc<MetadataStore>,
     replicas: Arc<Replicas>,
@@ -49,10 +49,10 @@ impl MembershipController {
         }
     }
 
-    /// Changes the members of the groups that this server leads, and that do not have the desired ones.
+    /// Runs membership changes for the groups that this server leads, until they have their desired members.
     pub(crate) async fn run(&self) {
         let mut changes = TaskSet::new();
-        // When to repeat the changes that have failed.
+        // Retry schedule for failed changes.
         let mut retries = BTreeMap::<GroupId, (Instant, Backoff)>::new();
         loop {
             let mut converging = self.converging_groups();
@@ -60,7 +60,7 @@ impl MembershipController {
             if retries.is_empty() {
                 self.conditions.clear(Kind::MembershipDelayed);
             }
-            // Groups that fail again and again must not take the places of the others.
+            // Groups that keep failing must not starve the others.
             converging.sort_by_key(|group| (group.is_named(), retries.get(group).map(|(due, _)| *due)));
             for group in converging {
                 if group.is_named() && changes.len() >= CHANGES_MAX {
@@ -84,13 +84,13 @@ impl MembershipController {
                 raise!(
                     self.conditions,
                     Kind::MembershipDelayed,
-                    "cannot change the members of {group} now, and will try again: {reason}"
+                    "cannot change the membership of {group} (will retry): {reason}"
                 );
             }
         }
     }
 
-    /// Returns the groups that do not have their desired members, in the order of their ids.
+    /// Returns the groups that do not have their desired members, sorted by ID.
     fn converging_groups(&self) -> Vec<GroupId> {
         let membership = self.metadata.status().core.membership;
         let metadata = self.metadata.snapshot();

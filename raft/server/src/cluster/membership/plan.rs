@@ -1,7 +1,8 @@
-//! Decides the next step from a group's Raft membership to the desired one (thesis §4). Without I/O.
+//! Plans the next step from a group's current Raft membership toward the desired one (thesis §4). Performs no
+//! I/O.
 //!
-//! A new replica is first a learner, and becomes a voter when it has caught up (§4.2.1). Each step is short,
-//! and no step waits for a server. So a server that is down delays only what really depends on it.
+//! A new replica starts as a learner and is promoted once it has caught up (§4.2.1). Steps are short and
+//! never wait for a server, so a server that is down delays only the steps that actually depend on it.
 
 use std::collections::BTreeSet;
 
@@ -10,29 +11,29 @@ use crate::consensus::{Membership, NodeId};
 /// The members that a group should have according to the metadata.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(in crate::cluster) struct DesiredMembers {
-    /// No other voter is removed until all of these are voters.
+    /// Required voters. No other voter is removed until all of these are promoted.
     pub(super) voters: Vec<NodeId>,
-    /// These become voters when they are ready, but nothing waits for them.
+    /// Replicas to promote once they are ready. No other change waits for them.
     pub(super) joining: Vec<NodeId>,
-    /// These are learners, even if they are not running, and are not promoted. A voter among them is demoted
-    /// when it would otherwise be removed.
+    /// Permanent learners, which are added even if they are not running. A voter listed here is demoted
+    /// instead of removed.
     pub(super) learners: Vec<NodeId>,
-    /// These voters are not removed for now.
+    /// Voters that must not be removed yet.
     pub(super) kept: Vec<NodeId>,
 }
 
-/// What the leader has found out about the replicas.
+/// The leader's observations of the replicas.
 #[derive(Default)]
 pub(super) struct Observed {
-    /// The replicas that have just responded.
+    /// Replicas that responded to the latest probe.
     pub(super) running: BTreeSet<NodeId>,
-    /// The learners that have applied the log. For the metadata, they must have caught up in all groups.
+    /// Learners that have applied the log. Metadata learners must have caught up in all their groups.
     pub(super) caught_up: BTreeSet<NodeId>,
 }
 
 #[derive(PartialEq, Eq, Debug)]
 pub(super) enum Step {
-    /// Change the membership to this one.
+    /// Switch to this membership.
     Change {
         voters: Vec<NodeId>,
         learners: Vec<NodeId>,
@@ -55,8 +56,8 @@ impl DesiredMembers {
         self.wanted().chain(self.learners.iter().copied())
     }
 
-    /// Returns the same members, but only those voters that are running stay until the new ones have their
-    /// votes.
+    /// Returns a variant that removes outgoing voters immediately if they are down. Running voters still stay
+    /// until their replacements are promoted.
     pub(super) fn without_waiting(&self, membership: &Membership, observed: &Observed) -> Self {
         let (voters, joining) = self.wanted().partition(|node| membership.voters.contains(*node));
         let kept = membership.voters.nodes().filter(|node| observed.running.contains(node)).collect();
@@ -74,11 +75,11 @@ impl DesiredMembers {
         let is_learner =
             |node: &NodeId| !voters.contains(node) && (membership.contains(*node) || is_running(node));
         let candidates: Vec<_> = self.wanted().filter(is_learner).collect();
-        let learners_beside = |voters: &[NodeId], candidates: &[NodeId]| -> Vec<_> {
+        let learners_excluding = |voters: &[NodeId], candidates: &[NodeId]| -> Vec<_> {
             let learners = candidates.iter().chain(&self.learners);
             learners.copied().filter(|node| !voters.contains(node)).collect()
         };
-        let learners = learners_beside(voters, &candidates);
+        let learners = learners_excluding(voters, &candidates);
         if learners.iter().collect::<BTreeSet<_>>() != membership.learners.iter().collect() {
             return Step::Change { voters: voters.to_vec(), learners };
         }
@@ -92,12 +93,12 @@ impl DesiredMembers {
         if shrunk == voters && self.wanted().all(|node| voters.contains(&node)) {
             return Step::Done;
         }
-        // The group would stop for good in a membership whose majority is down, because it could not commit
-        // the way back.
+        // If a majority of the new voters were down, the group would be stuck: it could not even commit a
+        // rollback.
         let is_safe =
             |next: &Vec<NodeId>| 2 * next.iter().filter(|node| is_running(node)).count() > next.len();
         match [shrunk, grown].into_iter().find(|next| next != voters && is_safe(next)) {
-            Some(voters) => Step::Change { learners: learners_beside(&voters, &candidates), voters },
+            Some(voters) => Step::Change { learners: learners_excluding(&voters, &candidates), voters },
             None if candidates.iter().any(is_running) => Step::Wait,
             None => Step::Blocked,
         }
@@ -134,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_is_moved_only_when_the_new_one_has_caught_up() {
+    fn move_waits_for_new_replica_to_catch_up() {
         let desired = desired(&[2, 3, 4], &[]);
         let all = [1, 2, 3, 4];
         assert_eq!(step(&desired, &[1, 2, 3], &[], &[1, 2, 3], &[]), Step::Blocked);
@@ -143,7 +144,7 @@ mod tests {
         assert_eq!(
             step(&desired, &[1, 2, 3], &[4], &[1, 2, 3], &[4]),
             Step::Blocked,
-            "it has died meanwhile"
+            "the learner died after catching up"
         );
         assert_eq!(step(&desired, &[1, 2, 3], &[4], &all, &[4]), change(&[2, 3, 4], &[]));
         assert_eq!(step(&desired, &[2, 3, 4], &[], &[], &[]), Step::Done);
@@ -160,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_desired_learner_is_neither_awaited_nor_promoted() {
+    fn desired_learner_is_neither_awaited_nor_promoted() {
         let desired = DesiredMembers { learners: nodes(&[3]), ..desired(&[1, 2], &[]) };
         assert_eq!(step(&desired, &[1], &[2], &[], &[]), change(&[1], &[2, 3]));
         assert_eq!(step(&desired, &[1], &[2, 3], &[1, 2, 3], &[2, 3]), change(&[1, 2], &[3]));
@@ -184,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_learner_that_is_no_longer_wanted_is_removed_and_a_kept_voter_is_not() {
+    fn unwanted_learner_is_removed_but_kept_voter_stays() {
         let desired = DesiredMembers { kept: nodes(&[3]), ..desired(&[1, 2], &[]) };
         assert_eq!(step(&desired, &[1, 2, 3], &[4], &[], &[]), change(&[1, 2, 3], &[]));
         assert_eq!(step(&desired, &[1, 2, 3], &[], &[], &[]), Step::Done);

@@ -1,5 +1,5 @@
-//! The task with which the leader of a group changes its Raft membership to the desired one, and records that
-//! in the metadata. It is the same for the metadata and for all other groups.
+//! The task that a group's leader runs to reach the desired Raft membership and record the result in the
+//! metadata. Used for all groups, including the metadata group.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,11 +27,10 @@ use crate::{
     util::backoff::BackoffRange,
 };
 
-/// A learner that lacks more committed entries than this is not promoted, because commits might have to wait
-/// for it.
+/// A learner that lags by more committed entries than this is not promoted, because it could delay commits.
 const LAG_MAX: u64 = 4_096;
 
-/// Returns the members that a group should have. `None` if there is no such group.
+/// Returns a group's desired members, or `None` if the group does not exist.
 pub(in crate::cluster) fn desired_members(
     metadata: &ClusterMetadata,
     group: GroupId,
@@ -43,8 +42,9 @@ pub(in crate::cluster) fn desired_members(
         return Some(DesiredMembers { voters, learners, ..Default::default() });
     }
     let members = &metadata.members;
-    // A server stops when it learns that it was removed, so it stays until the replicas of other groups have
-    // left it. It has no vote meanwhile, because it may be dead. One whose data are lost is gone anyway.
+    // A server stops as soon as it learns of its removal, so it stays a member until its other replicas have
+    // moved away. It is only a learner in the meantime, because it may be dead. A server that lost its data
+    // is gone anyway.
     let leaving = members.matching(|member| member.state == MemberState::Leaving && !member.is_lost);
     let leaving = leaving.filter(|server| metadata.groups.has_replicas_on(*server));
     Some(DesiredMembers {
@@ -55,7 +55,7 @@ pub(in crate::cluster) fn desired_members(
     })
 }
 
-/// Returns the commands that record in the metadata what a group with this membership has achieved.
+/// Returns the metadata commands that record which pending changes `membership` completes.
 fn done_changes(metadata: &ClusterMetadata, group: GroupId, membership: &Membership) -> Vec<MetadataCommand> {
     if let Some(placement) = metadata.groups.group(group) {
         let is_done = !placement.is_converged && *membership == placement.desired_membership();
@@ -65,7 +65,7 @@ fn done_changes(metadata: &ClusterMetadata, group: GroupId, membership: &Members
     if group != GroupId::METADATA || membership.voters.is_joint() {
         return Vec::new();
     }
-    // The join of a learner does not end with a change of the membership, so `check_join` completes it.
+    // No membership change marks the end of a learner's join, so `check_join` completes it.
     let has_role = |(node, member): &(ServerId, &Member)| match (member.state, member.is_learner) {
         (MemberState::Joining | MemberState::Changing, false) => membership.voters.contains(node.node_id()),
         (MemberState::Changing, true) => membership.learners.contains(&node.node_id()),
@@ -81,23 +81,23 @@ fn done_changes(metadata: &ClusterMetadata, group: GroupId, membership: &Members
     changes.map(MetadataCommand::Members).collect()
 }
 
-/// Returns whether the leader of the metadata has anything to do, if the metadata are current.
+/// Returns whether the metadata leader has pending work, assuming that `metadata` is up to date.
 pub(super) fn is_metadata_converging(metadata: &ClusterMetadata, membership: &Membership) -> bool {
     let step = |desired: DesiredMembers| desired.next_step(membership, &Observed::default());
     desired_members(metadata, GroupId::METADATA).map(step) != Some(Step::Done)
         || !done_changes(metadata, GroupId::METADATA, membership).is_empty()
 }
 
-/// Why the members of a group cannot be changed now.
+/// Why a membership change is currently blocked.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Blocker {
-    #[error("the metadata have no leader")]
+    #[error("the metadata group has no leader")]
     NoMetadataLeader,
-    #[error("a majority of the replicas does not answer")]
+    #[error("a majority of the replicas is not responding")]
     NoMajority,
-    #[error("{0} does not answer, or does not run the group")]
+    #[error("{0} is not responding or is not running the group")]
     NotRunning(ServerId),
-    #[error("its state has failed, so {0} may not get a copy of it")]
+    #[error("the group's state machine has failed, so {0} may be unable to get a snapshot")]
     StateMachineFailed(ServerId),
     #[error(transparent)]
     Version(#[from] UnsupportedVersion),
@@ -117,7 +117,7 @@ pub(super) struct MembershipTask<'a> {
     replica: Arc<Replica>,
     /// The entry that each learner must receive and apply before it is promoted.
     targets: BTreeMap<NodeId, LogIndex>,
-    /// For a vote on the metadata, a server must also catch up in all its other groups.
+    /// To become a metadata voter, a server must also catch up in all its other groups.
     catch_ups: BTreeMap<NodeId, CatchUp>,
 }
 
@@ -136,8 +136,7 @@ impl<'a> MembershipTask<'a> {
         }
     }
 
-    /// Takes steps until there is nothing more to do for this leader. Returns the reason if it cannot go on
-    /// now.
+    /// Runs steps until this leader has nothing left to do, or returns what is blocking it.
     pub(super) async fn run(mut self) -> Result<(), Blocker> {
         let mut backoff = BackoffRange::OPERATION.start();
         loop {
@@ -147,7 +146,7 @@ impl<'a> MembershipTask<'a> {
                 continue;
             }
             let (step, problems) = self.plan(&desired, &status).await;
-            // The probes take time. A server that was removed meanwhile has no groups left to catch up in.
+            // Replan if needed: a server removed during the probes has no groups left to catch up in.
             if desired_members(&self.metadata.snapshot(), self.replica.group) != Some(desired) {
                 continue;
             }
@@ -163,11 +162,12 @@ impl<'a> MembershipTask<'a> {
         }
     }
 
-    /// Returns the status of the leader, the desired members, and what to record in the metadata. `None` if
-    /// the replica does not lead, or the group was removed.
+    /// Returns the leader's status, the desired members, and the commands to record in the metadata. Returns
+    /// `None` if the replica is not the leader or the group was removed.
     ///
-    /// The metadata are read after this replica became the leader, and before a majority confirms that it
-    /// still is. So no later leader works with older metadata, and no earlier one can commit another change.
+    /// The metadata is read after this replica became the leader and before a majority confirms its
+    /// leadership. As a result, no later leader acts on older metadata, and no earlier leader can commit
+    /// another change.
     async fn read_current(&self) -> Result<Option<(Status, DesiredMembers, Vec<MetadataCommand>)>, Blocker> {
         let node = &self.replica.node;
         let group = self.replica.group;
@@ -188,13 +188,12 @@ impl<'a> MembershipTask<'a> {
         if after.role != StateRole::Leader || after.hard_state.term != before.hard_state.term {
             return Ok(None);
         }
-        // A new leader may only now have applied a change of its predecessor.
+        // A new leader may have only just applied a membership change from the previous leader.
         let is_unchanged = after.membership == before.membership;
         Ok(found.map(|(desired, done)| (after, desired, if is_unchanged { done } else { Vec::new() })))
     }
 
-    /// Asks the replicas whether they are running, until it is clear what to do. Also returns what is wrong
-    /// with them.
+    /// Probes the replicas until the next step is known. Also returns the problems found.
     async fn plan(&mut self, desired: &DesiredMembers, status: &Status) -> (Step, Vec<Blocker>) {
         let membership = &status.membership;
         let mut observed = Observed::default();
@@ -240,9 +239,9 @@ impl<'a> MembershipTask<'a> {
         if self.replica.failed_at().is_none() || !matches!(step, Step::Wait | Step::Blocked) {
             return (step, problems);
         }
-        // A failed state makes no snapshots, so a new replica may have to wait until the command is skipped.
-        // That needs the promise of every member, so those that are leaving and down go without their
-        // successors.
+        // A failed state machine takes no snapshots, so a new replica may have to wait until the command is
+        // skipped. Skipping requires a promise from every member, so outgoing voters that are down are
+        // removed without waiting for their replacements.
         let lacking = desired
             .wanted()
             .filter(|node| observed.running.contains(node) && !membership.voters.contains(*node));
@@ -253,8 +252,8 @@ impl<'a> MembershipTask<'a> {
         }
     }
 
-    /// Returns `node` if it is running, and may be a voter. Also returns whether it has caught up, if it
-    /// `has_log`.
+    /// Checks that `node` is running and eligible to vote. Returns the node and whether it has caught up,
+    /// which requires `has_log`.
     async fn probe(
         &self,
         node: NodeId,
@@ -266,7 +265,7 @@ impl<'a> MembershipTask<'a> {
         if !self.peers.is_running(group, ServerId::of(node)).await {
             return Err(Blocker::NotRunning(ServerId::of(node)));
         }
-        // The placement table has chosen the server without knowing its program.
+        // The placement table chose the server without knowing which versions its application supports.
         if !membership.voters.contains(node) && self.replica.state_version() > 1 {
             check_version(self.peers, group, &[self.replica.id()], ServerId::of(node)).await?;
         }
@@ -287,14 +286,14 @@ impl<'a> MembershipTask<'a> {
         self.replica.failed_at().is_some() || applied.as_ref() >= self.targets.get(&node)
     }
 
-    /// Changes the membership, and waits until that is settled.
+    /// Changes the membership and waits until the change is settled.
     async fn change(&self, from: &Membership, voters: &[NodeId], learners: &[NodeId]) -> Result<(), Blocker> {
         debug_assert!(!voters.is_empty() && !learners.iter().any(|learner| voters.contains(learner)));
-        debug_assert!(voters.iter().all(|voter| from.contains(*voter)), "a voter is first a learner");
+        debug_assert!(voters.iter().all(|voter| from.contains(*voter)), "a new voter must be a learner first");
         result_of(Some(self.replica.node.replace_membership(from, voters, learners).await)).map(drop)
     }
 
-    /// Records in the metadata what the group has achieved, as soon as any majority of its voters knows the
+    /// Records completed changes in the metadata, once every majority of the group's voters knows the
     /// membership.
     async fn record(&self, membership: &Membership, commands: &[MetadataCommand]) -> Result<(), Blocker> {
         let voters = membership.voters.incoming.nodes();

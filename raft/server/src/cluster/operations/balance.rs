@@ -1,4 +1,4 @@
-//! Chooses new leaders for groups, so that all servers lead about the same number of them.
+//! Rebalances leadership so that all servers lead about the same number of groups.
 
 use std::{collections::BTreeMap, mem};
 
@@ -11,11 +11,11 @@ pub(super) struct LedGroup {
     pub(super) servers: Vec<ServerId>,
 }
 
-/// Returns the groups that should get another leader, and the server that should lead them.
+/// Returns the groups whose leadership should move, each with its target server.
 ///
-/// A group moves to the server that leads the fewest groups, if that leads at least two less than the current
-/// leader. This is repeated until no group moves. So two servers that share a group end up with about the
-/// same number.
+/// Leadership moves to the server that leads the fewest groups, provided that it leads at least two fewer
+/// than the current leader. This repeats until nothing moves, so any two servers that share a group end up
+/// leading about the same number.
 pub(super) fn balance(groups: &[LedGroup]) -> BTreeMap<GroupId, ServerId> {
     let mut counts = BTreeMap::<ServerId, usize>::new();
     for led in groups {
@@ -43,8 +43,8 @@ pub(super) fn balance(groups: &[LedGroup]) -> BTreeMap<GroupId, ServerId> {
 mod tests {
     use super::*;
 
-    /// Returns the number of groups that each server leads in the end, and the number of changes. Each group
-    /// is given as its servers, beginning with the leader.
+    /// Returns how many groups each server leads after balancing, and the number of transfers. Each group is
+    /// given as a list of servers, leader first.
     fn after(groups: &[&[u64]]) -> (Vec<usize>, usize) {
         let led = |(number, servers): (u32, &&[u64])| LedGroup {
             group: GroupId(number),

@@ -1,4 +1,4 @@
-//! Operations on groups: transfers their leadership, moves their replicas, and removes them.
+//! Group operations: leadership transfer, replica moves and group removal.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ use crate::{
     task::block_on,
 };
 
-/// How long the balancing of leaders waits for groups that have none, and for replicas that are starting.
+/// How long leader balancing waits for leaderless groups and for replicas that are still starting.
 const ELECTION_WAIT: Duration = Duration::from_secs(3);
 
 impl Operations {
@@ -30,12 +30,12 @@ impl Operations {
         if !group.is_named() {
             return rejected(
                 RejectionCause::NotPossible,
-                "the main group cannot be removed: to end the cluster, stop its servers",
+                "the main group cannot be removed; to shut down the cluster, stop its servers",
             );
         }
         self.metadata.commit_one(MetadataCommand::Groups(GroupChange::Remove(group)))?;
-        // The other servers stop their replicas when they apply the change. On this server, the group must
-        // not serve any request after this method has returned. If its state hangs, a condition says so.
+        // Other servers stop their replicas when they apply the change, but the local replica must not serve
+        // any request after this method returns. A hung state machine is reported as a condition.
         let _hung = self.replicas.reconcile(group);
         Ok(())
     }
@@ -51,7 +51,7 @@ impl Operations {
         if !group.is_named() {
             return rejected(
                 RejectionCause::NotPossible,
-                "the main group has a replica on every server: replace the server instead",
+                "the main group has a replica on every server; replace the server instead",
             );
         }
         let placement = || self.metadata.snapshot().groups.group(group).cloned();
@@ -63,20 +63,20 @@ impl Operations {
             Some(placement) if placement.has_voter_on(new) => Ok(move_blocker(&placement)),
             Some(_) => rejected(
                 RejectionCause::Conflict,
-                "another operation has moved the replica elsewhere meanwhile",
+                "a concurrent operation moved the replica elsewhere",
             ),
             None => self.metadata.check_reply(GroupReply::NoGroup).map(|()| None),
         })
     }
 
-    /// Transfers the group's leadership to its replica on `server`, if that is healthy.
+    /// Transfers the group's leadership to `server`, provided that its replica is healthy.
     pub(super) fn transfer(
         &self,
         group: GroupId,
         server: ServerId,
         blocked_on: &BlockedOn,
     ) -> Result<(), AdminError> {
-        // A new server is a voter of the main group only when its join has ended.
+        // A new server becomes a voter in the main group only once its join completes.
         let is_joining = || {
             group == GroupId::MAIN
                 && self.metadata.snapshot().members.get(server).is_some_and(Member::awaits_vote)
@@ -85,14 +85,14 @@ impl Operations {
             self.desired_replica(group, server)?;
         }
         let name = self.metadata.name_of(group);
-        let consequence = format!("{server} cannot lead, because it is not healthy");
+        let consequence = format!("cannot transfer leadership to unhealthy server {server}");
         let attempt = || {
             self.preflight(blocked_on, |health| check_healthy(health, server, &name, &consequence))?;
             self.wait_for(blocked_on, || Ok(is_joining().then(|| self.describe_join(server))))?;
-            blocked_on.set(format!("{server} must receive the end of the log, and win an election"));
+            blocked_on.set(format!("waiting for {server} to catch up and win an election"));
             self.transfer_leader(group, server)
         };
-        // If that takes long, the server may no longer be healthy.
+        // Rerun the preflight check after a timeout, because the server may have become unhealthy.
         self.metadata
             .retry(OPERATION_TIMEOUT, |_| Some(attempt()).filter(|end| *end != Err(AdminError::Aborted)))?;
         let desired = desired_members(&self.metadata.snapshot(), group).unwrap_or_default();
@@ -105,13 +105,13 @@ impl Operations {
         Ok(())
     }
 
-    /// Returns the priority of the server that has this replica.
+    /// Returns the leader priority of the server that hosts this replica.
     fn priority(&self, node: NodeId) -> Option<u32> {
         self.metadata.snapshot().members.get(ServerId::of(node)).map(|member| member.priority)
     }
 
-    /// Tries for a few seconds to transfer the group's leadership to its replica on `server`, which was
-    /// healthy a moment ago.
+    /// Tries for a few seconds to transfer the group's leadership to `server`. The caller has just checked
+    /// its health.
     fn transfer_leader(&self, group: GroupId, server: ServerId) -> Result<(), AdminError> {
         let mut redirect = None;
         self.metadata.retry(RESPONSE_TIMEOUT, |_| {
@@ -119,11 +119,12 @@ impl Operations {
                 Ok(to) => to,
                 Err(error) => return Some(Err(error)),
             };
-            // A leader refuses commands at the end of an attempt, so make none that cannot succeed.
+            // A leader rejects commands in the final phase of a transfer, so avoid attempts that cannot
+            // succeed.
             if !block_on(self.peers.is_running(group, server)) {
                 return None;
             }
-            // A replica that does not lead names the leader.
+            // A non-leader responds with a redirect to the leader.
             let request = PeerRequest::TransferLeader { group, to };
             let first = if self.replicas.running(group).is_some() { self.metadata.server } else { server };
             let response = match redirect.take() {
@@ -140,12 +141,12 @@ impl Operations {
         })
     }
 
-    /// Returns the replica that the group has on this server, or is about to get there.
+    /// Returns the group's current or pending voter on `server`.
     fn desired_replica(&self, group: GroupId, server: ServerId) -> Result<NodeId, AdminError> {
         if self.metadata.snapshot().members.learners().any(|learner| learner == server) {
             return rejected(
                 RejectionCause::NotPossible,
-                format!("{server} is a read replica, which cannot lead: promote it first"),
+                format!("{server} is a read replica, which cannot lead; promote it first"),
             );
         }
         let desired = desired_members(&self.metadata.snapshot(), group);
@@ -156,7 +157,7 @@ impl Operations {
         desired.or_else(|reply| self.metadata.check_reply(reply).and(Err(AdminError::Aborted)))
     }
 
-    /// Has the replica on this server transfer its leadership to `to`.
+    /// Asks the local replica to transfer leadership to `to`.
     pub(crate) async fn transfer_from(&self, group: GroupId, to: NodeId) -> Result<(), ErrorResponse> {
         let replica = self.replicas.get(group).ok_or_else(|| self.metadata.no_replica(group))?;
         let is_leader = RejectionReason::Transfer(TransferError::AlreadyLeader);
@@ -165,8 +166,8 @@ impl Operations {
             Outcome::Applied(()) | Outcome::Rejected(_) => return Ok(()),
             Outcome::Unknown(_) => None,
         };
-        // The caller tries again, whatever the reason is. For example, the metadata list a replica before it
-        // is a voter.
+        // The caller retries regardless of the reason. For example, the target may be listed in the metadata
+        // but not be a voter yet.
         let redirect = leader.and_then(|leader| self.metadata.address_of(ServerId::of(leader)));
         Err(ErrorResponse::Rejected { reason: RejectionReason::RejectedByLeader, redirect })
     }
@@ -174,7 +175,7 @@ impl Operations {
     /// Transfers leadership until all healthy servers lead about the same number of named groups.
     pub(super) fn balance_leaders(&self) -> Result<(), AdminError> {
         let mut groups = Vec::new();
-        // Neither a group that is electing its leader nor a server that has just started must be left out.
+        // Wait briefly, so that groups in an election and servers that just started are included.
         let _is_complete = self.metadata.retry(ELECTION_WAIT, |_| {
             let is_complete;
             (groups, is_complete) = self.groups_to_balance();
@@ -186,14 +187,14 @@ impl Operations {
             failed => rejected(
                 RejectionCause::Unhealthy,
                 format!(
-                    "the leadership of {failed} groups could not be transferred: check that all servers are running, then try again"
+                    "leadership transfer failed for {failed} groups; retry when all servers are running"
                 ),
             ),
         }
     }
 
-    /// Returns the named groups that have a leader, with their most preferred healthy voters. Also returns
-    /// false if more may be ready soon.
+    /// Returns the named groups that have a leader, each with its highest-priority healthy voters. The flag
+    /// is false if more groups or voters may be ready soon.
     fn groups_to_balance(&self) -> (Vec<LedGroup>, bool) {
         let status = self.peers.collect_status(RESPONSE_TIMEOUT);
         let voters = VoterHealth::new(&status.servers);

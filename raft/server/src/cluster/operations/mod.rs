@@ -1,11 +1,11 @@
-//! Executes the operations of operators, on any server of the cluster.
+//! Executes admin operations. Any server in the cluster can run them.
 //!
-//! An operation writes the desired state into the [metadata](crate::metadata), and waits until the leaders of
-//! the groups have [reconciled](super::membership) their memberships with it. So it is safe to interrupt an
-//! operation, and to repeat it on another server. Before it changes the role of a server or a leader, it
-//! [checks](preflight) that the servers on which it relies are healthy.
+//! An operation writes the desired state to the [metadata](crate::metadata) and waits until the group leaders
+//! have [reconciled](super::membership) their memberships with it. It is therefore safe to interrupt an
+//! operation and retry it on another server. Before changing a server's role or transferring leadership, an
+//! operation [checks](preflight) that the servers it relies on are healthy.
 //!
-//! The functions here block, and run on the operation's own thread.
+//! The functions in this module block. Each operation runs on its own thread.
 
 mod balance;
 mod groups;
@@ -26,13 +26,13 @@ use crate::{
     replica::Replicas,
 };
 
-/// The maximum number of operations that are in progress at the same time. Each of them has a thread.
+/// Maximum number of concurrent operations, each of which uses a thread.
 const IN_PROGRESS_MAX: usize = 64;
 
-/// After this time without a request, the server assumes that the caller no longer waits for the result.
+/// How long an operation's result is retained after the caller last polled for it.
 const RESULT_LIFETIME: Duration = Duration::from_secs(10);
 
-/// Executes the operations of operators.
+/// Executes admin operations.
 pub(crate) struct Operations {
     metadata: Arc<MetadataStore>,
     replicas: Arc<Replicas>,
@@ -40,7 +40,7 @@ pub(crate) struct Operations {
     skipper: Arc<Skipper>,
     rebuilder: Rebuilder,
     conditions: Conditions,
-    /// The operations by the ids that their callers have chosen, each with the time of the last request.
+    /// Operations by caller-chosen ID, each with the time it was last polled.
     begun: Mutex<BTreeMap<u64, (Operation, Instant)>>,
 }
 
@@ -64,11 +64,10 @@ impl Operations {
         }
     }
 
-    /// Begins an operation, unless it has been begun. Returns its current state.
+    /// Starts an operation unless it was already started, and returns its current status.
     ///
-    /// An operation may take minutes, and its caller's connection may be lost meanwhile. So the server
-    /// responds at once. If it fails, the caller sends the request to another one, which begins the operation
-    /// again.
+    /// An operation may take minutes and outlive the caller's connection, so the server responds immediately.
+    /// If this server fails, the caller retries on another one, which restarts the operation.
     pub(crate) fn follow(self: &Arc<Self>, id: u64, command: AdminCommand) -> Result<(), ErrorResponse> {
         let availability = self.metadata.require_leader();
         let mut operations = self.begun.lock();
@@ -86,7 +85,7 @@ impl Operations {
         }
         let this = Arc::clone(self);
         let execute = move |blocked_on: &BlockedOn| this.execute(id, &command, blocked_on);
-        let begin = || (spawn_operation("a server has begun it", execute), Instant::now());
+        let begin = || (spawn_operation("a server has started it", execute), Instant::now());
         let (operation, asked) = operations.entry(id).or_insert_with(begin);
         *asked = Instant::now();
         match operation.wait(Duration::ZERO) {
@@ -94,8 +93,8 @@ impl Operations {
             Err(AdminError::Rejected { cause, message }) => {
                 Err(ErrorResponse::OperationRejected(cause, message))
             }
-            // On a server that has stopped, it ends in a moment. It has succeeded if it was the removal of
-            // this server.
+            // If the server has stopped, the operation finishes shortly. It succeeds if it was this server's
+            // own removal.
             Err(AdminError::InProgress(text)) if availability != Err(RejectionReason::NoLeader) => {
                 Err(ErrorResponse::InProgress(text))
             }
@@ -104,7 +103,7 @@ impl Operations {
     }
 
     fn execute(&self, id: u64, command: &AdminCommand, blocked_on: &BlockedOn) -> Result<(), AdminError> {
-        // A server that was started a moment ago has not applied the end of its log yet.
+        // A server that just started may not have applied its entire log yet.
         self.metadata.sync_within(OPERATION_TIMEOUT)?;
         match *command {
             AdminCommand::Promote(server) => self.promote(server, blocked_on),
@@ -122,7 +121,7 @@ impl Operations {
         }
     }
 
-    /// Waits until `check` no longer returns what blocks the operation, or fails.
+    /// Polls `check` until it stops reporting a blocker or fails.
     fn wait_for(
         &self,
         blocked_on: &BlockedOn,
@@ -138,15 +137,15 @@ impl Operations {
         match self.metadata.retry(OPERATION_TIMEOUT, attempt) {
             Err(AdminError::Aborted) if self.replicas.stop_reason().is_none() => rejected(
                 RejectionCause::TooSlow,
-                format!("the operation takes too long, but the cluster continues it: {}", blocked_on.get()),
+                format!("the operation is taking too long but continues in the background: {}", blocked_on.get()),
             ),
             end => end,
         }
     }
 }
 
-/// Describes what a group waits for, unless it has its desired members.
+/// Describes what a group is waiting for, or returns `None` if it has its desired members.
 fn move_blocker(placement: &Placement) -> Option<String> {
     (!placement.is_converged)
-        .then(|| format!("a group does not have its replicas yet. {}", placement.describe_move()))
+        .then(|| format!("a group does not have its replicas yet: {}", placement.describe_move()))
 }

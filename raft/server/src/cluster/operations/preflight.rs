@@ -1,4 +1,4 @@
-//! Checks before an operation that it relies only on servers that the status calls healthy.
+//! Preflight checks, which ensure that an operation relies only on servers that are reported as healthy.
 
 use std::collections::BTreeSet;
 
@@ -10,11 +10,11 @@ use crate::{
     metadata::{ClusterMetadata, MetadataCommand, ServerId},
 };
 
-/// Returns an error that names what would go wrong, and the server that is the cause. It is `InProgress` if
-/// waiting may help.
+/// Builds an error that names the consequence and the server at fault. Returns `InProgress` if waiting may
+/// help.
 fn check_failed(consequence: &str, server: ServerId, problem: Unhealthy<'_>) -> AdminError {
     let remedy = if problem == Unhealthy::NoAnswer { "start" } else { "repair" };
-    let reason = format!("{consequence}: first {remedy} {server}, or remove it. {server} {problem}");
+    let reason = format!("{consequence}; {remedy} {server} first ({server} {problem})");
     if problem.is_fault() {
         AdminError::Rejected { cause: RejectionCause::Unhealthy, message: reason }
     } else {
@@ -23,8 +23,8 @@ fn check_failed(consequence: &str, server: ServerId, problem: Unhealthy<'_>) -> 
 }
 
 impl Operations {
-    /// Runs `check` on the statuses of all servers. Refuses the operation if it fails for the whole grace
-    /// period, or because of a fault.
+    /// Runs `check` on the statuses of all servers. Rejects the operation if the check finds a fault or keeps
+    /// failing throughout the grace period.
     pub(super) fn preflight<T>(
         &self,
         blocked_on: &BlockedOn,
@@ -48,8 +48,8 @@ pub(super) fn check_healthy(
     problem.map_or(Ok(()), |problem| Err(check_failed(consequence, server, problem)))
 }
 
-/// Refuses a command that removes the vote of `node` if a group would then lack a healthy majority, or get a
-/// new voter on a server that is not healthy.
+/// Rejects removing `node` as a voter if that would leave a group without a healthy majority, or place a new
+/// voter on an unhealthy server.
 pub(super) fn check_removal(
     health: &VoterHealth<'_>,
     node: ServerId,
@@ -62,7 +62,7 @@ pub(super) fn check_removal(
         health.check(group, &Vec::from_iter(voters.into_iter().map(ServerId::node_id))).map_err(
             |(server, problem)| {
                 let consequence =
-                    format!("without {node}, {what} would stop, because too few of the others are healthy");
+                    format!("without {node}, {what} would lack a healthy majority");
                 check_failed(&consequence, ServerId::of(server), problem)
             },
         )
@@ -88,8 +88,8 @@ pub(super) fn check_removal(
     Ok(())
 }
 
-/// Fails if `old` has a healthy voter of a group in which `new` is not healthy. A group that has failed on
-/// both servers must not keep one from being replaced.
+/// Fails if `new` is unhealthy in a group where `old` has a healthy voter. A group that has failed on both
+/// servers must not block the replacement.
 pub(super) fn check_replacement(
     health: &VoterHealth<'_>,
     old: ServerId,
@@ -99,7 +99,7 @@ pub(super) fn check_replacement(
     let names = metadata.groups.groups().filter(|(_, placement)| placement.has_voter_on(old));
     let names = names.map(|(_, placement)| &placement.name);
     for name in names.filter(|name| health.problem(old.node_id(), name).is_none()) {
-        check_healthy(health, new, name, &format!("{new} cannot replace {old}, because it is not healthy"))?;
+        check_healthy(health, new, name, &format!("cannot replace {old} with unhealthy server {new}"))?;
     }
     Ok(())
 }

@@ -20,22 +20,22 @@ use crate::{
 };
 
 impl Operations {
-    /// Describes what a server that is joining or being promoted waits for.
+    /// Describes what a server's join or promotion is waiting for.
     pub(super) fn describe_join(&self, node: ServerId) -> String {
         block_on(CatchUp::default().blocker(&self.metadata, &self.peers, self.replicas.config(), node))
             .unwrap_or_else(|| {
-                format!("{node} must receive the end of the log, and a majority must commit its new role")
+                format!("waiting for {node} to catch up and for its new role to be committed")
             })
     }
 
-    /// Waits until all groups that get a replica on this server have their desired members.
+    /// Waits until every group with a desired voter on `server` has its desired members.
     fn wait_for_replicas_on(&self, server: ServerId, blocked_on: &BlockedOn) -> Result<(), AdminError> {
         self.wait_for(blocked_on, || {
             let ClusterMetadata { members, groups, .. } = &*self.metadata.snapshot();
             if members.get(server).is_none_or(|member| member.state == MemberState::Leaving) {
                 return rejected(
                     RejectionCause::Conflict,
-                    format!("{server} had joined, but another operation has removed it meanwhile"),
+                    format!("{server} joined, but a concurrent operation removed it"),
                 );
             }
             let converging = groups.converging().find(|(_, placement)| placement.has_voter_on(server));
@@ -43,7 +43,7 @@ impl Operations {
         })
     }
 
-    /// Waits until the server `new` has joined, gives it the vote of `old`, and then removes `old`.
+    /// Waits until `new` has joined, promotes it if `old` is a voter, and then removes `old`.
     pub(super) fn replace_server(
         &self,
         old: ServerId,
@@ -53,7 +53,7 @@ impl Operations {
         if old == new {
             return rejected(
                 RejectionCause::NotPossible,
-                format!("{old} cannot replace itself: let another server join, and name that one"),
+                format!("{old} cannot replace itself; specify another server that has joined"),
             );
         }
         self.metadata.commit_one(MetadataCommand::Members(MemberChange::Replace { old, new }))?;
@@ -67,11 +67,11 @@ impl Operations {
             })?;
             self.promote(new, blocked_on)?;
         }
-        // The removal has begun already, unless the new server had joined before. Do not wait for the groups
-        // yet. They may need a replica on `old` until it is removed, and it may be down.
+        // The removal is already in progress, unless `new` joined earlier. Do not wait for the groups yet:
+        // until `old` is removed they may need its replicas, and it may be down.
         self.remove_server(old, blocked_on)?;
         if self.metadata.server == old {
-            // This server learns nothing more. The groups that it has left have converged.
+            // A removed server receives no further updates. The groups that it left have already converged.
             return Ok(());
         }
         self.wait_for_replicas_on(new, blocked_on)
@@ -85,7 +85,7 @@ impl Operations {
                 return rejected(
                     RejectionCause::NotPossible,
                     format!(
-                        "{node} is the last member of its cluster that votes: to end the cluster, stop it"
+                        "cannot remove {node}, the last voter; to shut down the cluster, stop the server"
                     ),
                 );
             }
@@ -100,18 +100,19 @@ impl Operations {
         let end = self.wait_for(blocked_on, || {
             let metadata = self.metadata.snapshot();
             let in_metadata = || {
-                format!("{node} is leaving the group of the metadata: check that a majority of the others is running")
+                format!("{node} is still leaving the metadata group; check that a majority of the other \
+                     servers is running")
             };
             Ok((!metadata.members.was_removed(node)).then(|| metadata.groups.removal_blocker(node).unwrap_or_else(in_metadata)))
         });
-        // A server that removes itself learns nothing more from the cluster after its removal, and stops.
+        // A server that removes itself stops, and receives no further updates from the cluster.
         let has_left =
             node == self.metadata.server && matches!(self.replicas.stop_reason(), Some(StopReason::Removed));
         if has_left { Ok(()) } else { end }
     }
 
-    /// Commits that a server must leave or be demoted, if that is safe. Of two such changes at the same time,
-    /// the second is checked again. `change` gets the voters, and those of them that are down.
+    /// Commits a server's removal or demotion if it is safe. If two such changes race, the second is
+    /// rechecked. `change` receives the voters and the subset that is down.
     fn remove_voter(
         &self,
         node: ServerId,
@@ -125,7 +126,7 @@ impl Operations {
         let plan = |health: &VoterHealth<'_>| {
             let metadata = self.metadata.snapshot();
             let voters = metadata.members.voters();
-            // Removing a server that is down never reduces the number of replicas that work.
+            // Removing a server that is down never reduces the number of working replicas.
             let is_needed = voters.contains(&node)
                 && health.problem(node.node_id(), MAIN_NAME) != Some(Unhealthy::NoAnswer);
             let down = voters
@@ -149,13 +150,13 @@ impl Operations {
         self.metadata.retry(OPERATION_TIMEOUT, |_| Some(attempt()).filter(|end| *end != is_outdated))
     }
 
-    /// Makes a learner a voter, and waits until the groups that get a voter there have it. For a server that
-    /// joins as a voter, this only waits.
+    /// Promotes a learner, and waits until it votes in every group that places a voter on it. For a server
+    /// that is joining as a voter, this only waits.
     pub(super) fn promote(&self, node: ServerId, blocked_on: &BlockedOn) -> Result<(), AdminError> {
         let Member { is_learner, generation, .. } = self.wait_for_join(node, blocked_on)?;
         if is_learner {
-            // The vote waits until the server has caught up, also in the named groups.
-            let consequence = format!("{node} cannot get a vote, because it is not healthy");
+            // Catching up is acceptable: the promotion waits for it, including in the named groups.
+            let consequence = format!("cannot promote unhealthy server {node}");
             self.preflight(blocked_on, |health| {
                 [MAIN_NAME, METADATA_NAME].iter().try_for_each(|group| {
                     match health.problem(node.node_id(), group) {
@@ -168,7 +169,7 @@ impl Operations {
         }
         self.wait_for(blocked_on, || match self.member(node)? {
             member if member.is_learner => {
-                rejected(RejectionCause::Conflict, format!("another operation has demoted {node} meanwhile"))
+                rejected(RejectionCause::Conflict, format!("a concurrent operation demoted {node}"))
             }
             member if member.is_voter() => Ok(None),
             _ => Ok(Some(self.describe_join(node))),
@@ -176,14 +177,14 @@ impl Operations {
         self.wait_for_replicas_on(node, blocked_on)
     }
 
-    /// Makes a voter a learner, and waits until it has no vote in any group.
+    /// Demotes a voter to a learner, and waits until it no longer votes in any group.
     pub(super) fn demote(&self, node: ServerId, blocked_on: &BlockedOn) -> Result<(), AdminError> {
         let generation = self.wait_for_join(node, blocked_on)?.generation;
         let demote = |voters, down| MemberChange::Demote { node, generation, voters, down };
         if self.remove_voter(node, demote, blocked_on)? == MetadataReply::Members(MemberReply::LastVoter) {
             return rejected(
                 RejectionCause::NotPossible,
-                format!("{node} is the last voter of its cluster: promote or add another server first"),
+                format!("{node} is the last voter of its cluster; add another voter first"),
             );
         }
         self.wait_for(blocked_on, || {
@@ -191,12 +192,13 @@ impl Operations {
             if !member.is_learner {
                 return rejected(
                     RejectionCause::Conflict,
-                    format!("another operation has promoted {node} meanwhile"),
+                    format!("a concurrent operation promoted {node}"),
                 );
             }
             if member.state == MemberState::Changing {
                 return Ok(Some(format!(
-                    "{node} still votes on the metadata: check that a majority of the others is running"
+                    "{node} is still a voter in the metadata group; check that a majority of the other \
+                     servers is running"
                 )));
             }
             let groups = &self.metadata.snapshot().groups;
@@ -205,7 +207,7 @@ impl Operations {
         })
     }
 
-    /// Returns a server when its join is complete.
+    /// Waits for a server's join to complete, and returns its member record.
     fn wait_for_join(&self, node: ServerId, blocked_on: &BlockedOn) -> Result<Member, AdminError> {
         self.wait_for(blocked_on, || {
             let is_joining = self.member(node)?.state == MemberState::Joining;
@@ -214,7 +216,7 @@ impl Operations {
         self.member(node)
     }
 
-    /// Returns a server, unless it is leaving or has left.
+    /// Returns a server's member record. Fails if the server is leaving or has left.
     fn member(&self, node: ServerId) -> Result<Member, AdminError> {
         let member = self.metadata.snapshot().members.get(node).cloned();
         let member = member.filter(|member| member.state != MemberState::Leaving);
@@ -222,7 +224,7 @@ impl Operations {
             || {
                 rejected(
                     RejectionCause::UnknownServer,
-                    format!("{node} was removed from the cluster, or is being removed"),
+                    format!("{node} was removed from the cluster or is being removed"),
                 )
             },
             Ok,

@@ -1,7 +1,7 @@
 //! Runs the [repair](crate::repair) of a server's log.
 //!
-//! The metadata and the main group are repaired by the thread that starts the server, which needs them. After
-//! that, a thread of its own scrubs the log, and repairs whatever is damaged.
+//! The metadata and main groups are repaired on the thread that starts the server, because startup needs
+//! them. Afterward, a dedicated thread scrubs the log and repairs any corruption.
 
 mod peers;
 mod rebuild;
@@ -32,14 +32,13 @@ use crate::{
     task::{block_on, timeout},
 };
 
-/// The time between two steps of the scrubber, after which the thread also looks for new damage.
+/// Interval between scrubber steps. After each step, the thread also checks for new corruption.
 const INTERVAL: Duration = Duration::from_millis(200);
 
-/// The number of groups that one request asks about.
+/// Maximum number of groups per summary request.
 const GROUPS_PER_ROUND: usize = 256;
 
-/// A leader is restarted if it has been held up for this time by a damaged entry that only a restart can
-/// repair.
+/// A leader is restarted after being blocked this long by a corrupt entry that only a restart can repair.
 const STUCK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Scrubs and repairs the log of a running server.
@@ -49,9 +48,9 @@ pub(crate) struct Repairs {
     peers: Arc<Peers>,
     conditions: Conditions,
     repairer: Repairer,
-    /// The addresses that the program has given.
+    /// Seed addresses configured by the application.
     seeds: Vec<String>,
-    /// The groups that are damaged, and since when.
+    /// Groups with corrupt data, and when the corruption was detected.
     corrupt: BTreeMap<GroupId, Instant>,
     /// The groups whose nodes were asked for a snapshot.
     snapshotting: BTreeSet<GroupId>,
@@ -80,7 +79,7 @@ impl Repairs {
         }
     }
 
-    /// Starts the thread that scrubs and repairs the log. Close the connections before you stop it.
+    /// Starts the thread that scrubs and repairs the log. Close the connections before stopping it.
     pub(crate) fn start(mut self, threads: &mut Workers, mut scrubber: Scrubber) -> io::Result<()> {
         threads.repeat("quorate-repair", Duration::ZERO, move || {
             let Some(log) = self.replicas.log() else { return INTERVAL };
@@ -89,10 +88,10 @@ impl Repairs {
         })
     }
 
-    /// Runs a round for all damaged groups, if one is due. Returns whether the next one should follow at
-    /// once.
+    /// Runs a repair round for all corrupt groups, if one is due. Returns whether the next round should
+    /// follow immediately.
     fn run(&mut self, log: &DiskLog) -> bool {
-        // A log that has failed says so itself.
+        // A failed log reports its own error.
         let Ok(mut groups) = log.corrupt_groups() else { return false };
         let now = Instant::now();
         if groups.iter().all(|group| self.corrupt.contains_key(group)) && now < self.next_round {
@@ -101,16 +100,16 @@ impl Repairs {
         for group in &groups {
             self.corrupt.entry(*group).or_insert(now);
         }
-        // This includes the groups that are no longer damaged, because a snapshot has replaced their entries.
+        // Include groups that are no longer corrupt because a snapshot replaced their entries.
         groups = self.corrupt.keys().copied().collect();
         let mut waiting = Vec::new();
-        let mut is_underway = false;
+        let mut is_in_progress = false;
         for groups in groups.chunks(GROUPS_PER_ROUND) {
             let peers = RemotePeers::new(&self.peers.pool, &self.metadata, &self.seeds);
             for (group, progress) in self.repairer.round(log, groups, &peers) {
                 match progress {
                     RepairState::Repaired => self.finish(group),
-                    RepairState::Underway => is_underway = true,
+                    RepairState::InProgress => is_in_progress = true,
                     RepairState::Waiting(reason) => waiting.push((group, reason)),
                     RepairState::NeedsSnapshot { index, in_other_state } => {
                         waiting.push((group, self.request_snapshot(group, index, in_other_state)));
@@ -119,23 +118,23 @@ impl Repairs {
             }
         }
         self.next_round =
-            Instant::now() + if is_underway || waiting.is_empty() { Duration::ZERO } else { CHECK_INTERVAL };
+            Instant::now() + if is_in_progress || waiting.is_empty() { Duration::ZERO } else { CHECK_INTERVAL };
         self.report(&waiting);
-        is_underway
+        is_in_progress
     }
 
     fn finish(&mut self, group: GroupId) {
         self.corrupt.remove(&group);
         if self.snapshotting.remove(&group) {
             self.repairer.metrics.snapshots_repaired.inc_by(1);
-            self.repairer.record(group, "a new snapshot has replaced them");
+            self.repairer.record(group, "it was replaced by a new snapshot");
         }
         // The reconciler starts the replica.
         self.metadata.mark_changed(group);
     }
 
-    /// Has the running node replace the damaged data with a snapshot of its own state, or stops it if it
-    /// cannot. Returns what it waits for.
+    /// Asks the running node to replace the corrupt data with a snapshot of its own state, or stops the node
+    /// if it cannot. Returns what the repair is waiting for.
     fn request_snapshot(
         &mut self,
         group: GroupId,
@@ -143,22 +142,21 @@ impl Repairs {
         in_other_state: Option<(NodeId, u64)>,
     ) -> String {
         let Some(replica) = self.replicas.running(group) else {
-            return "its replica is starting or stopping".to_owned();
+            return "the replica is starting or stopping".to_owned();
         };
         if replica.node.last_applied() >= index {
             self.snapshotting.insert(group);
-            // The next round sees whether the damage is gone.
+            // The next round checks whether the corruption is gone.
             drop(replica.node.discard_log(index));
-            return "it is making a snapshot to replace them".to_owned();
+            return "taking a snapshot to replace it".to_owned();
         }
-        // The leader sends no snapshot, because this log matches its own.
+        // The leader will not send a snapshot, because this replica's log matches its own.
         if let Some((from, _)) = in_other_state.filter(|(_, least)| replica.node.last_applied().0 < *least) {
             self.stop_for_repair(&replica, index);
-            return format!("it is fetching the state of {from}, which contains them");
+            return format!("fetching a snapshot from {from} to replace it");
         }
         let status = replica.node.status().core;
-        // No follower can get this entry, so nothing is committed any more. A replica that is not running can
-        // discard it.
+        // The entry cannot be replicated, which blocks all further commits. A stopped replica can discard it.
         let blocks_commit = replica.leads() && index > status.hard_state.commit;
         if index > status.last_index {
             self.propose_noop(&replica);
@@ -166,24 +164,22 @@ impl Repairs {
             self.stop_for_repair(&replica, index);
         }
         format!(
-            "no other server that answers has them, and a snapshot must wait until entry {index} is applied"
+            "no reachable server has a copy, and a snapshot must wait until entry {index} is applied"
         )
     }
 
-    /// Stops a replica whose damage can only be repaired while it does not run. It does not start again
-    /// before that.
+    /// Stops a replica whose corruption can only be repaired offline. It stays stopped until it is repaired.
     fn stop_for_repair(&self, replica: &Replica, index: LogIndex) {
         if replica.group == GroupId::METADATA {
             let reason =
-                format!("entry {index} of the metadata is damaged; start this server again to repair it");
+                format!("entry {index} of the metadata log is corrupt and can only be repaired at startup");
             replica.node.fail(StorageError::from(io::Error::new(io::ErrorKind::InvalidData, reason)).into());
         } else {
             self.replicas.restart(replica.group);
         }
     }
 
-    /// Asks the leader to add an entry without any effect, because the log of an idle group does not grow by
-    /// itself.
+    /// Asks the leader to append a no-op entry, because an idle group's log does not grow otherwise.
     fn propose_noop(&self, replica: &Replica) {
         let command = SessionCommand::AdvanceTime.encode();
         match replica.node.status().core.leader {
@@ -191,7 +187,7 @@ impl Repairs {
                 let request = GroupRequest::Propose(Batch(vec![command])).to(replica.group);
                 let _response = block_on(self.peers.send(ServerId::of(leader), request, PROBE_TIMEOUT));
             }
-            // Without a leader, this wakes a replica that is quiesced.
+            // If there is no leader, this wakes a quiesced replica.
             _ => drop(block_on(timeout(PROBE_TIMEOUT, replica.submit(command)))),
         }
     }
@@ -202,10 +198,10 @@ impl Repairs {
             let more = if others.is_empty() {
                 String::new()
             } else {
-                format!(" and of {} more groups", others.len())
+                format!(" and {} more groups", others.len())
             };
             format!(
-                "the data of {}{more} on this server are damaged: {reason}",
+                "the data of {}{more} on this server is corrupt: {reason}",
                 self.metadata.describe(*group)
             )
         });

@@ -1,4 +1,4 @@
-//! Asks the other servers for what a repair needs.
+//! Fetches the data needed for a repair from other servers.
 
 use std::{
     cell::RefCell,
@@ -23,20 +23,20 @@ use crate::{
     task::{block_on, join_all},
 };
 
-/// The servers at all addresses that this one knows. Only those of the same cluster answer, and each says who
-/// it is.
+/// The peers at all known addresses. Only servers of the same cluster respond, and each identifies itself.
 pub(crate) struct RemotePeers<'a> {
     pool: &'a ConnectionPool,
     metadata: &'a MetadataCache,
     addresses: BTreeSet<String>,
-    /// Where the servers have answered.
+    /// The address at which each server responded.
     found: RefCell<BTreeMap<ServerId, String>>,
-    /// The servers that others know to be lost. Before its metadata run, this one may not know that.
+    /// Servers that peers report as lost. This server may not know about them until its metadata replica is
+    /// running.
     lost: RefCell<BTreeSet<ServerId>>,
 }
 
 impl<'a> RemotePeers<'a> {
-    /// `seeds` are the addresses that the program has given, or that other servers use.
+    /// `seeds` are addresses configured by the application or learned from other servers.
     pub(crate) fn new(
         pool: &'a ConnectionPool,
         metadata: &'a MetadataCache,
@@ -49,7 +49,7 @@ impl<'a> RemotePeers<'a> {
         Self { pool, metadata, addresses, found: RefCell::default(), lost: RefCell::default() }
     }
 
-    /// Returns whether this server knows of no other one.
+    /// Returns whether no peer address is known.
     pub(crate) fn is_empty(&self) -> bool {
         self.addresses.is_empty()
     }
@@ -95,13 +95,13 @@ impl Peers for RemotePeers<'_> {
 
     fn entries(&self, server: NodeId, group: GroupId, first: u64, last: u64) -> io::Result<Vec<Entry>> {
         let request = PeerRequest::Entries { group, first, last }.into();
-        // A large entry may take long on a slow link. The connection itself notices if the server is dead.
+        // A large entry can take a long time on a slow link. The connection itself detects a dead server.
         match block_on(self.connection(server)?.call(&request, Duration::from_secs(60))) {
             Ok(Response::Entries(entries)) => {
                 Ok(entries.into_iter().map_while(|entry| wire::decode_entry(entry).ok()).collect())
             }
             Ok(Response::Failed(reason)) => Err(io::Error::other(reason)),
-            Ok(_) => Err(io::Error::other("it is starting or stopping")),
+            Ok(_) => Err(io::Error::other("the server is starting or stopping")),
             Err(error) => Err(io::Error::other(error.to_string())),
         }
     }

@@ -1,15 +1,16 @@
-//! Rebuilds a replica whose state is wrong from a replica that the operator has chosen.
+//! Rebuilds a diverged replica from a source replica chosen by the operator.
 //!
-//! The server with the wrong replica stops it, stores a copy of the right state as its snapshot, as a
-//! [repair](crate::repair) does, and starts it again. The log and the membership stay as they are. If the
-//! copy fails, the replica starts from its own snapshot and log.
+//! The server stops its diverged replica, installs a copy of the source's state as its snapshot (as a
+//! [repair](crate::repair) does), and restarts it. The log and the membership are unchanged. If the copy
+//! fails, the replica restarts from its own snapshot and log.
 //!
-//! **Precondition: without the stopped replica, the source can still learn of every commit that this has applied.**
-//! The copy must not be older than the state that it replaces. This holds by itself if the other voters are a
-//! majority. Otherwise the replica first stops committing, and waits until the source has its commit index.
+//! **Precondition: while the replica is stopped, the source can still learn of every commit that the replica
+//! applied.** This matters because the copy must not be older than the state it replaces. It holds
+//! automatically if the other voters form a majority. Otherwise, the replica first stops committing and waits
+//! until the source reaches its commit index.
 //!
-//! The entries that have caused the difference could cause another one if they were applied again. So the
-//! source of the copy also makes a snapshot, and both discard these entries.
+//! Replaying the entries that caused the divergence could cause it again, so the source also takes a
+//! snapshot, and both replicas discard those entries.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -31,27 +32,27 @@ use crate::{
     task::{block_on, timeout},
 };
 
-/// A rebuild fails if the chosen replica does not catch up with the wrong one within this time.
+/// A rebuild fails if the source does not catch up with the diverged replica within this time.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Why a replica cannot be rebuilt from the chosen one.
+/// Why a replica cannot be rebuilt from the chosen source.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RebuildError {
-    #[error("{0} has no replica of the group, so choose another server")]
+    #[error("{0} has no replica of the group; choose another server")]
     NoReplica(ServerId),
-    #[error("{0} gives no copy, because it does not answer, or does not run the group")]
+    #[error("source {0} is not responding or is not running the group")]
     NotRunning(ServerId),
-    #[error("{0} gives no copy, because its state has failed: choose a server whose state is right")]
+    #[error("the state machine on source {0} has failed; choose a server with the correct state")]
     StateMachineFailed(ServerId),
-    #[error("the group would have no majority meanwhile: start its other servers first")]
+    #[error("the group would have no majority during the rebuild; start its other servers first")]
     NoMajority,
-    #[error("the group has no leader, or this replica does not apply its log")]
+    #[error("the group has no leader, or the source replica is not applying its log")]
     Behind,
-    #[error("the group has no leader, or cannot transfer its leadership; check its other voter")]
+    #[error("the group has no leader or cannot transfer leadership; check its other voter")]
     CannotStepDown,
     #[error("{0} has not caught up with this replica; retry when it has")]
     SourceBehind(ServerId),
-    #[error("it cannot make a snapshot: see its log")]
+    #[error("the source replica cannot take a snapshot; see its server's log")]
     NoSnapshot,
 }
 
@@ -70,7 +71,6 @@ impl RebuildError {
     }
 }
 
-/// Rebuilds replicas.
 pub(crate) struct Rebuilder {
     metadata: Arc<MetadataStore>,
     replicas: Arc<Replicas>,
@@ -96,7 +96,7 @@ impl Rebuilder {
         }
     }
 
-    /// Has `server` rebuild its replica of `group` from the replica on the server `from`.
+    /// Asks `server` to rebuild its replica of `group` from the replica on server `from`.
     pub(crate) fn rebuild(
         &self,
         id: u64,
@@ -108,7 +108,7 @@ impl Rebuilder {
         if server == from {
             return rejected(
                 RejectionCause::NotPossible,
-                format!("{server} cannot be rebuilt from itself: choose a server whose state is right"),
+                format!("{server} cannot be rebuilt from itself; choose a server with the correct state"),
             );
         }
         if server == self.metadata.server {
@@ -130,13 +130,14 @@ impl Rebuilder {
             (answered.elapsed() >= RESPONSE_TIMEOUT).then(|| {
                 rejected(
                     RejectionCause::Unhealthy,
-                    format!("{server} does not answer, or knows no leader: start it, then try again"),
+                    format!("{server} is not responding or knows no leader; make sure that it is running, then \
+                         retry"),
                 )
             })
         })
     }
 
-    /// Replaces the state of this server's replica of `group` with that of the replica on the server `from`.
+    /// Replaces the state of the local replica of `group` with a copy from server `from`.
     fn rebuild_replica(
         &self,
         group: GroupId,
@@ -151,16 +152,17 @@ impl Rebuilder {
         };
         let failed = |reason: &str| rejection(RejectionCause::NotPossible, reason);
         let replica = if group == GroupId::METADATA { None } else { self.replicas.running(group) };
-        let replica = replica.ok_or_else(|| failed("it does not run there"))?;
+        let replica = replica.ok_or_else(|| failed("the replica is not running"))?;
         self.prepare(&replica, from).map_err(|error| rejection(error.cause(), &error.to_string()))?;
-        blocked_on.set(format!("{server} receives the state of {from}"));
-        let not_running = || failed("it does not run there, or does not start again: see the log");
+        blocked_on.set(format!("{server} is receiving the state from {from}"));
+        let not_running = || failed("the replica is not running or failed to restart; see the server's log");
         let suspended = self.replicas.suspend(group).ok_or_else(not_running)?;
         self.replace_state(&suspended, &replica, from).map_err(|error| failed(&error.to_string()))?;
         drop(suspended);
         let replica = self.replicas.get(group).ok_or_else(not_running)?;
         info!(self.conditions.logger(), # "resolved", "the replica of {what} on this server was rebuilt from {from}");
-        // The servers report a difference until a comparison shows that it has ended.
+        // Trigger a comparison, because servers keep reporting the divergence until one shows that it is
+        // resolved.
         block_on(timeout(RESPONSE_TIMEOUT, replica.read_barrier()));
         let _index = block_on(self.verifier.add_digest_entry(group));
         Ok(())
@@ -183,7 +185,8 @@ impl Rebuilder {
         if membership.voters.is_quorum(is_running) {
             return Ok(());
         }
-        // Only a group with one or two voters cannot avoid being unavailable during a rebuild.
+        // Only groups with one or two voters may become unavailable during a rebuild, because they cannot
+        // avoid it.
         if membership.voters.nodes().count() > 2 {
             return Err(RebuildError::NoMajority);
         }
@@ -210,30 +213,30 @@ impl Rebuilder {
         caught_up.map_err(|_| RebuildError::SourceBehind(from))
     }
 
-    /// Stores the state of the server `from` as the snapshot of a replica that has stopped.
+    /// Installs the state from server `from` as the snapshot of a stopped replica.
     fn replace_state(&self, suspended: &Suspended<'_>, stopped: &Replica, from: ServerId) -> io::Result<()> {
         let group = stopped.group;
         let log = self.replicas.log().ok_or(io::ErrorKind::Interrupted)?;
         let reader = log.reader(group).map_err(io::Error::other)?.ok_or(io::ErrorKind::NotFound)?;
-        // The state must not go back.
+        // The applied index must not regress.
         let at_least = stopped.node.last_applied().0.max(reader.summary().snapshot);
         let copy = self
             .peers
             .connection_to(from)
             .and_then(|source| state_copy::fetch(&source, group, at_least, true));
         let Export { last, membership, write, .. } =
-            copy.map_err(|error| io::Error::other(format!("{from} gives no copy ({error})")))?;
+            copy.map_err(|error| io::Error::other(format!("cannot fetch the state from {from}: {error}")))?;
         log.replace_snapshot(&reader, last, membership, write, Vec::new()).map_err(io::Error::other)?;
-        // A state on disk that has as many entries as the snapshot would be used in its place. If the server
-        // crashes before this, the rebuild has not succeeded, and the next comparison reports the difference
+        // An on-disk state machine that is as recent as the snapshot would be used instead of it. If the
+        // server crashes before this point, the rebuild fails and the next comparison reports the divergence
         // again.
         suspended.discard_state(stopped.id())
     }
 }
 
-/// Makes sure that `replica` commits nothing by itself any more, and returns its commit index. A leader becomes a
-/// follower. A sole voter cannot, so it pauses commands instead. Commands that a learner forwards bypass that
-/// pause, and can still make the copy fail (`docs/guide/limits.md`).
+/// Stops `replica` from committing further entries on its own, and returns its commit index. A leader steps
+/// down. A sole voter cannot, so it pauses commands instead. Commands forwarded by a learner bypass the pause
+/// and can still make the copy fail (`docs/guide/limits.md`).
 fn stop_committing(replica: &Replica) -> Result<LogIndex, RebuildError> {
     let node = &replica.node;
     let commit = retry(replica, CATCH_UP_TIMEOUT, |rest| {
@@ -245,19 +248,18 @@ fn stop_committing(replica: &Replica) -> Result<LogIndex, RebuildError> {
             // The pause must also outlast the wait for the source.
             return block_on(timeout(rest, node.pause_commands(2 * CATCH_UP_TIMEOUT)))?.applied().map(Ok);
         };
-        // The next attempt checks who leads.
+        // The next iteration checks whether the transfer succeeded.
         block_on(timeout(rest, node.transfer_leader(successor)));
         None
     });
     commit.map_err(|_| RebuildError::CannotStepDown)
 }
 
-/// Has a replica that was chosen as the right one store its state, when that contains the entries up to
-/// `at_least`. Otherwise it would apply its log again after a restart, perhaps with another result.
+/// Persists the source replica's state once it has applied `at_least`. Otherwise, the replica would replay
+/// its log after a restart, possibly with a different result.
 pub(super) fn store_state(replica: &Replica, at_least: LogIndex) -> Result<(), RebuildError> {
     let node = &replica.node;
-    // Each request waits for its result. It is repeated only if the node refuses it, because it is busy or
-    // slow.
+    // Each request waits for its result, and is retried only if a busy or slow node rejects it.
     if node.last_applied() < at_least {
         let caught_up = retry(replica, CATCH_UP_TIMEOUT, |rest| {
             block_on(timeout(rest, replica.barrier_at(at_least)))?.applied().map(Ok)

@@ -1,4 +1,4 @@
-//! Gives another server what it needs for a repair. These functions read the disk, so they may block.
+//! Serves repair data to other servers. These functions read from disk, so they may block.
 
 use std::{
     io::{self, Write},
@@ -20,10 +20,10 @@ use crate::{
     task::{block_on, timeout},
 };
 
-/// The size of the entries in one response, in bytes, unless the first one is larger.
+/// Size limit in bytes for the entries in one response. The first entry may exceed it.
 const RESPONSE_BYTES: usize = 256 << 10;
 
-/// The data of a server, which may still be starting.
+/// Serves local data for repairs, even while this server is still starting.
 pub(crate) struct RepairSource {
     replicas: Arc<Replicas>,
 }
@@ -34,7 +34,7 @@ impl RepairSource {
     }
 
     fn log(&self) -> io::Result<DiskLog> {
-        self.replicas.log().ok_or_else(|| io::Error::other("it is stopping"))
+        self.replicas.log().ok_or_else(|| io::Error::other("the server is stopping"))
     }
 
     pub(crate) fn summaries(&self, groups: &[GroupId]) -> Result<LogSummaries, StorageError> {
@@ -73,8 +73,8 @@ impl RepairSource {
         Ok(entries.iter().map(wire::encode_entry).collect())
     }
 
-    /// Writes a state that contains the entries up to `least`: the stored snapshot, or else that of the
-    /// running replica.
+    /// Writes a state that covers the log up to `least`: the stored snapshot if possible, or else the running
+    /// replica's state.
     pub(crate) fn write_state(
         &self,
         group: GroupId,
@@ -84,7 +84,7 @@ impl RepairSource {
     ) -> io::Result<()> {
         if is_chosen {
             let replica =
-                self.replicas.running(group).ok_or_else(|| io::Error::other("it runs no replica"))?;
+                self.replicas.running(group).ok_or_else(|| io::Error::other("the source replica is not running"))?;
             store_state(&replica, LogIndex(least)).map_err(io::Error::other)?;
         }
         let stored = self.stored_snapshot(group);
@@ -94,12 +94,12 @@ impl RepairSource {
         {
             export_of(stored)
         } else {
-            copy_state(&*replica.ok_or_else(|| io::Error::other("it has no such state any more"))?)?
+            copy_state(&*replica.ok_or_else(|| io::Error::other("the requested state is no longer available"))?)?
         };
         state_copy::write(export, output)
     }
 
-    /// Returns the current snapshot, unless it is damaged or only a checkpoint marker.
+    /// Returns the current snapshot, unless it is corrupt or only a checkpoint marker.
     fn stored_snapshot(&self, group: GroupId) -> Option<Snapshot> {
         let snapshot = self.log().ok()?.reader(group).ok()??.snapshot().ok()??;
         matches!(checkpoint_index(&snapshot), Ok(None)).then_some(snapshot)
@@ -112,6 +112,6 @@ fn copy_state(replica: &Replica) -> io::Result<Export> {
         let is_slow = matches!(&outcome, Outcome::Rejected(it) if it.reason == RejectionReason::ReadTimeout);
         if is_slow { None } else { Some(Ok(outcome)) }
     });
-    let outcome = outcome.map_err(|_| io::Error::other("its state machine hangs or is slow: try again"))?;
+    let outcome = outcome.map_err(|_| io::Error::other("the source's state machine is hung or slow; retry later"))?;
     outcome.into_result().map_err(io::Error::other)
 }

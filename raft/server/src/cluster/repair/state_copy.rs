@@ -1,6 +1,6 @@
-//! The download with which one server sends a state to another.
+//! The stream format for copying a replica's state between servers.
 //!
-//! It consists of the length of a header (8 bytes, little-endian), the header, and the state.
+//! The stream consists of the header length (8 bytes, little-endian), the header, and the state.
 
 use std::io::{self, Read as _, Write};
 
@@ -28,8 +28,8 @@ pub(super) fn write(
     write(output)
 }
 
-/// Asks another server for a state, and reads the header. The state is read when the returned value writes
-/// it. The arguments are those of [`PeerRequest::State`].
+/// Requests a state from another server and reads the header. The state itself is streamed when the returned
+/// export is written. See [`PeerRequest::State`] for the arguments.
 pub(super) fn fetch(
     connection: &Connection,
     group: GroupId,
@@ -44,12 +44,12 @@ pub(super) fn fetch(
     let (term, index, membership): Header = codec::decode(&header).map_err(io::Error::other)?;
     let membership = wire::decode_membership(membership).map_err(io::Error::other)?;
     if membership.voters.incoming.nodes().is_empty() {
-        return Err(io::Error::other("the membership of the copy has no voter"));
+        return Err(io::Error::other("the downloaded state's membership has no voter"));
     }
     let download = Mutex::new(Some(download));
     let write = move |output: &mut dyn Write| {
         let download = download.lock().take();
-        let mut download = download.ok_or_else(|| io::Error::other("a download is read only once"))?;
+        let mut download = download.ok_or_else(|| io::Error::other("a download can be read only once"))?;
         io::copy(&mut download, output).map(drop)
     };
     Ok(Export { last: EntryId::new(term, index), membership, epoch: 0, write: Box::new(write) })

@@ -1,34 +1,33 @@
-//! The protocol by which servers create a cluster together, without a coordinator.
+//! The bootstrap protocol, which creates a cluster without a coordinator.
 //!
-//! All servers are given the same list of addresses. Each of them has chosen a random number for its
-//! directory, the **directory id**. The servers repeatedly ask each other for their [`BootstrapState`], and
-//! go through three stages, as in a two-phase commit:
+//! All servers are configured with the same address list. Each picks a random **directory ID** for its data
+//! directory. The servers poll each other's [`BootstrapState`] and go through three stages, as in two-phase
+//! commit:
 //!
-//! 1. **Proposed.** A server sends its directory id and its list to the others. When all others have proposed
-//!    the same list, it knows all directory ids. Together they are the [`InitialMembers`].
-//! 2. **Prepared.** It first stores these members on disk, and then tells the others that it is prepared for
-//!    them. It never prepares for other members.
-//! 3. **Created.** When all others have answered that they are prepared for the same members, the cluster
-//!    exists. The cluster's id is a hash of its initial members, and the node id of each server is its
-//!    position among them.
+//! 1. **Proposed.** A server sends its directory ID and address list to the others. Once all of them have
+//!    proposed the same list, it knows every directory ID. Together, these form the [`InitialMembers`].
+//! 2. **Prepared.** The server persists this member set and then tells the others that it is prepared for it.
+//!    It never prepares for a different set.
+//! 3. **Created.** Once all other servers report that they are prepared for the same members, the cluster
+//!    exists. The cluster ID is a hash of the initial members, and each server's node ID is its position
+//!    among them.
 //!
-//! **This cannot create two clusters.** A cluster exists only if all of its directories are prepared for it,
-//! and each directory is prepared only once. So two clusters never have a directory in common. A server whose
-//! directory was emptied has a new directory id. The others no longer propose, because they are prepared, and
-//! they tell this server to join.
+//! **The protocol cannot create two clusters.** A cluster exists only if all of its directories are prepared
+//! for it, and each directory is prepared only once, so two clusters never share a directory. A server whose
+//! directory was wiped has a new directory ID. The others are already prepared, so they no longer propose,
+//! and tell it to join instead.
 //!
-//! **Servers can crash at any time.** A server that was prepared continues with the same members after its
-//! restart. If the cluster was created meanwhile, any member tells it so.
+//! **Servers can crash at any time.** A prepared server resumes with the same members after a restart. If the
+//! cluster was created in the meantime, it learns this from any member.
 //!
-//! **If a directory is emptied, the bootstrap may have to be repeated.** Suppose that the others are prepared
-//! for members of which one has lost its directory. There are two cases. If one of them has learned that this
-//! member was prepared too, the cluster exists or will exist soon, and the emptied server must join it. If
-//! none of them has learned it, the cluster can never exist, and all servers must start again. They may only
-//! be told to start again when it is certain that no cluster exists. So a server **gives up** if it finds
-//! such a conflict at a server that it does not know to be prepared. From then on it does not create the
-//! cluster, and tells the others so. The bootstrap fails when all servers have given up
-//! ([`Bootstrap::failure`]). This does not depend on time, so it is also noticed if the servers are restarted
-//! often.
+//! **If a directory is wiped, the bootstrap may have to start over.** Suppose that a member loses its
+//! directory after the others have prepared. If any of them learned that this member was prepared too, the
+//! cluster exists or soon will, and the wiped server must join it. Otherwise, the cluster can never exist and
+//! all servers must start over, but they may only be told so once it is certain that no cluster exists. A
+//! server therefore **gives up** when it finds such a conflict with a peer that it does not know to be
+//! prepared. From then on, it will not create the cluster, and tells the others so. The bootstrap fails once
+//! all servers have given up ([`Bootstrap::failure`]). No timeout is involved, so the failure is detected
+//! even if servers restart frequently.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,66 +38,66 @@ use crate::{
     util::list,
 };
 
-/// The server at this address does not agree with this one's list.
+/// A peer's configuration does not match this server's address list.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ListMismatch {
     #[error(
-        "{} has another list of the cluster's servers ({}): start all of them with the same list",
+        "{} has a different server list ({}); start all servers with the same list",
         .0, list(.1)
     )]
     OtherList(String, BTreeSet<String>),
-    #[error("the server at {0} uses the address {1} itself: use the same address in the list")]
+    #[error("the server at {0} advertises the address {1}; use the same address in the server list")]
     OtherAddress(String, String),
 }
 
-/// The next step of a server.
+/// A server's next bootstrap step.
 #[derive(PartialEq, Eq, Debug)]
 pub(super) enum Step {
     /// Ask the others for their states.
     Ask,
-    /// Join the cluster that the server at this address has created without this one.
+    /// Join the cluster at this address, which was created without this server.
     Join(String),
-    /// Store these servers on disk, and then call [`Bootstrap::prepare`].
+    /// Persist these members, then call [`Bootstrap::prepare`].
     Prepare(InitialMembers),
     /// Start as a member of this cluster.
     Begin(InitialMembers),
 }
 
-/// The reasons why another server cannot create the cluster with this server.
+/// Why a peer cannot bootstrap the cluster with this server.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Conflict {
-    /// One of the two is prepared for members of which one has lost its directory.
+    /// One of the two servers is prepared for a set that includes a member whose directory was wiped.
     Emptied,
     /// The other server was configured to join a cluster.
     Joins,
 }
 
-/// The bootstrap of a cluster from the perspective of one server.
+/// One server's view of the cluster bootstrap.
 #[derive(Default)]
 pub(super) struct Bootstrap {
     own: InitialMember,
     addresses: BTreeSet<String>,
-    /// The servers that have proposed this cluster, including this server, by their addresses.
+    /// Servers that have proposed this cluster, including this one, keyed by address.
     proposed: BTreeMap<String, InitialMember>,
-    /// The members for which another server is prepared. This server is one of them.
+    /// A member set that includes this server and for which a peer is prepared.
     offered: Option<InitialMembers>,
     prepared: Option<InitialMembers>,
     /// The other servers that are prepared for the same members.
     prepared_too: BTreeSet<String>,
-    /// The servers that cannot create this cluster according to their latest answer.
+    /// Servers that cannot create this cluster, according to their latest response.
     conflicting: BTreeSet<String>,
-    /// The server because of which this one has given up, and the reason.
+    /// The peer that caused this server to give up, and why.
     given_up_on: Option<(String, Conflict)>,
-    /// The other servers that have given up or are joining, according to their latest answer.
+    /// Peers that have given up or are joining, according to their latest response.
     given_up_too: BTreeSet<String>,
     is_created: bool,
-    /// A server that belongs to a cluster without this one.
+    /// A peer whose cluster does not include this server.
     foreign: Option<String>,
 }
 
 impl Bootstrap {
-    /// Begins or continues the bootstrap. `addresses` contains the addresses of all servers, including `own`.
-    /// `prepared` contains the members for which this server was prepared before its restart.
+    /// Starts or resumes the bootstrap. `addresses` lists all servers, including `own`. `prepared` is the
+    /// member set that this server prepared for before a restart.
     pub(super) fn new(
         own: InitialMember,
         addresses: BTreeSet<String>,
@@ -112,7 +111,7 @@ impl Bootstrap {
         Ok(Self { own, addresses, proposed, prepared, ..Self::default() })
     }
 
-    /// Returns the state that this server tells the others.
+    /// Returns the state to report to peers.
     pub(super) fn state(&self) -> BootstrapState {
         let has_given_up = self.has_given_up();
         match &self.prepared {
@@ -129,14 +128,13 @@ impl Bootstrap {
         self.given_up_on.is_some()
     }
 
-    /// Returns the id of the cluster for which this server is prepared.
+    /// Returns the ID of the cluster for which this server is prepared.
     pub(super) fn prepared_cluster(&self) -> Option<u64> {
         self.prepared.as_ref().map(InitialMembers::cluster)
     }
 
-    /// Returns the servers that must be asked, because this server does not know enough about them. If one
-    /// server cannot create this cluster, all others are asked repeatedly, because they may already have
-    /// created it.
+    /// Returns the peers that still have to be polled. After a conflict, all peers keep being polled, because
+    /// they may already have created the cluster.
     pub(super) fn pending(&self) -> impl Iterator<Item = &String> {
         let is_known = |address: &&String| match self.prepared {
             _ if !self.conflicting.is_empty() || self.has_given_up() => false,
@@ -146,7 +144,7 @@ impl Bootstrap {
         self.others().filter(move |address| !is_known(address))
     }
 
-    /// Processes the answer of the server at `address`, which is one of the initial members.
+    /// Handles a response from the initial member at `address`.
     ///
     /// # Errors
     /// [`ListMismatch`] if these servers cannot create a cluster together.
@@ -204,7 +202,8 @@ impl Bootstrap {
         Ok(())
     }
 
-    /// Notes that the server at `address` cannot create this cluster. A later answer can change this.
+    /// Records that the server at `address` cannot create this cluster. A later response can clear the
+    /// conflict.
     fn record_conflict(&mut self, address: &str, conflict: Conflict) {
         self.proposed.remove(address);
         self.conflicting.insert(address.to_owned());
@@ -213,8 +212,8 @@ impl Bootstrap {
         }
     }
 
-    /// Processes the answer of a server that is prepared for `members`. Returns `false` if this server is not
-    /// one of them, or is prepared for others.
+    /// Handles a response from a peer that is prepared for `members`. Returns `false` if this server is not
+    /// among them or is prepared for a different set.
     fn on_prepared(&mut self, address: &str, members: InitialMembers) -> bool {
         let is_free = self.prepared.as_ref().or(self.offered.as_ref()).is_none_or(|known| *known == members);
         if members.node_of(self.own.dir_id).is_none() || !is_free {
@@ -230,7 +229,7 @@ impl Bootstrap {
         self.addresses.iter().filter(|address| **address != self.own.address)
     }
 
-    /// Returns the reason why the cluster cannot be created, if all servers have given up.
+    /// Returns why the cluster cannot be created, once all servers have given up.
     pub(super) fn failure(&self) -> Option<JoinError> {
         let is_certain = !self.is_created
             && self.foreign.is_none()
@@ -245,7 +244,6 @@ impl Bootstrap {
         })
     }
 
-    /// Returns the next step.
     pub(super) fn step(&self) -> Step {
         if let Some(address) = &self.foreign {
             return Step::Join(address.clone());
@@ -264,7 +262,7 @@ impl Bootstrap {
         }
     }
 
-    /// Notes that the `members` from [`Step::Prepare`] are stored on disk.
+    /// Records that the `members` from [`Step::Prepare`] have been persisted.
     pub(super) fn prepare(&mut self, members: InitialMembers) {
         self.prepared = Some(members);
     }

@@ -1,4 +1,4 @@
-//! The start of a new server, which either creates a cluster with others or joins an existing one.
+//! First start of a server, which either bootstraps a cluster with its peers or joins an existing one.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -24,27 +24,26 @@ use crate::{
     },
 };
 
-/// The maximum number of states of other servers that are queued until this server processes them.
+/// Maximum number of peer bootstrap states queued for processing.
 const RECEIVED_MAX: usize = 64;
 
-/// The maximum difference of the clocks when a server creates or joins a cluster. Clocks that are set by NTP
-/// differ much less.
+/// Maximum clock skew when a server creates or joins a cluster. NTP keeps clocks far closer than this.
 const CLOCKS_APART_MAX: Duration = Duration::from_secs(3600);
 
-/// Returns the difference of another clock from this machine's as an error, if it is too large. The epochs of
-/// fencing tokens begin with the date, so a server whose date is far ahead could give out tokens that those
-/// of a restored cluster do not exceed.
+/// Fails with the skew if another clock is too far from the local one. Fencing token epochs start from the
+/// wall-clock time, so a server whose clock is far ahead could issue tokens that a restored cluster's tokens
+/// do not exceed.
 pub(crate) fn check_clocks(other_ms: u64) -> Result<(), Duration> {
     let apart = Duration::from_millis(env::unix_millis().abs_diff(other_ms));
     if apart > CLOCKS_APART_MAX { Err(apart) } else { Ok(()) }
 }
 
-/// Responds to other servers while this one does not belong to a cluster yet.
+/// Responds to peers before this server belongs to a cluster.
 #[derive(Default)]
 pub(crate) struct JoinService {
     /// `None` until it is known whether this server creates a cluster or joins one.
     state: Option<BootstrapState>,
-    /// The address, the state and the time of the clock of other servers.
+    /// The address, bootstrap state and wall-clock time received from each peer.
     received: Vec<(String, BootstrapState, u64)>,
 }
 
@@ -53,7 +52,7 @@ impl JoinService {
         let Request::Peer(PeerRequest::Bootstrap { from, state, clock_ms }) = request else {
             return Response::NoMember;
         };
-        // If the queue is full, drop the state. The other server will send it again.
+        // If the queue is full, drop the state. The peer will retransmit it.
         if self.received.len() < RECEIVED_MAX {
             self.received.push((from, state, clock_ms));
         }
@@ -65,30 +64,30 @@ impl JoinService {
 /// A new server that is creating or joining a cluster.
 pub(crate) struct Join<'a> {
     pub(crate) pool: Arc<ConnectionPool>,
-    /// How long the server waits for the others. `None` means that there is no limit.
+    /// How long to wait for the other servers, or `None` to wait indefinitely.
     pub(crate) timeout: Option<Duration>,
     pub(crate) logger: &'a Logger,
     pub(crate) directory: &'a mut DataDir,
-    /// This server, as it asks to be registered if it joins.
+    /// The registration that this server sends if it joins.
     pub(crate) own: NewMember,
-    /// The latest version of the state that the program supports.
+    /// The latest state machine version that the application supports.
     pub(crate) known: u32,
     pub(crate) service: Arc<Mutex<JoinService>>,
-    /// Where this server listens meanwhile.
+    /// The transport on which this server listens while bootstrapping or joining.
     pub(crate) port: Option<&'a TcpTransport>,
-    /// Set if other machines cannot reach `port`, which explains a wait better than the usual advice.
+    /// Set if other machines cannot reach `port`. Replaces the usual advice in the waiting message.
     pub(crate) loopback_warning: Option<String>,
-    /// Why one of the others could not be asked since the last pause.
+    /// The latest error from contacting a peer in the current round.
     pub(crate) last_error: Option<String>,
 }
 
-/// One wait for the other servers, in which they are asked again and again.
+/// State of a retry loop that polls the other servers.
 struct Wait {
     since: Instant,
     backoff: Backoff,
-    /// Reports the wait. The conditions of the running server do not exist yet.
+    /// Reports that the server is waiting. The running server's conditions do not exist yet.
     conditions: Conditions,
-    /// The differences from the lists or addresses of other servers that have been logged.
+    /// List and address mismatches that were already logged.
     warned: BTreeSet<String>,
 }
 
@@ -99,8 +98,8 @@ impl Drop for Join<'_> {
 }
 
 impl Join<'_> {
-    /// Creates a cluster with the servers at `addresses`, which include this one. If there are others, it
-    /// first waits `listen_time` for connections from the nodes of an existing cluster.
+    /// Bootstraps a cluster with the servers at `addresses`, including this one. Unless it is alone, the
+    /// server first waits `listen_time` for connections from an existing cluster.
     pub(crate) fn bootstrap(
         &mut self,
         addresses: &BTreeSet<String>,
@@ -135,8 +134,7 @@ impl Join<'_> {
                 }
                 Step::Prepare(_) => thread::sleep(BackoffRange::OPERATION.min),
                 Step::Ask => {
-                    // This server fails only after it has told the others that it has given up, so that they
-                    // fail too.
+                    // Fail only after telling the peers that this server has given up, so that they fail too.
                     let had_given_up = bootstrap.has_given_up();
                     self.exchange_states(&mut bootstrap, &mut wait)?;
                     if let Some(error) = bootstrap.failure()
@@ -150,7 +148,7 @@ impl Join<'_> {
                             .loopback_warning
                             .as_deref()
                             .unwrap_or("start these servers with the same list");
-                        let what = format!("{absent} to create the cluster: {advice}");
+                        let what = format!("{absent} to create the cluster; {advice}");
                         self.pause(&mut wait, &what)?;
                     }
                 }
@@ -159,7 +157,7 @@ impl Join<'_> {
         }
     }
 
-    /// Exchanges states with the servers about which this one does not know enough yet.
+    /// Exchanges bootstrap states with the pending peers.
     fn exchange_states(&mut self, bootstrap: &mut Bootstrap, wait: &mut Wait) -> Result<(), ServerError> {
         let from = self.own.address.clone().into();
         let state = bootstrap.state();
@@ -187,15 +185,15 @@ impl Join<'_> {
         Ok(())
     }
 
-    /// Fails if another cluster has tried to connect to this server as one of its members. In that case the
-    /// server has lost its data, and must not create a second cluster beside the old one. The list of initial
-    /// members does not prevent that, because it may contain none of the remaining members.
+    /// Fails if an existing cluster has dialed this server as one of its members. The server has then lost
+    /// its data and must not create a second cluster. The initial member list does not prevent this, because
+    /// it may contain none of the surviving members.
     fn check_claim(&self, bootstrap: &Bootstrap) -> Result<(), ServerError> {
         if matches!(bootstrap.step(), Step::Join(_)) {
             return Ok(());
         }
         match self.port.and_then(TcpTransport::claimed_by) {
-            // If it is the cluster that is being created, its other servers have already started.
+            // A claim by the cluster being created only means that its other servers have already started.
             Some(cluster) if bootstrap.prepared_cluster() != Some(cluster) => {
                 Err(JoinError::DataLost { cluster }.into())
             }
@@ -208,12 +206,12 @@ impl Join<'_> {
         self.service.lock().state = Some(BootstrapState::Joining);
         let mut wait = self.begin_wait();
         let what = format!(
-            "a server of the cluster to let this one join: check that a majority of its servers is running, and that \
-            this server can reach {}",
+            "the cluster to let this server join; check that a majority of its servers is running and that \
+             this server can reach {}",
             members.join(", ")
         );
         loop {
-            // Resolve in each round, because more servers may have appeared behind a name.
+            // Resolve the seeds in every round, because a DNS name may have gained addresses.
             for address in members.iter().flat_map(|seed| expand_seed(seed)) {
                 if let Some(info) = self.ask_to_join(&address)? {
                     return Ok(info);
@@ -223,7 +221,7 @@ impl Join<'_> {
         }
     }
 
-    /// Asks the member at `address` to register this server. Returns `None` if it cannot do that now.
+    /// Asks the member at `address` to register this server. Returns `None` on a transient failure.
     fn ask_to_join(&mut self, address: &str) -> Result<Option<MemberInfo>, ServerError> {
         // Check the version first, so that the cluster does not list a server that cannot apply its log.
         let versions = self.call(address, &rpc::GetVersions(vec![GroupId::MAIN]).into())?;
@@ -251,7 +249,7 @@ impl Join<'_> {
         }
     }
 
-    /// Pauses before the next attempt. `what` tells an operator what this server is waiting for.
+    /// Backs off before the next attempt. `what` tells the operator what this server is waiting for.
     fn pause(&mut self, wait: &mut Wait, what: &str) -> Result<(), ServerError> {
         let error = self.last_error.take().map(|error| format!(" ({error})")).unwrap_or_default();
         if self.timeout.is_some_and(|timeout| wait.since.elapsed() >= timeout) {
@@ -262,7 +260,7 @@ impl Join<'_> {
         Ok(())
     }
 
-    /// Returns the response of the server at `address`, if there is one.
+    /// Calls the server at `address`. Returns `None` if it does not respond.
     ///
     /// # Errors
     /// [`ServerError`] if communication is not possible until an operator changes the configuration.

@@ -1,5 +1,4 @@
-//! What a server must agree on with the others before it runs. The thread that starts the server blocks
-//! meanwhile.
+//! Bootstrapping or joining a cluster before a server can run. Both block the thread that starts the server.
 
 mod bootstrap;
 mod join;

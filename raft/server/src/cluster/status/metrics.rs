@@ -1,5 +1,5 @@
-//! The metrics of a server's groups. There is only one number for all groups together, because ten thousand
-//! groups would make the page too large.
+//! A server's group metrics. They are aggregated over all groups, because per-group series for ten thousand
+//! groups would make the metrics page too large.
 
 use std::sync::{Arc, Weak};
 
@@ -10,7 +10,7 @@ use crate::{
     node::internals::HandleExt as _,
 };
 
-/// The metrics of a server, unless it has stopped.
+/// Metric source for a server. It reports nothing once the server has stopped.
 struct ClusterMetrics(Weak<Reporter>);
 
 impl MetricSource for ClusterMetrics {
@@ -22,7 +22,7 @@ impl MetricSource for ClusterMetrics {
 }
 
 impl Reporter {
-    /// Returns new metrics with those of the groups, which do not keep the server alive.
+    /// Returns a new metric set that includes the group metrics. It does not keep the server alive.
     pub(crate) fn new_metrics(self: &Arc<Self>) -> Metrics {
         Metrics::new(self.metadata.server.node_id(), ClusterMetrics(Arc::downgrade(self)))
     }
@@ -45,31 +45,33 @@ impl Reporter {
                 following += 1;
             }
         }
-        let help = "Replicas of groups on this server, by what they do; those that have stopped by themselves need an operator";
+        let help = "Replicas of named groups on this server, by state; stopped replicas need operator attention";
         let states = [("leading", leading), ("following", following), ("stopped", stopped)];
         out.gauges("quorate_group_replicas", help, "state", states);
-        let help = "Log entries that the replicas of groups on this server have applied";
+        let help = "Log entries applied by the group replicas on this server";
         out.counter("quorate_group_entries_applied", help, main.node.group_entries_applied());
-        let help = "Replicas on this server, including that of the main group, that no longer apply commands because their states have failed";
+        let help = "Replicas on this server, including the main group's, that are halted because their state \
+             machine failed";
         out.gauge("quorate_groups_failed", help, self.replicas.halted().len() as u64);
         let converging = self.metadata.snapshot().groups.converging().count();
-        let help = "Groups of the cluster whose replicas are being moved, added or removed";
+        let help = "Groups in the cluster whose replicas are being moved, added or removed";
         out.gauge("quorate_groups_converging", help, converging as u64);
         self.verifier.collect_comparisons(out);
         let disk = self.watchdog.disk_usage();
-        let help = "Free space on the disk with the server's data, updated every few seconds";
+        let help = "Free space on the server's data disk, updated every few seconds";
         if let Some(free) = disk.free_bytes {
             out.gauge("quorate_disk_free_bytes", help, free);
         }
-        let help = "The size of the log's files, with its snapshots";
+        let help = "Size of the log files, including snapshots";
         out.gauge("quorate_disk_log_bytes", help, disk.allocated_bytes);
-        // Zero would raise a false alarm before the first status.
+        // Omit these gauges until the first status is collected, because zero would trigger a false alert.
         let Some(tolerance) = self.observed().map(|(_, status)| status.health.fault_tolerance) else {
             return;
         };
-        let help = "1 if every group has a majority of healthy voters, by the statuses that this server has last got";
+        let help = "1 if every group has a majority of healthy voters, as last observed by this server";
         out.gauge("quorate_available", help, u64::from(tolerance.is_some()));
-        let help = "How many more servers may fail, for the worst group, by the statuses that this server has last got";
+        let help = "Additional server failures that the most vulnerable group can tolerate, as last observed by \
+             this server";
         out.gauge("quorate_fault_tolerance", help, tolerance.unwrap_or(0) as u64);
     }
 }

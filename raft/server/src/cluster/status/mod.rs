@@ -1,5 +1,4 @@
-//! The status of this server, of its replicas and of the groups, and what it has last learned about the whole
-//! cluster.
+//! Status reporting for this server, its replicas and the groups, plus the last observed cluster status.
 
 mod metrics;
 
@@ -31,19 +30,18 @@ use crate::{
     util::{list, millis},
 };
 
-/// A status describes at most this many replicas that have failed.
+/// Maximum number of failed replicas described in a status.
 const FAILURES_MAX: usize = 20;
 
 /// A server that is unhealthy in more groups than this is reported as unhealthy in all, so that a status
 /// stays small.
 const UNHEALTHY_GROUPS_MAX: usize = 100;
 
-/// The pause after which the status of the cluster is collected again, and how long the other servers may
-/// take to answer.
+/// Interval between cluster status refreshes. `REFRESH_TIMEOUT` bounds the wait for peer responses.
 const REFRESH_PAUSE: Duration = Duration::from_millis(1500);
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Tells operators and other servers how this server is doing.
+/// Reports this server's status to operators and peers.
 pub(crate) struct Reporter {
     metadata: Arc<MetadataStore>,
     replicas: Arc<Replicas>,
@@ -53,7 +51,8 @@ pub(crate) struct Reporter {
     conditions: Conditions,
     events: EventLog,
     started: Instant,
-    /// Whether the metrics or the dashboard show the status of the cluster, and the last one with its time.
+    /// Whether the metrics or the dashboard use the cluster status, which `observed` caches with its
+    /// timestamp.
     is_observed: AtomicBool,
     observed: Mutex<Option<(Instant, Arc<ClusterStatus>)>>,
 }
@@ -82,7 +81,7 @@ impl Reporter {
         }
     }
 
-    /// Logs when the server has its role and a leader for the first time.
+    /// Logs a readiness message once the server first has its assigned role and a leader.
     pub(crate) async fn log_readiness(&self) {
         let metadata = &self.metadata;
         let is_learner = |member: &Member| member.is_learner && member.state == MemberState::Active;
@@ -101,7 +100,7 @@ impl Reporter {
         info!(self.conditions.logger(), "ready for commands and reads{together}");
     }
 
-    /// Returns the status of this server, without waiting.
+    /// Returns this server's status without blocking.
     pub(crate) fn server_status(&self) -> ServerStatus {
         let unhealthy = self.watchdog.check_progress();
         let main = self.replicas.main();
@@ -153,7 +152,7 @@ impl Reporter {
         }
     }
 
-    /// Returns the status of a replica, with the ids of servers. Operators do not know those of replicas.
+    /// Returns a replica's status. It uses server IDs, because replica IDs mean nothing to operators.
     pub(crate) fn replica_status(&self, replica: &Replica, node: &NodeStatus) -> ReplicaStatus {
         let core = &node.core;
         let mut members = node.members();
@@ -173,13 +172,13 @@ impl Reporter {
             applied: LogIndex(node.applied()),
             members,
             failure: node.failure.as_deref().cloned(),
-            // These are read after `applied`, so that none is missing up to there.
+            // Read the digests after `applied`, so that none up to that index is missing.
             digests: self.verifier.digests_of(replica.group),
             equal_at: self.verifier.equal_at(replica.group),
         }
     }
 
-    /// Returns how far the replicas of these groups on this server have got.
+    /// Returns the progress of the local replicas of `groups`.
     pub(crate) fn progress(&self, groups: &[GroupId]) -> Vec<ReplicaProgress> {
         let mut stalls = self.conditions.list();
         stalls.retain(|condition| condition.kind == Kind::ReplicaStalled);
@@ -189,7 +188,8 @@ impl Reporter {
             let voters = &status.core.membership.voters;
             let hangs = stalls.iter().any(|stall| stall.group == Some(self.metadata.name_of(*group)));
             let works = voters.contains(replica.id()) && status.failure.is_none() && !hangs;
-            // The status may be a tick old, and clients may have got later replies.
+            // The status may be one tick old, and clients may already have received replies for later
+            // entries.
             let committed = status.core.hard_state.commit.max(replica.node.last_applied());
             let has_quorum = if replica.leads() {
                 voters.is_quorum(|node| !status.silent_members.contains(&node))
@@ -202,7 +202,7 @@ impl Reporter {
         groups.iter().map(progress).collect()
     }
 
-    /// Returns at most `max` named groups with greater ids than `after`.
+    /// Returns up to `max` named groups with IDs greater than `after`.
     pub(crate) fn group_statuses(&self, after: GroupId, max: usize) -> Vec<GroupStatus> {
         let status = |(id, placement): (GroupId, &Placement)| {
             let replica = self.replicas.get(id).map(|replica| replica.node.status());
@@ -252,7 +252,7 @@ impl Reporter {
         let voters = self.metadata.status().core.membership.voters;
         add(GroupId::METADATA, METADATA_NAME, voters.incoming.nodes(), voters.outgoing.nodes());
         for (group, placement) in self.metadata.snapshot().groups.named() {
-            // Only a group that is moving has other voters than its placement. A replica without a leader may
+            // A group's voters differ from its placement only during a move. A replica without a leader may
             // have missed the change.
             let moving = (!placement.is_converged)
                 .then(|| self.replicas.get(group))
@@ -266,7 +266,7 @@ impl Reporter {
         (quorums, Vec::from_iter(everywhere))
     }
 
-    /// Collects the status of the cluster again if it is old, and if the metrics or the dashboard show it.
+    /// Refreshes the cluster status if it is stale and the metrics or the dashboard use it.
     pub(crate) fn refresh_status(&self) {
         let is_old = self.observed().is_none_or(|(at, _)| at.elapsed() >= REFRESH_PAUSE);
         if is_old && self.is_observed.load(Ordering::Relaxed) {
@@ -275,12 +275,12 @@ impl Reporter {
         }
     }
 
-    /// Has this server collect the status of the cluster every few seconds from now on.
+    /// Enables refreshing the cluster status every few seconds.
     pub(crate) fn observe(&self) {
         self.is_observed.store(true, Ordering::Relaxed);
     }
 
-    /// Returns the last status of the cluster, and when it was collected. This waits for nobody.
+    /// Returns the cached cluster status and when it was collected, without contacting any peer.
     pub(crate) fn observed(&self) -> Option<(Instant, Arc<ClusterStatus>)> {
         self.observed.lock().clone()
     }

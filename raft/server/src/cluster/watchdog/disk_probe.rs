@@ -1,4 +1,4 @@
-//! Finds faults of the disk, and measures its usage.
+//! Detects disk faults and measures disk usage.
 
 use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
@@ -14,16 +14,15 @@ use crate::{
     util::resource_errors::is_exhausted,
 };
 
-/// The time between two probes.
 pub(super) const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The sizes are measured in one of this many probes, because there may be thousands of files.
+/// Disk usage is measured only once per this many probes, because there may be thousands of files.
 const PROBES_TO_MEASURE: u64 = 5;
 
-/// What the probes have found.
+/// Latest disk probe results.
 #[derive(Clone, Default)]
 pub(super) struct DiskStatus {
-    /// Identifies the step of a probe that is in progress: waiting for the log, or its own write.
+    /// Identifies the probe step in progress: either waiting for the log, or the test write.
     pub(super) running: Option<u64>,
     /// The error of the last probe.
     pub(super) error: Option<String>,
@@ -32,9 +31,9 @@ pub(super) struct DiskStatus {
     pub(super) usage: DiskUsage,
 }
 
-/// Uses the disk regularly. An idle server writes nothing, so without this, a disk that hangs or a directory
-/// that was deleted would show only at the next command, and a directory that is no longer writable only when
-/// the log needs its next file.
+/// Exercises the disk periodically. An idle server writes nothing, so a hung disk or a deleted directory
+/// would otherwise go unnoticed until the next command, and an unwritable directory until the log needs a new
+/// file.
 pub(super) struct DiskProbe {
     replicas: Arc<Replicas>,
     status: Arc<Mutex<DiskStatus>>,
@@ -43,8 +42,7 @@ pub(super) struct DiskProbe {
     identity: Arc<MetaFile>,
     /// The directories in which the server creates files.
     directories: [PathBuf; 4],
-    /// A file without a name, so that the probe never changes the directory. `None` if the disk had no room
-    /// for it.
+    /// An unlinked file, so that the probe never modifies the directory. `None` if there was no space for it.
     scratch: Option<Box<dyn File>>,
     last_fsync_time: Duration,
     count: u64,
@@ -65,7 +63,7 @@ impl DiskProbe {
         }
     }
 
-    /// Makes one probe. Returns the pause before the next one.
+    /// Runs one probe and returns the delay until the next.
     pub(super) fn run(&mut self) -> Duration {
         self.count += 1;
         self.status.lock().running = Some(2 * self.count);
@@ -77,9 +75,9 @@ impl DiskProbe {
                 .or_else(|| self.find_unwritable())
                 .or_else(|| self.repair_files()),
             Err(error) => {
-                let text = error.to_string();
-                // Replicas without commands would not notice it, and would go on voting for a leader that
-                // needs them.
+                let text = format!("{error}; check the disk and data directory before restarting");
+                // Idle replicas would not notice the failure, and would keep voting for a leader that depends
+                // on them.
                 let reason = error.into();
                 for replica in &self.replicas.all() {
                     replica.node.fail(Clone::clone(&reason));
@@ -96,8 +94,8 @@ impl DiskProbe {
         PROBE_INTERVAL
     }
 
-    /// Checks that a restart would find the log and the identity. This waits for the write that is in
-    /// progress.
+    /// Checks that a restart would find the log and the `identity` file. Blocks until any write in progress
+    /// completes.
     fn check_log(&self) -> Result<(), StorageError> {
         let Some(log) = self.replicas.log() else { return Ok(()) };
         log.check()?;
@@ -109,20 +107,20 @@ impl DiskProbe {
         }
     }
 
-    /// Repairs the small files without which the server would not start. Describes one that stays damaged.
+    /// Repairs the small files that the server needs to start. Returns a message if one remains corrupt.
     fn repair_files(&self) -> Option<String> {
         // While the log is open, no other server can run in this directory.
         let _log = self.replicas.log()?;
         self.identity.repair(&self.logger).or(self.replicas.repair_skips(&self.logger))
     }
 
-    /// Describes a directory in which no file can be created. Files that are open can still be written after
-    /// a `chmod`.
+    /// Returns a message if files cannot be created in one of the directories. The test write misses this,
+    /// because open files stay writable after a `chmod`.
     fn find_unwritable(&self) -> Option<String> {
         self.directories.iter().find_map(|directory| {
             let error = self.files.check_writable(directory).err()?;
             matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem)
-                .then(|| format!("it cannot create files in {}: {error}", directory.display()))
+                .then(|| format!("cannot create files in {}: {error}", directory.display()))
         })
     }
 
@@ -135,7 +133,7 @@ impl DiskProbe {
         self.status.lock().fsync_time = fsync_time.min(self.last_fsync_time);
         self.last_fsync_time = fsync_time;
         match written {
-            // The log has reserved its room, and says itself when that is used up.
+            // The log preallocates its space and reports a full disk itself.
             Err(error) if is_exhausted(&error) || error.kind() == io::ErrorKind::Interrupted => Ok(()),
             written => written,
         }

@@ -1,10 +1,11 @@
-//! The watchdog, which notices what has stopped making progress.
+//! The watchdog, which detects components that have stopped making progress.
 //!
-//! A thread that hangs cannot say so. Therefore the watchdog only looks at counters that the other threads
-//! publish, and never waits for a main loop, a state machine or the disk. Once a second, and before each
-//! status, it computes a list of [conditions](crate::health), which replaces the last one.
+//! A hung thread cannot report its own stall, so the watchdog only reads counters that other threads publish,
+//! and never blocks on a main loop, a state machine or the disk. It recomputes its
+//! [conditions](crate::health) once per second and before each status report.
 //!
-//! A second thread [uses the disk](DiskProbe) regularly, so that a fault shows on an idle server too.
+//! A second thread [probes the disk](DiskProbe) periodically, so that faults are detected even on an idle
+//! server.
 
 mod disk_probe;
 mod progress;
@@ -36,7 +37,7 @@ use crate::{
     replica::{GroupConfig, Replica, Replicas},
 };
 
-/// The time between two checks.
+/// Interval between watchdog checks.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Work counts as stalled after this many election timeouts without progress, but not before
@@ -44,7 +45,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const STALL_TIMEOUTS: u32 = 5;
 const STALL_TIME_MIN: Duration = Duration::from_secs(5);
 
-/// The kinds of conditions that a check computes.
+/// The condition kinds that the watchdog owns.
 const KINDS: &[Kind] = &[
     Kind::DiskStalled,
     Kind::DiskFailed,
@@ -61,32 +62,32 @@ const KINDS: &[Kind] = &[
     Kind::RemovalDelayed,
 ];
 
-/// What the watchdog remembers between its checks.
+/// Watchdog state carried between checks.
 struct Timers {
     time: CheckTime,
     last_check: Instant,
     disk: StallTimer,
     leader_link: StallTimer,
     background_reads: StallTimer,
-    /// The values are boxed, because the nodes of a tree whose keys come in order stay half empty.
+    /// Values are boxed to save memory, because B-tree nodes stay half empty when keys are inserted in order.
     replicas: BTreeMap<GroupId, Box<ReplicaMonitor>>,
 }
 
-/// The servers that cannot do their part, as far as this one knows.
+/// The servers that this server considers unhealthy.
 #[derive(Default)]
 pub(super) struct UnhealthyServers {
-    /// Whether this server can do it in no group.
+    /// Whether this server is unhealthy in all groups.
     pub(super) is_server_unhealthy: bool,
     pub(super) in_groups: BTreeMap<GroupId, BTreeSet<NodeId>>,
 }
 
-/// One check.
+/// State of a single watchdog pass.
 struct Check<'a> {
     watchdog: &'a Watchdog,
     time: CheckTime,
     found: Vec<(Conditions, Kind, String)>,
     unhealthy: UnhealthyServers,
-    /// For each server, the groups that this one leads and in which the other makes no progress.
+    /// For each peer, the locally led groups in which it is making no progress.
     behind: BTreeMap<ServerId, Vec<GroupId>>,
 }
 
@@ -104,8 +105,8 @@ impl Timers {
         }
     }
 
-    /// Advances the time. If the whole process was paused, the other threads could not make progress either,
-    /// so most of that time does not count.
+    /// Advances the watchdog's clock. The step is capped, because if the whole process was paused, the other
+    /// threads could not make progress either.
     fn advance(&mut self) -> CheckTime {
         let before = std::mem::replace(&mut self.last_check, Instant::now());
         self.time.now += (self.last_check - before).min(2 * INTERVAL);
@@ -113,7 +114,7 @@ impl Timers {
     }
 }
 
-/// Raises the conditions for what has stopped making progress.
+/// Raises conditions for components that have stopped making progress.
 pub(crate) struct Watchdog {
     metadata: Arc<MetadataStore>,
     replicas: Arc<Replicas>,
@@ -147,7 +148,7 @@ impl Watchdog {
         }
     }
 
-    /// Starts the threads of the watchdog, which calls `after_check` after each of its regular checks.
+    /// Starts the watchdog threads. `after_check` is called after each periodic check.
     pub(crate) fn start(
         self: Arc<Self>,
         threads: &mut Workers,
@@ -168,7 +169,7 @@ impl Watchdog {
         self.disk.lock().usage
     }
 
-    /// Brings the conditions up to date that no other thread can raise, and returns who cannot do their part.
+    /// Updates the conditions that no other thread can raise, and returns the unhealthy servers.
     pub(super) fn check_progress(&self) -> UnhealthyServers {
         let timers = &mut *self.timers.lock();
         let mut check = Check {
@@ -186,7 +187,8 @@ impl Watchdog {
         check.followers();
         check.groups();
         if self.dropped_lines.swap(0, Ordering::Relaxed) > 0 {
-            let message = "this server drops log lines, because its logger is blocked or panics: check the program that reads the log";
+            let message = "dropping log lines because the logger is blocked or panicking; check the process that \
+                 reads the log";
             event!(self.conditions, "log_lines_dropped", "{message}");
         }
         if let Some(transport) = &self.peers.transport {
@@ -198,7 +200,7 @@ impl Watchdog {
 }
 
 impl Check<'_> {
-    /// Adds a condition of a group.
+    /// Adds a group-scoped condition.
     fn add(&mut self, group: &str, kind: Kind, message: String) {
         self.found.push((self.watchdog.conditions.of_group(group), kind, message));
     }
@@ -213,7 +215,7 @@ impl Check<'_> {
         let slots = replicas.slots();
         let mut running = Vec::with_capacity(slots.len());
         for slot in slots {
-            // After the end of the server, this says why it has stopped.
+            // Once the server has stopped, the last main replica reports why.
             let last =
                 || (slot.group == GroupId::MAIN && replicas.stop_reason().is_some()).then(|| replicas.main());
             let Some(replica) = slot.replica().or_else(last) else { continue };
@@ -234,23 +236,23 @@ impl Check<'_> {
                 self.add(
                     name,
                     Kind::Stopped,
-                    format!("this replica does not start before the server is restarted, and has {reason}"),
+                    format!("this replica will not start until the server is restarted; it {reason}"),
                 );
             } else if slot.is_some() || !metadata.has_synced() {
-                // A program cannot start its groups before the metadata are current.
+                // The application cannot start its groups until the metadata is up to date.
                 self.add(name, Kind::CatchingUp, "this replica has not been started yet".to_owned());
             } else {
                 let message = format!(
-                    "the group {name} must have a replica on this server, but this program does not start it: call \
-                     `server.group({name:?}).start(…)` on every server"
+                    "the group {name} must have a replica on this server, but the application has not \
+                     started it; call `server.group({name:?}).start(…)` on every server"
                 );
                 self.add(name, Kind::GroupNotStarted, message);
             }
         }
     }
 
-    /// Checks that this server can send to the leader of the main group. Each direction has its own
-    /// connection, so a follower may still hear the heartbeats of a leader that gets none of its answers.
+    /// Checks that this server can send to the main group's leader. Each direction uses its own connection,
+    /// so a follower may still receive heartbeats from a leader that gets none of its responses.
     fn leader_link(&mut self, timer: &mut StallTimer) {
         let Watchdog { metadata, replicas, peers, .. } = self.watchdog;
         let is_connected = |leader: &NodeId| {
@@ -264,36 +266,38 @@ impl Check<'_> {
         if let Some((leader, _)) = leader.zip(timer.observe(leader.map(|leader| leader.0), self.time)) {
             self.mark_unhealthy(GroupId::MAIN, metadata.server);
             let message = format!(
-                "this server hears its leader {leader}, but cannot send to it, so it falls behind and cannot pass on requests: check \
-                 the network and the firewall between them"
+                "this server receives messages from leader {leader} but cannot send to it, so it is \
+                 falling behind and cannot forward requests; check the network and firewall between them"
             );
             self.add(MAIN_NAME, Kind::LeaderUnreachable, message);
         }
     }
 
-    /// Checks that reads in the background end. They do not hold up a replica, so nothing else shows that
-    /// they hang.
+    /// Checks that background reads complete. They do not block a replica, so a hung read would otherwise go
+    /// unnoticed.
     fn background_reads(&mut self, timer: &mut StallTimer) {
         let replicas = &self.watchdog.replicas;
         if let Some(lasted) = timer.observe(replicas.background_read_progress(), self.time) {
             let count = replicas.background_reads();
             let message = format!(
-                "no read in the background has ended for {lasted:.0?}, and {count} are in progress: unless they are meant to \
-                 take this long, look for an endless loop, a lock or a slow disk. Only a restart ends a read that hangs"
+                "no background read has completed for {lasted:.0?} ({count} in progress); if this is \
+                 unexpected, look for an infinite loop, a held lock or a slow disk (only a restart aborts \
+                 a hung read)"
             );
             self.found.push((self.watchdog.conditions.clone(), Kind::ReadStalled, message));
         }
     }
 
-    /// Adds one condition for each server that makes no progress, in however many groups.
+    /// Adds one condition per stalled peer, regardless of how many groups are affected.
     fn followers(&mut self) {
         for (server, groups) in &self.behind {
             let Some((group, others)) = groups.split_first() else { continue };
             let group = self.watchdog.metadata.describe(*group);
             let more = others.len();
-            let more = if more == 0 { String::new() } else { format!(" and in {more} more") };
+            let more = if more == 0 { String::new() } else { format!(" and {more} more") };
             let message = format!(
-                "{server} does not keep up with the log in {group}{more}, and makes no progress: check its status, its disk and its network"
+                "{server} is lagging in {group}{more} and making no progress; check its status, disk and \
+                 network"
             );
             self.found.push((
                 self.watchdog.conditions.about(server.node_id()),
@@ -303,10 +307,10 @@ impl Check<'_> {
         }
     }
 
-    /// Adds the conditions of groups that work, but need an operator.
+    /// Adds conditions for groups that are working but need operator attention.
     fn groups(&mut self) {
         for difference in self.watchdog.verifier.differences() {
-            let message = format!("a comparison has found that {difference}: {ADVICE}");
+            let message = format!("{difference}; {ADVICE}");
             self.add(&difference.group, Kind::ReplicasDiverged, message);
         }
         let leads = self.watchdog.metadata.leads();
@@ -322,18 +326,18 @@ impl Check<'_> {
     }
 }
 
-/// What the watchdog remembers about a replica.
+/// Per-replica watchdog state.
 #[derive(Default)]
 struct ReplicaMonitor {
-    /// A later replica of the group on this server has another id.
+    /// The monitored node. If the replica is recreated on this server, it has a different ID.
     node: Option<NodeId>,
-    /// The end of its log when it has found a leader, or that leader's commit index. Until it has applied
-    /// that, its state may be of any age, and nobody knows whether it works.
+    /// The replica's last index, or the leader's commit index, at the time it found a leader. Until it has
+    /// applied this index, its state may be arbitrarily stale and its health is unknown.
     backlog: Option<u64>,
-    /// Whether the last check has found nothing wrong with it or its followers.
+    /// Whether the last check found the replica and its followers healthy.
     is_healthy: bool,
     calls: StallTimer,
-    /// For syncs of a state on disk that run on another thread.
+    /// Tracks background syncs of an on-disk state machine.
     syncs: StallTimer,
     ticks: StallTimer,
     applied: LagTimer,
@@ -342,7 +346,7 @@ struct ReplicaMonitor {
     followers: Vec<(NodeId, FollowerMonitor)>,
 }
 
-/// What the watchdog remembers about a follower of a replica.
+/// Per-follower watchdog state on a leader.
 #[derive(Clone, Copy, Default)]
 struct FollowerMonitor {
     lag: LagTimer,
@@ -350,8 +354,8 @@ struct FollowerMonitor {
 }
 
 impl Check<'_> {
-    /// Checks whether a replica of the group with this name makes progress, and on a leader also whether its
-    /// followers do. Returns whether it does its part.
+    /// Checks that a replica, and its followers if it is the leader, are making progress. Returns whether the
+    /// replica is healthy.
     fn replica(&mut self, name: &str, replica: &Replica, monitor: &mut ReplicaMonitor) -> bool {
         let call = replica.node.current_call();
         let in_call = monitor.calls.observe(call.map(|(_, progress)| progress), self.time);
@@ -380,19 +384,20 @@ impl Check<'_> {
             (Some(lasted), None) => Some((call.map(|(call, _)| call), lasted)),
             (None, None) => without_tick.map(|lasted| (None, lasted)),
         };
-        // The status of a replica that does not run says nothing about its followers.
+        // If a replica is not running, its status says nothing about its followers.
         let is_running = self.is_running(name, &status, stall, replica.node.last_applied().0);
-        // A replica also falls behind while it does not run.
+        // Track the lag even while the replica is not running.
         monitor.applied.observe(status.applied(), status.leader_commit.0, self.time);
         let has_caught_up = is_running && self.has_caught_up(name, &status, monitor);
         let all_keep_up = is_running && self.followers_keep_up(replica.group, &status, monitor);
-        // The node raises the conditions for a missing leader and a full disk itself.
+        // The node itself raises the conditions for a missing leader and a full disk.
         let works = has_caught_up && status.core.leader.is_some() && !status.is_storage_full;
         monitor.is_healthy = works && all_keep_up;
         works
     }
 
-    /// `stall` says for how long the replica has made no progress, and in which call to its state machine.
+    /// `stall` holds the state machine call that the replica is stuck in, if any, and how long it has been
+    /// stalled.
     fn is_running(
         &mut self,
         name: &str,
@@ -403,24 +408,26 @@ impl Check<'_> {
         let (kind, message) = match (&status.stopped, stall, &status.failure) {
             (Some(reason), ..) => {
                 self.unhealthy.is_server_unhealthy |= [MAIN_NAME, METADATA_NAME].contains(&name);
-                (Kind::Stopped, format!("this node cannot continue, and has {reason}"))
+                (Kind::Stopped, format!("this node cannot continue and has {reason}"))
             }
-            // A large snapshot takes this long, and a restart would only begin it again.
+            // Restoring a large snapshot can take this long, and a restart would only start it over.
             (_, Some((Some(Call::Restore), lasted)), _) => {
                 (Kind::CatchingUp, format!("this replica has been loading a snapshot for {lasted:.0?}"))
             }
             (_, Some((Some(call), lasted)), _) => (
                 Kind::ReplicaStalled,
                 format!(
-                    "the state machine has been stuck in `{}` for {lasted:.0?}, after index {reached} of the log: look for an endless \
-                     loop, a lock or a slow disk. A restart calls it again, so correct the cause first",
+                    "the state machine has been stuck in `{}` for {lasted:.0?}, after index {reached}; \
+                     look for an infinite loop, a held lock or a slow disk (a restart would only repeat \
+                     the call)",
                     call.name()
                 ),
             ),
             (_, Some((None, lasted)), _) => (
                 Kind::ReplicaStalled,
                 format!(
-                    "this replica has not run for {lasted:.0?}: check whether the disk hangs or the machine is overloaded"
+                    "this replica has not run for {lasted:.0?}; check for a hung disk or an overloaded \
+                     machine"
                 ),
             ),
             (None, None, Some(failure)) => {
@@ -435,9 +442,9 @@ impl Check<'_> {
     fn has_caught_up(&mut self, name: &str, status: &NodeStatus, monitor: &mut ReplicaMonitor) -> bool {
         let applied = status.applied();
         let last = status.core.last_index.max(status.leader_commit).0;
-        // The leader may replace the end of the log by fewer entries.
+        // The leader may overwrite the log's tail with fewer entries.
         monitor.backlog = status.core.leader.map(|_| monitor.backlog.unwrap_or(last).min(last));
-        // A new replica needs the log up to the entry that has added it. Without current metadata, the server
+        // A new replica needs the log up to the entry that added it. Until the metadata is synced, the server
         // does not know which groups it must run.
         let has_started = monitor.backlog.is_some_and(|backlog| applied >= backlog && applied > 0)
             && status.core.membership.contains(status.core.id)
@@ -449,8 +456,8 @@ impl Check<'_> {
             return true;
         }
         let message = format!(
-            "this replica is catching up, and has applied {applied} of {last} entries: if that does not end, check whether it \
-             has a leader, and whether its state machine, its disk or its network is too slow"
+            "this replica is catching up and has applied {applied} of {last} entries; if this persists, \
+             check for a missing leader or a slow state machine, disk or network"
         );
         self.add(name, Kind::CatchingUp, message);
         false
@@ -469,7 +476,8 @@ impl Check<'_> {
         before.retain(|_| is_same_term && core.role == StateRole::Leader);
         let mut all_keep_up = true;
         for (node, progress) in core.progress.iter().filter(|(node, _)| *node != core.id) {
-            // A new member may take long to get the state. It says so itself, and has no vote yet.
+            // A new member can take a long time to receive the state. It reports that itself, and is not a
+            // voter yet.
             if progress.matched.0 == 0 && !core.membership.voters.contains(*node) {
                 continue;
             }
@@ -479,8 +487,9 @@ impl Check<'_> {
             let commit = core.hard_state.commit.0;
             let is_late = follower.lag.observe(matched, commit, self.time);
             let is_silent = status.silent_members.contains(node);
-            // Advice about its disk would mislead if a follower is down, receives a snapshot, or is catching
-            // up. If either of the last two takes too long, the follower warns itself.
+            // Advice to check the disk would be misleading for a follower that is down, receiving a snapshot,
+            // or catching up. In the last two cases, the follower raises its own warning if it takes too
+            // long.
             let must_advance = matched < commit && !is_silent && progress.snapshot.is_none();
             if follower.progress.observe(must_advance.then_some(matched), self.time).is_some() {
                 self.behind.entry(ServerId::of(*node)).or_default().push(group);
@@ -515,8 +524,8 @@ impl Check<'_> {
         let DiskStatus { running, error, .. } = self.watchdog.disk.lock().clone();
         let stalled = probes.observe(running, self.time).map(|lasted| {
             format!(
-                "the disk has finished no write for {lasted:.0?}, so this server acknowledges nothing: check the \
-                 disk, and replace this server if it does not recover"
+                "the disk has not completed a write for {lasted:.0?}, so this server cannot acknowledge \
+                 entries; replace the server if the disk does not recover"
             )
         });
         let failed = error.map(|error| format!("this server cannot store its data: {error}"));

@@ -1,11 +1,11 @@
-//! Measures for how long a counter stands still, or stays behind another one.
+//! Measures how long a counter has been stalled or lagging behind another.
 
 use std::time::Duration;
 
-/// The time of a check.
+/// Timing information for a watchdog check.
 #[derive(Clone, Copy)]
 pub(super) struct CheckTime {
-    /// The time for which the watchdog has been running.
+    /// How long the watchdog has been running.
     pub(super) now: Duration,
     /// The time without progress after which work counts as stalled.
     pub(super) stall_time: Duration,
@@ -16,8 +16,8 @@ pub(super) struct CheckTime {
 pub(super) struct StallTimer(Option<(u64, Duration)>);
 
 impl StallTimer {
-    /// Takes the counter, or `None` if there is nothing to do. Returns for how long it has not changed, if
-    /// that is too long.
+    /// Records the counter, or `None` if there is no work. Returns how long it has been unchanged, once that
+    /// reaches the stall time.
     pub(super) fn observe(&mut self, counter: Option<u64>, time: CheckTime) -> Option<Duration> {
         if self.0.map(|(known, _)| known) != counter {
             self.0 = counter.map(|counter| (counter, time.now));
@@ -26,14 +26,14 @@ impl StallTimer {
     }
 }
 
-/// Watches an index that must follow another one, such as the end of a follower's log and the leader's commit
+/// Watches an index that must keep up with another, such as a follower's last index with the leader's commit
 /// index.
 ///
-/// The lag is measured in time, because a number of entries says nothing: a thousand may be the work of a
-/// millisecond, and one may never arrive.
+/// Lag is measured in time, because an entry count says little: a thousand entries may take a millisecond,
+/// while a single one may never arrive.
 #[derive(Clone, Copy, Default)]
 pub(super) struct LagTimer {
-    /// An index to reach, and when it was the latest one.
+    /// The index to reach, which was the latest one at time `since`.
     target: u64,
     since: Duration,
     pub(super) is_late: bool,
@@ -64,8 +64,8 @@ mod tests {
         CheckTime { now: Duration::from_secs(second), stall_time: Duration::from_secs(5) }
     }
 
-    /// Returns the seconds of a minute in which the index is late, while the latest one grows by 1,000 in
-    /// each.
+    /// Simulates a minute in which the latest index grows by 1,000 per second. Returns the seconds at which
+    /// `index` is late.
     fn late(index: impl Fn(u64) -> u64) -> Vec<u64> {
         let mut lag = LagTimer::default();
         (1..60).filter(|second| lag.observe(index(*second), second * 1_000, at(*second))).collect()
@@ -75,11 +75,11 @@ mod tests {
     fn follower_is_late_if_stalled_or_too_slow_but_not_if_slightly_behind() {
         assert_eq!(late(|second| (second - 1) * 1_000), [0; 0]);
         assert_eq!(late(|_| 0), Vec::from_iter(6..60));
-        assert_eq!(late(|second| second * 100), Vec::from_iter(6..60), "it makes progress, but too little");
+        assert_eq!(late(|second| second * 100), Vec::from_iter(6..60), "the follower advances, but too slowly");
     }
 
     #[test]
-    fn a_follower_that_catches_up_is_late_until_it_is_close() {
+    fn follower_is_late_until_nearly_caught_up() {
         let late = late(|second| (second.saturating_sub(20) * 3_000).min(second * 1_000));
         assert_eq!(late, Vec::from_iter(6..29), "at 29 s it is two seconds behind");
     }

@@ -1,4 +1,4 @@
-//! Tests of the directory of a restored cluster's first server.
+//! Tests for creating a restored cluster's first data directory.
 
 use std::sync::Arc;
 
@@ -53,7 +53,7 @@ fn restored_cluster_has_a_single_replica_and_new_ids() {
 }
 
 #[test]
-fn a_skipped_command_is_replaced_and_keeps_its_session_and_its_time() {
+fn skipped_command_keeps_session_and_timestamp() {
     let (directory, predecessor) =
         (tempfile::tempdir().unwrap(), Predecessor { cluster: 7, ancestors: BTreeSet::new(), free_node: 4 });
     let mut successor = RestoredCluster::begin(directory.path(), predecessor).unwrap();
@@ -73,7 +73,7 @@ fn a_skipped_command_is_replaced_and_keeps_its_session_and_its_time() {
 }
 
 #[test]
-fn only_the_data_of_an_unfinished_restore_are_cleared() {
+fn only_unfinished_restore_is_cleared() {
     let directory = tempfile::tempdir().unwrap();
     let (path, predecessor) =
         (directory.path(), Predecessor { cluster: 7, ancestors: BTreeSet::new(), free_node: 4 });
@@ -85,10 +85,10 @@ fn only_the_data_of_an_unfinished_restore_are_cleared() {
     begin().unwrap();
     assert!(!path.join("log/old").exists() && path.join("backup").exists());
 
-    // The process has ended just before it could remove the marker.
+    // The process crashed just before removing the marker.
     MetaFile::new(file_system(), path.join("identity")).write(&IdentityFile::new()).unwrap();
     assert!(matches!(begin(), Err(RecoveryError::NotEmpty(_))));
-    // A server has used the directory, and lost its identity.
+    // A server used the directory and then lost its `identity` file.
     drop(crate::data_dir::DataDir::open(Arc::new(LocalFileSystem), path).unwrap());
     std::fs::remove_file(path.join("identity")).unwrap();
     assert!(matches!(begin(), Err(RecoveryError::NotEmpty(_))));

@@ -1,4 +1,4 @@
-//! Tests of the table of members: the ids of servers, and their states.
+//! Tests for the member table: server IDs and membership states.
 
 use super::*;
 
@@ -31,7 +31,7 @@ fn in_state(table: &MemberTable, state: MemberState) -> Vec<u64> {
 }
 
 #[test]
-fn a_new_member_gets_a_new_id_and_the_same_one_each_time_it_asks() {
+fn registration_is_idempotent_and_never_reuses_ids() {
     let mut table = table();
     for _ in 0..2 {
         assert_eq!(register(&mut table, "s4:1", 40, false), MemberReply::Registered { node: ServerId(4) });
@@ -44,12 +44,12 @@ fn a_new_member_gets_a_new_id_and_the_same_one_each_time_it_asks() {
     assert_eq!(
         register(&mut table, "s4:1", 41, false),
         MemberReply::Registered { node: ServerId(5) },
-        "an id is given once"
+        "IDs are never reused"
     );
 }
 
 #[test]
-fn a_server_that_has_moved_keeps_its_id_and_removes_no_other_one() {
+fn address_change_keeps_id_and_removes_no_server() {
     let mut table = table();
     assert_eq!(register(&mut table, "s9:1", 2, false), MemberReply::Registered { node: ServerId(2) });
     assert_eq!((table.node_at("s9:1"), table.node_at("s2:1")), (Some(ServerId(2)), None));
@@ -59,12 +59,12 @@ fn a_server_that_has_moved_keeps_its_id_and_removes_no_other_one() {
             MemberReply::Registered { node: ServerId(2) }
         );
     }
-    assert_eq!(table.get(ServerId(3)).unwrap().address, OptionalAddress::NONE, "it has moved too");
+    assert_eq!(table.get(ServerId(3)).unwrap().address, OptionalAddress::NONE, "n3 must have moved too");
     assert_eq!(table.voters(), [1, 2, 3].map(ServerId).into());
 }
 
 #[test]
-fn a_late_command_neither_undoes_nor_completes_a_later_change_of_the_role() {
+fn stale_command_does_not_affect_later_role_change() {
     let mut table = table();
     demote(&mut table, 3);
     table.apply(MemberChange::Promote { node: ServerId(3), generation: 1 });
@@ -85,9 +85,9 @@ fn emptied_server_replaces_the_member_at_its_address_only_on_request() {
     for _ in 0..2 {
         assert_eq!(register(&mut table, "s3:1", 30, true), MemberReply::Registered { node: ServerId(4) });
     }
-    assert_eq!(table.node_at("s3:1"), Some(ServerId(4)), "nobody calls it under its old id");
+    assert_eq!(table.node_at("s3:1"), Some(ServerId(4)), "the address maps to the new ID");
     assert_eq!(in_state(&table, MemberState::Leaving), [3]);
-    // The server's directory is emptied once more, before the server has become a member.
+    // The directory is wiped again before the server's join completes.
     assert_eq!(register(&mut table, "s3:1", 31, true), MemberReply::Registered { node: ServerId(5) });
     assert_eq!(in_state(&table, MemberState::Leaving), [3, 4]);
     table.apply(MemberChange::Remove(ServerId(3)));
@@ -95,7 +95,7 @@ fn emptied_server_replaces_the_member_at_its_address_only_on_request() {
 }
 
 #[test]
-fn a_server_that_leaves_is_removed_from_the_membership_before_it_is_forgotten() {
+fn leaving_server_stays_listed_until_removed() {
     let mut table = table();
     for _ in 0..2 {
         assert_eq!(decommission(&mut table, 2), MemberReply::Done);
@@ -105,11 +105,11 @@ fn a_server_that_leaves_is_removed_from_the_membership_before_it_is_forgotten() 
     table.apply(MemberChange::MarkConverged { node: ServerId(2), generation: 0 });
     assert_eq!(in_state(&table, MemberState::Leaving), [2], "a late command does not bring it back");
     table.apply(MemberChange::Remove(ServerId(2)));
-    assert_eq!(decommission(&mut table, 2), MemberReply::Done, "who asks again is told that it is done");
+    assert_eq!(decommission(&mut table, 2), MemberReply::Done, "a retried removal succeeds");
 }
 
 #[test]
-fn a_removal_is_rejected_if_the_voters_have_changed_since_it_was_checked() {
+fn removal_is_rejected_if_voters_changed() {
     let mut table = table();
     let late =
         MemberChange::Decommission { node: ServerId(2), voters: table.voters(), down: BTreeSet::new() };
@@ -119,7 +119,7 @@ fn a_removal_is_rejected_if_the_voters_have_changed_since_it_was_checked() {
 }
 
 #[test]
-fn the_last_member_cannot_leave() {
+fn last_voter_cannot_leave() {
     let mut table = table();
     assert_eq!(decommission(&mut table, 9), MemberReply::NotListed);
     decommission(&mut table, 1);
@@ -130,7 +130,7 @@ fn the_last_member_cannot_leave() {
 }
 
 #[test]
-fn a_join_can_be_cancelled_only_until_it_is_complete() {
+fn completed_join_cannot_be_canceled() {
     let mut table = table();
     register(&mut table, "s4:1", 40, false);
     register(&mut table, "s5:1", 50, false);

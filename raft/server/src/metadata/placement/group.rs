@@ -18,35 +18,36 @@ pub(crate) struct Placement {
     pub(crate) name: String,
     /// The epoch of the group's fencing tokens.
     pub(crate) epoch: u64,
-    /// The [version](crate::Replicated::VERSION) of the state with which the group began.
+    /// The group's initial [state machine version](crate::Replicated::VERSION).
     pub(crate) version: u32,
-    /// The desired number of replicas, if the application has chosen the servers. Otherwise the number
-    /// depends on that of the servers.
+    /// The desired replica count, if the application chose the servers. Otherwise, it depends on the cluster
+    /// size.
     replica_count: Option<u32>,
     /// The initial voters and learners of the group. Each replica starts with these, and gets later changes
     /// from the log.
     initial_members: Vec<NodeId>,
     initial_learners: Vec<NodeId>,
-    /// The desired voters. They are sorted, so that they can be compared.
+    /// The desired voters, sorted for comparison.
     pub(crate) members: Vec<NodeId>,
-    /// The desired learners, also sorted. They are on the read replicas, and on the servers that the group
-    /// will need when the current joins have ended.
+    /// The desired learners, also sorted. They are placed on read replicas, and on servers that the group
+    /// will need once the pending joins complete.
     pub(crate) learners: Vec<NodeId>,
-    /// The desired learners that may still have a vote, until the group's membership has changed.
+    /// Desired learners that may still be voters until the membership change completes.
     demoted: Vec<NodeId>,
     /// Replicas that are being removed. The group may still need them until its membership has changed.
     pub(crate) leaving: Vec<NodeId>,
-    /// The number of replicas that have left each server, by the server's node id. It is part of the id of
-    /// the next replica there, so that each replica gets a new id.
+    /// How many replicas have left each server. The count is part of the next replica's ID on that server,
+    /// which keeps replica IDs unique.
     departed: BTreeMap<ServerId, u32>,
-    /// Counts the changes of the desired members. A leader that reports an earlier generation completes
-    /// nothing, even if that had the same members: another leader may have changed the membership in between.
+    /// Incremented whenever the desired members change. A leader's report for an earlier generation is
+    /// ignored even if the members were the same, because another leader may have changed the membership in
+    /// between.
     pub(crate) generation: u64,
     /// Whether the group has its desired members.
     pub(crate) is_converged: bool,
     /// The indexes of the commands that an operator has skipped.
     pub(crate) skipped: BTreeSet<u64>,
-    /// Counts the attempts to skip a command that have ended. The promises of replicas hold for one round.
+    /// Number of finished attempts to skip a command. A replica's promise is valid for one round.
     pub(crate) skip_round: u64,
 }
 
@@ -63,7 +64,7 @@ impl Placement {
         placement
     }
 
-    /// Returns the placement of the main group, which has a voter on each server that may have one.
+    /// Returns the main group's placement, with a voter on every eligible server.
     pub(super) fn of_main_group(servers: &BTreeSet<ServerId>, epoch: u64) -> Self {
         let mut placement = Self::new(MAIN_NAME.to_owned(), &Vec::from_iter(servers.iter().copied()), epoch);
         placement.replica_count = Some(u32::MAX);
@@ -71,32 +72,31 @@ impl Placement {
         placement
     }
 
-    /// Completes the creation of the group.
+    /// Completes group creation by recording the initial members.
     pub(super) fn begin(&mut self) {
         self.initial_members.clone_from(&self.members);
         self.initial_learners.clone_from(&self.learners);
         self.is_converged = true;
     }
 
-    /// Continues the group in a restored cluster, with a single replica on this server. The server has a new
-    /// id, so it never had a replica of the group.
+    /// Resets the group to a single replica on `server` in a restored cluster. The server's ID is new, so it
+    /// never had a replica of the group.
     pub(super) fn reset_to(&mut self, server: ServerId) {
         self.members = vec![replica_on(server.node_id(), 0)];
         self.learners.clear();
         self.demoted.clear();
         self.leaving.clear();
         self.departed.clear();
-        // The restored log no longer has these commands, and may use their indexes again.
+        // The restored log no longer contains the skipped commands, and may reuse their indexes.
         self.skipped.clear();
         self.begin();
     }
 
-    /// Returns the desired number of replicas in a cluster with this number of servers.
+    /// Returns the desired replica count in a cluster of `servers` servers.
     pub(super) fn replica_count(&self, servers: usize) -> usize {
         self.replica_count.map_or(replicas_for(servers), |replica_count| servers.min(replica_count as usize))
     }
 
-    /// Returns the members with which the group began.
     pub(crate) fn initial_members(&self) -> Membership {
         Membership {
             learners: self.initial_learners.clone(),
@@ -109,15 +109,15 @@ impl Placement {
         Membership { learners: self.learners.clone(), ..Membership::of_voters(self.members.clone()) }
     }
 
-    /// Tells an operator what the group needs to get its desired members.
+    /// Describes the pending replica move for an operator.
     pub(crate) fn describe_move(&self) -> String {
         let names = |nodes: &[NodeId]| list(nodes.iter().copied().map(ServerId::of));
         let from =
             if self.leaving.is_empty() { String::new() } else { format!(" from {}", names(&self.leaving)) };
         format!(
-            "The replicas of {} are moving{from} to {}. Check that these servers are running, and that their programs start the \
-            group. If a majority of its replicas is lost for good, save the rest with `quorate recover`, or delete the group with \
-            `GroupAdmin::remove`",
+            "the replicas of {} are moving{from} to {}; check that these servers are running and have \
+             started the group (if a majority of its replicas is permanently lost, only `quorate recover` \
+             or `GroupAdmin::remove` can resolve this)",
             describe_group(&self.name),
             names(&self.members)
         )
@@ -128,12 +128,11 @@ impl Placement {
         self.members.iter().chain(&self.learners).chain(&self.leaving).copied()
     }
 
-    /// Returns the replica on this server.
     pub(crate) fn replica_on(&self, server: ServerId) -> Option<NodeId> {
         self.replicas().find(|node| ServerId::of(*node) == server)
     }
 
-    /// Returns the latest replica that has left this server.
+    /// Returns the most recent replica to have left `server`.
     pub(super) fn last_departed(&self, server: ServerId) -> Option<NodeId> {
         let departed = self.departed.get(&server)?;
         Some(replica_on(server.node_id(), departed.saturating_sub(1)))
@@ -174,7 +173,7 @@ impl Placement {
 
     /// Adds a replica on this server to the desired learners.
     pub(super) fn add_learner(&mut self, server: ServerId) {
-        debug_assert!(!self.has_voter_on(server), "a voter is removed before it is a learner");
+        debug_assert!(!self.has_voter_on(server), "a voter must be removed before it is added as a learner");
         if !self.has_learner_on(server) {
             let is_demoted = self.may_vote_on(server);
             let node = self.take_replica(server);
@@ -186,8 +185,8 @@ impl Placement {
         }
     }
 
-    /// Returns the id for a replica on this server that gets a new role. A replica that was not deleted yet
-    /// still knows its votes and its log, so it keeps its id.
+    /// Returns the ID for a replica on `server` that is getting a new role. A replica that has not been
+    /// deleted yet still has its vote and log, so it keeps its ID.
     fn take_replica(&mut self, server: ServerId) -> NodeId {
         let departed = self.departed.get(&server).copied().unwrap_or_default();
         let node = self.replica_on(server).unwrap_or(replica_on(server.node_id(), departed));
@@ -207,8 +206,8 @@ impl Placement {
         }
     }
 
-    /// Removes the learners on the servers for which `leaves` returns true. Those that certainly have no vote
-    /// can be deleted at once, even if the group has no leader.
+    /// Removes the learners on servers for which `leaves` returns true. Learners that cannot still be voters
+    /// can be deleted immediately, even if the group has no leader.
     pub(super) fn remove_learners(&mut self, leaves: impl Fn(ServerId) -> bool) {
         for node in self.learners.extract_if(.., |node| leaves(ServerId::of(*node))).collect::<Vec<_>>() {
             if self.demoted.contains(&node) {
@@ -237,7 +236,8 @@ impl Placement {
         }
         self.skipped.insert(skip.index);
         self.skip_round += 1;
-        // Such a replica may still apply the command, so it must never become a member again.
+        // A replica that left without promising may still apply the command, so it must never become a member
+        // again.
         for node in self.leaving.extract_if(.., |node| skip.left.contains(node)).collect::<Vec<_>>() {
             self.record_departure(node);
         }

@@ -1,4 +1,4 @@
-//! Tests of the placement table of groups: names, ids, and the placement of replicas.
+//! Tests for the placement table: group names, IDs and replica placement.
 
 use rand::{Rng as _, SeedableRng as _};
 use rand_pcg::Pcg32;
@@ -29,7 +29,8 @@ fn create(name: &str, on: &[u64]) -> GroupChange {
     }
 }
 
-/// Returns a table without the main group, which would change with every server.
+/// Returns a table without the main group, whose placement would change whenever a server is added or
+/// removed.
 fn empty() -> PlacementTable {
     PlacementTable { last: GroupId::MAIN.0, ..PlacementTable::default() }
 }
@@ -66,7 +67,7 @@ fn mark_converged(table: &mut PlacementTable, group: u32) {
 }
 
 #[test]
-fn a_group_that_is_created_anew_is_another_one() {
+fn recreated_group_gets_new_id_and_epoch() {
     let (mut table, all) = (empty(), voters(1..=3));
     assert_eq!(table.run(create("a", &[]), &all), (GroupReply::Is(GroupId(2)), Some(GroupId(2))));
     assert_eq!(table.run(create("a", &[]), &all), (GroupReply::Is(GroupId(2)), None));
@@ -75,14 +76,14 @@ fn a_group_that_is_created_anew_is_another_one() {
         assert_eq!(table.run(GroupChange::Remove(GroupId(2)), &all).0, GroupReply::Done);
     }
     assert!(table.find("a").is_none() && table.was_removed(GroupId(2)));
-    assert!(!table.was_removed(GroupId(3)), "it may be created any moment");
+    assert!(!table.was_removed(GroupId(3)), "the group may still be created");
     table.run(create("a", &[]), &all);
     assert_eq!(table.find("a"), Some(GroupId(3)));
     assert!(table.group(GroupId(3)).unwrap().epoch > epoch, "tokens of the old group must not win");
 }
 
 #[test]
-fn replicas_go_to_the_servers_that_have_the_fewest() {
+fn placement_prefers_least_loaded_servers() {
     let (mut table, all) = (empty(), voters(1..=4));
     for name in ["a", "b", "c", "d"] {
         table.run(create(name, &[]), &all);
@@ -108,11 +109,11 @@ fn replaced_replica_stays_until_convergence_and_returns_with_a_new_id() {
         let (reply, placement) = change(3, 4);
         assert_eq!((reply, placement.replica_on(ServerId(3))), (GroupReply::Done, Some(NodeId(3))));
     }
-    // The replica was not removed yet, so it keeps its node id.
+    // The replica has not been removed yet, so it keeps its node ID.
     assert_eq!(change(4, 3).1.members, [1, 2, 3].map(NodeId));
     change(3, 4);
     assert_eq!(change(3, 9).0, GroupReply::NoReplica(ServerId(3)));
-    assert_eq!(change(9, 4).0, GroupReply::NoReplica(ServerId(9)), "this repeats no earlier move");
+    assert_eq!(change(9, 4).0, GroupReply::NoReplica(ServerId(9)), "not a retry of an earlier move");
     assert_eq!(change(1, 2).0, GroupReply::HasReplica(ServerId(2)));
     assert_eq!(change(1, 9).0, GroupReply::NoServer(ServerId(9)));
 
@@ -132,15 +133,15 @@ fn replaced_replica_stays_until_convergence_and_returns_with_a_new_id() {
 }
 
 #[test]
-fn groups_follow_the_servers() {
+fn placement_adapts_to_added_and_removed_servers() {
     let (mut table, alone) = (empty(), voters([1]));
     table.run(create("a", &[]), &alone);
     table.run(create("b", &[1]), &alone);
     assert_eq!(adapt(&mut table, [1], []), []);
-    // The cluster began with one server, and others were added.
+    // The cluster grows from one server to three.
     assert_eq!(adapt(&mut table, 1..=3, []), [GroupId(2)]);
     assert_eq!(members(&table, 2), (vec![1, 2, 3], false));
-    assert_eq!(members(&table, 3), (vec![1], true), "the application has said where it is to be");
+    assert_eq!(members(&table, 3), (vec![1], true), "the application chose the servers");
     mark_converged(&mut table, 2);
 
     // Server 1 leaves. The second group has its only replica there, so it gets one on another server.
@@ -151,30 +152,30 @@ fn groups_follow_the_servers() {
     mark_converged(&mut table, 3);
     assert_eq!(table.removal_blocker(ServerId(1)), None);
 
-    // Another server replaces it.
+    // Server 4 replaces server 1.
     assert_eq!(adapt(&mut table, 2..=4, []), [GroupId(2)]);
     assert_eq!(members(&table, 2).0, [2, 3, 4]);
 }
 
 #[test]
-fn a_joining_server_gets_only_learners_and_only_in_groups_that_will_need_it() {
+fn joining_server_gets_learners_only_where_needed() {
     let (mut table, learners) =
         (empty(), |table: &PlacementTable| table.group(GroupId(2)).unwrap().learners.clone());
     table.run(create("a", &[]), &voters([1]));
     table.run(create("b", &[1]), &voters([1]));
     assert_eq!(adapt(&mut table, [1], [2, 3]), [GroupId(2)]);
     assert_eq!((members(&table, 2).0, learners(&table)), (vec![1], vec![NodeId(2), NodeId(3)]));
-    // One join ends, and the other one is cancelled.
+    // One join completes, and the other is canceled.
     adapt(&mut table, [1, 2], []);
     assert_eq!((members(&table, 2).0, learners(&table)), (vec![1, 2], vec![]));
-    assert!(!table.has_replicas_on(ServerId(3)), "a cancelled join waits for no group");
+    assert!(!table.has_replicas_on(ServerId(3)), "a canceled join waits for no group");
 
     adapt(&mut table, [1, 2, 4], []);
     assert_eq!(adapt(&mut table, [1, 2, 4], [5]), [], "four servers have three replicas");
 }
 
 #[test]
-fn the_replicas_of_a_removed_server_avoid_servers_that_are_down() {
+fn moved_replicas_avoid_down_servers() {
     let mut table = empty();
     table.run(create("a", &[1, 2, 3]), &voters(1..=5));
     table.adapt(&voters(2..=5), &servers([4]));
@@ -182,14 +183,14 @@ fn the_replicas_of_a_removed_server_avoid_servers_that_are_down() {
 }
 
 #[test]
-fn a_demoted_replica_is_not_deleted_while_it_may_have_a_vote() {
+fn demoted_replica_is_kept_while_it_may_vote() {
     let (mut table, none) = (empty(), BTreeSet::new());
     let with_learner = |voter, learner| PlacementTargets { learners: servers([learner]), ..voters([voter]) };
     table.run(create("a", &[]), &with_learner(1, 3));
     assert_eq!(table.group(GroupId(2)).unwrap().initial_members().learners, [NodeId(3)]);
     table.adapt(&with_learner(2, 1), &none);
     assert_eq!(table.group(GroupId(2)).unwrap().learners, [NodeId(1)]);
-    assert!(!table.has_replicas_on(ServerId(3)), "it never had a vote");
+    assert!(!table.has_replicas_on(ServerId(3)), "n3 was never a voter");
     // Server 1 is removed while it still has the only voter.
     table.adapt(&voters([2]), &none);
     assert!(table.has_replicas_on(ServerId(1)));
@@ -230,7 +231,7 @@ fn skip_is_limited_to_its_round_generation_and_cluster() {
 }
 
 #[test]
-fn a_group_begins_with_the_lowest_version_that_its_servers_have_reported() {
+fn new_group_starts_at_lowest_reported_version() {
     let mut cluster = example(4, "orders").1;
     for (node, state_type, version) in [(1, "Shop", 3), (2, "Shop", 2), (3, "Other", 3)] {
         let versions = [(state_type.to_owned(), version)].into();
@@ -247,7 +248,7 @@ fn a_group_begins_with_the_lowest_version_that_its_servers_have_reported() {
 }
 
 #[test]
-fn the_main_group_has_a_replica_on_every_server() {
+fn main_group_has_replica_on_every_server() {
     let change = |cluster: &mut ClusterMetadata, change| {
         cluster.apply(MetadataCommand::Members(change));
         let learners =
@@ -270,7 +271,7 @@ fn the_main_group_has_a_replica_on_every_server() {
     assert_eq!(cluster.groups.groups[&GroupId::MAIN].leaving, [NodeId(2)]);
 }
 
-/// The computed fields are correct after any sequence of commands, and after restoring a snapshot.
+/// The derived fields are correct after any sequence of commands, and after restoring a snapshot.
 #[test]
 fn random_changes_never_duplicate_a_replica_or_reuse_a_node_id() {
     for seed in 0..100 {

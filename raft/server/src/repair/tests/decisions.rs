@@ -1,10 +1,10 @@
-//! When a replica fetches, discards and waits.
+//! Tests for when a repair fetches, discards or waits.
 
 use super::*;
 use crate::consensus::Term;
 
-/// Damages four committed entries on three servers, in every `step`th of the 4,096 ways. Returns how many
-/// have healed.
+/// Corrupts four committed entries on three servers, trying every `step`th of the 4,096 combinations. Returns
+/// how many were fully repaired.
 fn try_combinations(step: usize) -> usize {
     let images = [1, 2, 3].map(|node| {
         // The first server knows of all commits. The last one was killed, so its last write is unconfirmed.
@@ -40,7 +40,7 @@ fn try_combinations(step: usize) -> usize {
 }
 
 #[test]
-fn entries_with_an_intact_copy_heal_and_the_others_stay_as_they_are() {
+fn only_entries_with_intact_copy_are_repaired() {
     assert!((100..170).contains(&try_combinations(19)));
 }
 
@@ -51,7 +51,7 @@ fn all_4096_combinations_of_corruption_to_four_entries_on_three_servers() {
 }
 
 #[test]
-fn only_the_corrupt_entries_are_fetched_and_the_repair_is_durable() {
+fn repair_fetches_only_corrupt_entries_and_is_durable() {
     let image = |node| {
         Image::written(node, true, |_, storage| append(storage, (1..=100).map(|index| (index, 1)), 100))
     };
@@ -62,38 +62,38 @@ fn only_the_corrupt_entries_are_fetched_and_the_repair_is_durable() {
 }
 
 #[test]
-fn an_entry_with_another_term_is_no_copy() {
+fn repair_rejects_entry_with_different_term() {
     let mut own = Server::open(&Image::with_terms(1, true, &[1, 3], 1).corrupt("2@3"));
     let other = Server::open(&Image::with_terms(2, true, &[1, 2], 1));
-    assert!(own.repair(&others([&other])).unwrap().contains("Start n3"));
+    assert!(own.repair(&others([&other])).unwrap().contains("start n3"));
     assert_eq!(own.held(), "1@1 !2@3");
     let wrong = own.repairer.store_entries(&own.log, &own.reader(), &own.summary(), 2, vec![entry(2, 2)]);
-    assert_eq!(wrong.unwrap_err().to_string(), "it has another entry now");
+    assert_eq!(wrong.unwrap_err().to_string(), "the peer now has a different entry");
 }
 
 /// n1 and n2 may have acknowledged entry 2.
 #[test]
-fn an_unconfirmed_write_waits_for_the_voter_that_may_have_it() {
+fn unconfirmed_write_waits_for_absent_voter() {
     let mut own = Server::open(&Image::with_terms(2, false, &[1, 1], 1).corrupt("2@1"));
     let third = Server::open(&Image::with_terms(3, true, &[1], 1));
-    assert!(own.repair(&others([&third])).unwrap().contains("Start n1, which may have it"));
+    assert!(own.repair(&others([&third])).unwrap().contains("start n1, which may have it"));
     let first = Server::open(&Image::with_terms(1, false, &[1, 1], 1));
     assert_eq!(own.repair(&others([&first, &third])), None);
     assert_eq!(own.held(), "1@1 2@1");
 }
 
 #[test]
-fn a_torn_write_does_not_wait_for_a_voter_whose_data_are_lost() {
+fn torn_write_does_not_wait_for_lost_voter() {
     let third = Server::open(&Image::with_terms(3, true, &[1], 1));
     let peers = Others(vec![&third], Cell::new(0), Some(NodeId(1)));
     let corrupt = |is_closed| Server::open(&Image::with_terms(2, is_closed, &[1, 1], 1).corrupt("2@1"));
-    assert!(corrupt(true).repair(&peers).unwrap().contains("It may be committed"));
+    assert!(corrupt(true).repair(&peers).unwrap().contains("it may be committed"));
     let mut torn = corrupt(false);
     assert_eq!((torn.repair(&peers), torn.held()), (None, "1@1".to_owned()));
 }
 
 #[test]
-fn a_power_cut_on_all_servers_needs_no_operator_even_if_another_one_follows() {
+fn repeated_cluster_wide_power_failure_needs_no_operator() {
     let torn = |node| {
         let server = Server::open(&Image::with_terms(node, false, &[1, 1], 1).corrupt("2@1"));
         // This write confirms everything before it.
@@ -113,11 +113,11 @@ fn a_power_cut_on_all_servers_needs_no_operator_even_if_another_one_follows() {
 }
 
 #[test]
-fn a_confirmed_entry_is_discarded_only_if_a_majority_lacks_it() {
+fn confirmed_entry_is_discarded_only_if_majority_lacks_it() {
     let corrupt = |node| Server::open(&Image::with_terms(node, true, &[1, 1, 1], 1).corrupt("2@1"));
     let short = |node| Server::open(&Image::with_terms(node, true, &[1], 1));
     let mut own = corrupt(1);
-    assert!(own.repair(&others([&corrupt(2), &short(3)])).unwrap().contains("It may be committed"));
+    assert!(own.repair(&others([&corrupt(2), &short(3)])).unwrap().contains("it may be committed"));
     let restored = Server::open(&Image::written(2, true, |_, storage| {
         append(storage, [(1, 1)], 1);
         let hard_state = Some(HardState { has_lost_entries: true, ..storage.reader().hard_state() });
@@ -128,37 +128,36 @@ fn a_confirmed_entry_is_discarded_only_if_a_majority_lacks_it() {
     assert!(own.repair(&others([&leader, &short(3)])).is_some(), "n2 may have it in its memory");
     assert_eq!(
         own.repairer.round(&own.log, &[MAIN], &others([&short(2), &short(3)])),
-        [(MAIN, RepairState::Underway)]
+        [(MAIN, RepairState::InProgress)]
     );
-    assert_eq!(own.held(), "1@1 !2@1 3@1", "one round is no proof");
+    assert_eq!(own.held(), "1@1 !2@1 3@1", "one round is not proof");
     assert_eq!(own.repair(&others([&short(2), &short(3)])), None);
     assert_eq!(Server::open(&own.image()).held(), "1@1");
 }
 
 #[test]
-fn an_unconfirmed_entry_stays_if_any_server_knows_that_it_is_committed() {
+fn unconfirmed_entry_is_kept_if_known_committed() {
     let mut own = Server::open(&Image::with_terms(1, false, &[1, 1], 1).corrupt("2@1"));
     let knows = Server::open(&Image::with_terms(2, true, &[1, 1], 2).corrupt("2@1"));
     let short = Server::open(&Image::with_terms(3, true, &[1], 1));
-    assert!(own.repair(&others([&knows, &short])).unwrap().contains("It is committed"));
+    assert!(own.repair(&others([&knows, &short])).unwrap().contains("it is committed"));
 }
 
-/// n1 and n2 have both written entry 2, so it may be committed. Only n2 cannot tell that its write was
-/// finished.
+/// n1 and n2 both wrote entry 2, so it may be committed. Only n2 cannot tell that its write completed.
 #[test]
-fn an_unconfirmed_entry_stays_if_another_holder_has_confirmed_it() {
+fn unconfirmed_entry_is_kept_if_confirmed_by_peer() {
     let corrupt =
         |node, is_closed| Server::open(&Image::with_terms(node, is_closed, &[1, 1], 1).corrupt("2@1"));
     for third in [Server::open(&Image::with_terms(3, true, &[1], 1)), corrupt(3, false)] {
         let (mut first, mut second) = (corrupt(1, true), corrupt(2, false));
-        assert!(second.repair(&others([&first, &third])).unwrap().contains("It may be committed"));
-        assert!(first.repair(&others([&second, &third])).unwrap().contains("It may be committed"));
+        assert!(second.repair(&others([&first, &third])).unwrap().contains("it may be committed"));
+        assert!(first.repair(&others([&second, &third])).unwrap().contains("it may be committed"));
         assert_eq!([first.held(), second.held()], ["1@1 !2@1"; 2]);
     }
 }
 
 #[test]
-fn only_the_confirmation_of_the_same_entry_keeps_an_unconfirmed_one() {
+fn unconfirmed_entry_is_discarded_if_peers_confirm_other_entries() {
     let torn = |node| Image::with_terms(node, false, &[1, 1, 2], 1).corrupt("3@2");
     let earlier_entry = Server::open(&torn(2).corrupt("2@1"));
     let other_term = Server::open(&Image::with_terms(3, true, &[1, 1, 1], 1).corrupt("3@1"));
@@ -167,7 +166,7 @@ fn only_the_confirmation_of_the_same_entry_keeps_an_unconfirmed_one() {
 }
 
 #[test]
-fn the_log_of_a_later_leader_proves_that_an_entry_is_not_committed() {
+fn later_leader_log_proves_entry_uncommitted() {
     let mut own = Server::open(&Image::with_terms(1, true, &[1, 1, 3], 1).corrupt("2@1"));
     // The leader of term 3 may have committed entry 2 after all, as in figure 8.
     let earlier = Server::open(&Image::with_terms(2, true, &[1, 2], 1));
@@ -189,7 +188,7 @@ fn state(server: &Server) -> String {
 }
 
 #[test]
-fn a_snapshot_replaces_entries_that_the_others_have_compacted() {
+fn snapshot_replaces_entries_compacted_by_peers() {
     for (last, held) in [(5, "5@1"), (3, "")] {
         let mut own = Server::open(&Image::with_terms(1, true, &vec![1; last], 1).corrupt("2@1"));
         assert_eq!(own.repair(&others([&Server::open(&compacted(2, 6, 4, 0))])), None);
@@ -199,12 +198,12 @@ fn a_snapshot_replaces_entries_that_the_others_have_compacted() {
 }
 
 #[test]
-fn a_corrupt_snapshot_is_fetched_if_the_copy_reaches_the_log() {
+fn corrupt_snapshot_is_replaced_if_copy_reaches_log() {
     let mut own = Server::open(&compacted(1, 6, 5, 2).corrupt("state 5").corrupt("3@1"));
     assert!(
         own.repair(&others([&Server::open(&compacted(2, 2, 2, 0))]))
             .unwrap()
-            .contains("its snapshot is damaged")
+            .contains("its snapshot is corrupt")
     );
     assert_eq!(own.repair(&others([&Server::open(&compacted(2, 6, 4, 0))])), None);
     let mut storage = own.log.group(MAIN, NodeId(1), members()).unwrap();
@@ -215,7 +214,7 @@ fn a_corrupt_snapshot_is_fetched_if_the_copy_reaches_the_log() {
 
 /// The other server does not know that the entries after its snapshot are committed.
 #[test]
-fn an_older_snapshot_is_fetched_together_with_the_entries_up_to_the_log() {
+fn older_snapshot_is_fetched_with_missing_entries() {
     let mut own = Server::open(&compacted(1, 6, 5, 0).corrupt("state 5"));
     assert_eq!(own.repair(&others([&Server::open(&compacted(2, 5, 2, 0))])), None);
     let again = Server::open(&own.image());
@@ -225,7 +224,7 @@ fn an_older_snapshot_is_fetched_together_with_the_entries_up_to_the_log() {
     );
 }
 
-/// Returns a log with six entries, whose snapshots end at 2 and at 5. The second one is damaged.
+/// Returns a log with six entries and snapshots at indexes 2 and 5. The second snapshot is corrupt.
 fn with_two_snapshots(node: u64, keep: u64) -> Image {
     let image = Image::written(node, true, |_, storage| {
         append(storage, (1..=6).map(|index| (index, 1)), 5);
@@ -236,7 +235,7 @@ fn with_two_snapshots(node: u64, keep: u64) -> Image {
 }
 
 #[test]
-fn the_previous_snapshot_replaces_a_corrupt_one_unless_it_is_corrupt_too() {
+fn corrupt_snapshot_reverts_to_intact_previous_one() {
     // The entries are still in their segment, even if they were compacted.
     for keep in [3, 0] {
         let mut own = Server::open(&with_two_snapshots(1, keep));
@@ -248,11 +247,11 @@ fn the_previous_snapshot_replaces_a_corrupt_one_unless_it_is_corrupt_too() {
         );
     }
     let mut both = Server::open(&with_two_snapshots(1, 3).corrupt("state 2").corrupt("1@1"));
-    assert!(both.repair(&others([])).unwrap().contains("its snapshot is damaged"));
+    assert!(both.repair(&others([])).unwrap().contains("its snapshot is corrupt"));
 }
 
 #[test]
-fn a_power_failure_while_the_previous_snapshot_is_restored_loses_nothing() {
+fn snapshot_revert_survives_power_failure() {
     let files = Observed::default();
     let mut own = Server::open_in(&files, &with_two_snapshots(1, 0));
     files.fail_once("sync segment", io::ErrorKind::Other);
@@ -262,9 +261,9 @@ fn a_power_failure_while_the_previous_snapshot_is_restored_loses_nothing() {
 }
 
 #[test]
-fn the_entries_after_the_previous_snapshot_may_come_from_another_server() {
+fn snapshot_revert_fetches_entries_from_peer() {
     let mut own = Server::open(&with_two_snapshots(1, 0).corrupt("4@1"));
-    assert!(own.repair(&others([])).unwrap().contains("its snapshot is damaged"));
+    assert!(own.repair(&others([])).unwrap().contains("its snapshot is corrupt"));
     let other = Server::open(&with_two_snapshots(2, 3).corrupt("state 2"));
     assert_eq!(own.repair(&others([&other])), None);
     let again = Server::open(&own.image());
@@ -272,15 +271,15 @@ fn the_entries_after_the_previous_snapshot_may_come_from_another_server() {
 }
 
 #[test]
-fn entries_that_the_own_snapshot_contains_need_no_other_server() {
+fn entries_covered_by_local_snapshot_need_no_peer() {
     let mut own = Server::open(&compacted(1, 6, 5, 4).corrupt("3@1"));
     assert_eq!(own.repair(&others([])), None);
     assert_eq!(Server::open(&own.image()).held(), "4@1 5@1 6@1");
 }
 
-/// The other server has no snapshot, and cannot make one if its state has failed.
+/// The other server has no snapshot, and cannot take one if its state machine has failed.
 #[test]
-fn a_compacted_log_without_an_intact_snapshot_is_applied_from_the_beginning() {
+fn compacted_log_is_replayed_without_intact_snapshot() {
     let image = || compacted(1, 4, 3, 0).corrupt("state 3");
     let other = Server::open(&Image::with_terms(2, true, &[1; 3], 1));
     for (image, others) in [(image(), others([])), (image().corrupt("2@1"), others([&other]))] {
@@ -295,7 +294,7 @@ fn a_compacted_log_without_an_intact_snapshot_is_applied_from_the_beginning() {
 }
 
 #[test]
-fn a_log_with_all_entries_needs_no_copy_of_its_snapshot() {
+fn complete_log_needs_no_snapshot_copy() {
     let mut own = Server::open(&compacted(1, 3, 2, 2).corrupt("state 2"));
     assert_eq!(own.repair(&others([])), None);
     let again = Server::open(&own.image());

@@ -1,4 +1,4 @@
-//! Tests of repairs, with real logs that reach each other without a network.
+//! Repair tests that use real logs, connected in-process instead of over a network.
 
 mod decisions;
 mod places;
@@ -46,12 +46,12 @@ fn members() -> Membership {
     Membership::of_voters([1, 2, 3].map(NodeId))
 }
 
-/// Returns an entry whose command can be found in a file.
+/// Returns an entry whose command is easy to search for in a file.
 fn entry(index: u64, term: u64) -> Entry {
     Entry::command(EntryId::new(term, index), format!("<{index}@{term}>{:.<100}", "").into_bytes())
 }
 
-/// Writes these entries, which are given by their indexes and terms, in one frame.
+/// Writes entries, given as (index, term) pairs, in one frame.
 fn append(storage: &mut DiskStorage, entries: impl IntoIterator<Item = (u64, u64)>, commit: u64) {
     let entries: Vec<_> = entries.into_iter().map(|(index, term)| entry(index, term)).collect();
     let term = entries.last().unwrap().id.term;
@@ -65,7 +65,7 @@ fn compact(storage: &mut DiskStorage, index: u64, keep: u64) {
     storage.compact(Snapshot { last, membership: members(), data }, keep).unwrap();
 }
 
-/// The files of a log.
+/// An in-memory copy of a log's files.
 #[derive(Clone)]
 struct Image(BTreeMap<OsString, Vec<u8>>);
 
@@ -75,7 +75,7 @@ impl Image {
         Self(files.map(|file| (file.file_name(), fs::read(file.path()).unwrap())).collect())
     }
 
-    /// Returns the log of a server that has run `script` and was then killed, or has closed its log.
+    /// Returns the log of a server that ran `script` and then either closed the log or was killed.
     fn written(node: u64, is_closed: bool, script: impl FnOnce(&DiskLog, &mut DiskStorage)) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let log = DiskLog::open(directory.path(), options(&Observed::default()), logging::discard()).unwrap();
@@ -86,7 +86,7 @@ impl Image {
         if is_closed { Self::of(directory.path()) } else { killed }
     }
 
-    /// Returns a log with one write for each of these terms, whose first entries are known to be committed.
+    /// Returns a log with one separately written entry per element of `terms`, committed up to `commit`.
     fn with_terms(node: u64, is_closed: bool, terms: &[u64], commit: u64) -> Self {
         Self::written(node, is_closed, |_, storage| {
             (1..).zip(terms).for_each(|(index, term)| append(storage, [(index, *term)], commit.min(index)));
@@ -97,7 +97,7 @@ impl Image {
     fn corrupt(mut self, text: &str) -> Self {
         let text = format!("<{text}>");
         let found = self.0.values_mut().rev().find_map(|bytes| Some((last_position(bytes, &text)?, bytes)));
-        let (at, bytes) = found.unwrap_or_else(|| panic!("{text} is in no file"));
+        let (at, bytes) = found.unwrap_or_else(|| panic!("{text} not found in any file"));
         bytes[at + 1] ^= 0x40;
         self
     }
@@ -149,8 +149,8 @@ impl Server {
         self.reader().summary()
     }
 
-    /// Returns the entries as `index@term`, with a `!` before those that are damaged. Checks the commands of
-    /// the others.
+    /// Returns the entries as `index@term`, prefixing corrupt ones with `!`. Verifies the commands of the
+    /// intact ones.
     fn held(&self) -> String {
         let (reader, summary) = (self.reader(), self.summary());
         let describe = |index| {
@@ -162,12 +162,13 @@ impl Server {
         (summary.base + 1..=summary.last).map(describe).collect::<Vec<_>>().join(" ")
     }
 
-    /// Runs rounds with the main group until it is repaired or waits. Returns what it waits for.
+    /// Runs repair rounds on the main group until it is repaired or blocked. Returns the reason if it is
+    /// blocked.
     fn repair(&mut self, others: &Others<'_>) -> Option<String> {
         loop {
             match self.repairer.round(&self.log, &[MAIN], others).remove(0).1 {
                 RepairState::Repaired => return None,
-                RepairState::Underway => {}
+                RepairState::InProgress => {}
                 RepairState::Waiting(reason) => return Some(reason),
                 RepairState::NeedsSnapshot { index, .. } => return Some(format!("a snapshot with {index}")),
             }
@@ -175,7 +176,7 @@ impl Server {
     }
 }
 
-/// The servers that answer, the number of entries that they have sent, and a server whose data are lost.
+/// The responding servers, the number of entries they have sent, and a server whose data is lost.
 struct Others<'a>(Vec<&'a Server>, Cell<usize>, Option<NodeId>);
 
 fn others<'a>(servers: impl IntoIterator<Item = &'a Server>) -> Others<'a> {

@@ -1,4 +1,4 @@
-//! What a log knows about a damaged place, and how it finds one.
+//! Tests for how a log detects a corrupt region and what it still knows about it.
 
 use std::{
     ffi::OsStr,
@@ -35,7 +35,7 @@ pub(super) fn busy_log(log: &DiskLog, storage: &mut DiskStorage) {
     storage.write(&Ready { hard_state, must_sync: true, ..Ready::default() }).unwrap();
 }
 
-/// Returns everything about both groups except the payloads and the damage.
+/// Returns the state of both groups, excluding payloads and corruption flags.
 pub(super) fn structure(server: &Server) -> [(HardState, LogSummary); 2] {
     [MAIN, OTHER].map(|group| {
         let reader = server.log.reader(group).unwrap().unwrap();
@@ -46,7 +46,8 @@ pub(super) fn structure(server: &Server) -> [(HardState, LogSummary); 2] {
     })
 }
 
-/// Checks that a damaged copy of [`busy_log`] knows all that `intact` knows, and is repaired by `peer`.
+/// Checks that a corrupt copy of [`busy_log`] has the same structure as `intact`, and can be repaired from
+/// `peer`.
 pub(super) fn check_heals(mut own: Server, intact: &Server, peer: &Server, place: &str) {
     assert_eq!(structure(&own), structure(intact), "{place}");
     let progress = own.repairer.round(&own.log, &[MAIN, OTHER], &others([peer]));
@@ -64,7 +65,7 @@ pub(super) fn segments(image: &Image) -> impl Iterator<Item = (&OsString, &Vec<u
 }
 
 #[test]
-fn no_unreadable_page_takes_a_vote_or_the_id_of_an_entry() {
+fn votes_and_entry_ids_survive_unreadable_page() {
     let image = Image::written(1, false, busy_log);
     let (intact, peer) = (Server::open(&image), Server::open(&Image::written(2, true, busy_log)));
     assert!(segments(&image).count() > 1);
@@ -78,7 +79,7 @@ fn no_unreadable_page_takes_a_vote_or_the_id_of_an_entry() {
 }
 
 #[test]
-fn no_flipped_byte_takes_a_vote_or_the_id_of_an_entry() {
+fn votes_and_entry_ids_survive_bit_flip() {
     let image = Image::written(1, false, busy_log);
     let (intact, peer) = (Server::open(&image), Server::open(&Image::written(2, true, busy_log)));
     for (name, bytes) in segments(&image) {
@@ -91,18 +92,18 @@ fn no_flipped_byte_takes_a_vote_or_the_id_of_an_entry() {
 }
 
 #[test]
-fn an_idle_log_confirms_its_last_write() {
+fn idle_log_confirms_last_write() {
     let with_thread = DiskOptions { overrides: Overrides::default(), ..options(&Observed::default()) };
     let server = Server::try_open(with_thread, &Image::with_terms(1, true, &[1], 1)).unwrap();
     append(&mut server.log.group(MAIN, NodeId(1), members()).unwrap(), [(2, 1)], 1);
     let deadline = Instant::now() + Duration::from_secs(60);
     while Server::open(&server.image().corrupt("2@1")).summary().corrupt[0].is_unconfirmed {
-        assert!(Instant::now() < deadline, "it is never confirmed");
+        assert!(Instant::now() < deadline, "the write was never confirmed");
         std::thread::sleep(Duration::from_millis(100));
     }
 }
 
-/// Returns the log of a server that was killed at this call, while it was changing to its second segment.
+/// Returns the log of a server that was killed at `call` while rolling over to its second segment.
 fn killed_at(call: &str) -> Image {
     let (directory, files) = (tempfile::tempdir().unwrap(), Observed::default());
     let log = DiskLog::open(directory.path(), options(&files), logging::discard()).unwrap();
@@ -118,7 +119,7 @@ fn killed_at(call: &str) -> Image {
 }
 
 #[test]
-fn a_crash_while_changing_segments_and_a_bad_page_lose_nothing() {
+fn segment_rollover_survives_crash_and_bad_page() {
     let peer = Server::open(&Image::with_terms(2, true, &[1; 100], 0));
     let other =
         Image::with_terms(1, true, &[1; 200], 0).0.remove(OsStr::new("segment-0000000000000003")).unwrap();
@@ -160,12 +161,12 @@ fn unreadable_page_that_may_hold_the_last_copy_is_not_overwritten() {
     image.0.remove(OsStr::new("segment-0000000000000002")).unwrap();
     assert!(
         Server::try_open(options(&Observed::default()), &image).is_err(),
-        "the first segment is sealed all the same"
+        "the first segment must still be sealed"
     );
 }
 
 #[test]
-fn a_check_while_all_reads_fail_destroys_nothing() {
+fn segment_check_destroys_nothing_when_all_reads_fail() {
     let files = Observed::default();
     let own = Server::open_in(&files, &Image::with_terms(1, true, &[1, 1], 2));
     files.fail_reads(&[io::ErrorKind::Other]);
@@ -177,7 +178,7 @@ fn a_check_while_all_reads_fail_destroys_nothing() {
 }
 
 #[test]
-fn lack_of_memory_is_not_taken_for_corruption() {
+fn out_of_memory_is_not_treated_as_corruption() {
     let files = Observed::default();
     let own = Server::open_in(&files, &Image::with_terms(1, true, &[1, 1], 2));
     // After the first error, the log reads the entries one by one.
@@ -189,7 +190,7 @@ fn lack_of_memory_is_not_taken_for_corruption() {
 }
 
 #[test]
-fn lack_of_memory_is_not_taken_for_the_loss_of_the_second_header() {
+fn out_of_memory_is_not_treated_as_lost_header() {
     let files = Observed::default();
     files.fail_reads(&[io::ErrorKind::Other, io::ErrorKind::OutOfMemory]);
     let error = Server::try_open(options(&files), &Image::with_terms(1, true, &[1, 1], 2)).err().unwrap();
@@ -197,7 +198,7 @@ fn lack_of_memory_is_not_taken_for_the_loss_of_the_second_header() {
 }
 
 #[test]
-fn suspect_segment_is_checked_after_a_lack_of_memory() {
+fn suspect_segment_is_rechecked_after_out_of_memory() {
     let files = Observed::default();
     let own = Server::open_in(&files, &Image::with_terms(1, true, &[1, 1], 2));
     files.fail_reads(&[io::ErrorKind::Other]);
@@ -208,8 +209,8 @@ fn suspect_segment_is_checked_after_a_lack_of_memory() {
     }
 }
 
-/// Writes to another group until the main group has been moved to the end of the log. Returns the files at
-/// that time, with the new copy of entry 2 damaged.
+/// Writes to another group until the main group is relocated to the end of the log. Returns the files at that
+/// point, with the new copy of entry 2 corrupted.
 fn with_torn_copy(log: &DiskLog) -> Image {
     let newest_copy = |image: &Image| {
         segments(image).filter(|(_, bytes)| last_position(bytes, "<2@1>").is_some()).last().unwrap().0.clone()
@@ -229,7 +230,7 @@ fn with_torn_copy(log: &DiskLog) -> Image {
 }
 
 #[test]
-fn a_torn_copy_of_a_group_loses_none_of_its_entries() {
+fn torn_group_relocation_loses_no_entries() {
     let mut torn = None;
     Image::written(1, false, |log, storage| {
         append(storage, [(1, 1), (2, 1)], 2);
@@ -239,7 +240,7 @@ fn a_torn_copy_of_a_group_loses_none_of_its_entries() {
 }
 
 #[test]
-fn a_group_with_corrupt_entries_is_copied_with_them() {
+fn group_relocation_preserves_corrupt_entries() {
     let own = Server::open(&Image::with_terms(1, true, &[1, 1, 1], 3).corrupt("1@1"));
     with_torn_copy(&own.log);
     let mut busy = own.log.group(OTHER, NodeId(1), members()).unwrap();
@@ -253,7 +254,7 @@ fn a_group_with_corrupt_entries_is_copied_with_them() {
 }
 
 #[test]
-fn a_corrupt_copy_of_a_group_keeps_the_segments_that_a_crash_has_left() {
+fn corrupt_relocation_keeps_segments_left_by_crash() {
     let mut before = None;
     let mut image = Image::written(1, false, |log, storage| {
         append(storage, [(1, 1), (2, 1)], 2);
@@ -262,8 +263,7 @@ fn a_corrupt_copy_of_a_group_keeps_the_segments_that_a_crash_has_left() {
         let last = busy.reader().summary().last;
         (last + 1..last + 4).for_each(|index| append(&mut busy, [(index, 5)], last));
     });
-    // The log has recorded that it no longer needs its first segments, and has crashed before it deleted
-    // them.
+    // The log marked its first segments as obsolete, but crashed before deleting them.
     image.0.retain(|name, _| !name.to_string_lossy().starts_with("spare"));
     for (name, bytes) in segments(&before.unwrap()) {
         image.0.entry(name.clone()).or_insert_with(|| bytes.clone());
@@ -274,7 +274,7 @@ fn a_corrupt_copy_of_a_group_keeps_the_segments_that_a_crash_has_left() {
 }
 
 #[test]
-fn the_scrubber_finds_corruption_in_a_log_that_is_in_use() {
+fn scrubber_finds_corruption_in_open_log() {
     let image = |node| {
         Image::written(node, true, |_, storage| {
             append(storage, (1..=6).map(|index| (index, 1)), 6);
@@ -302,13 +302,13 @@ fn the_scrubber_finds_corruption_in_a_log_that_is_in_use() {
     assert_eq!(own.held(), "3@1 4@1 5@1 6@1", "entries do not wait for the snapshot");
 }
 
-/// Changes the size of a file of a running log.
+/// Resizes one file of an open log.
 fn resize(server: &Server, name: &OsStr, size: usize) {
     let file = fs::OpenOptions::new().write(true).open(server.directory.path().join(name)).unwrap();
     file.set_len(size as u64).unwrap();
 }
 
-/// Checks all segments, as a pass of the scrubber does.
+/// Checks all segments, like a scrubber pass.
 fn scrub(log: &DiskLog) {
     for sequence in 1..=log.last_segment().unwrap() {
         let Some(mut check) = log.begin_check_in(sequence..=sequence).unwrap() else { continue };
@@ -318,7 +318,7 @@ fn scrub(log: &DiskLog) {
 }
 
 #[test]
-fn scrubbed_log_starts_again_whatever_size_a_segment_was_given() {
+fn scrubbed_log_reopens_after_segment_resize() {
     let image = Image::written(1, true, busy_log);
     let (intact, peer) = (Server::open(&image), Server::open(&Image::written(2, true, busy_log)));
     for (name, bytes) in segments(&image) {
@@ -334,7 +334,7 @@ fn scrubbed_log_starts_again_whatever_size_a_segment_was_given() {
 }
 
 #[test]
-fn scrubbed_log_starts_again_after_both_headers_were_lost() {
+fn scrubbed_log_reopens_after_losing_both_headers() {
     let mut image = Image::with_terms(1, true, &[1, 1], 2);
     let own = Server::open(&image);
     let (name, bytes) = image.0.iter_mut().find(|(_, bytes)| !bytes.is_empty()).unwrap();
@@ -348,7 +348,7 @@ fn scrubbed_log_starts_again_after_both_headers_were_lost() {
 }
 
 #[test]
-fn spare_file_that_was_cut_short_does_not_become_a_segment() {
+fn truncated_spare_file_does_not_become_segment() {
     let own = Server::open(&Image::with_terms(1, true, &[1], 1));
     let mut storage = own.log.group(MAIN, NodeId(1), members()).unwrap();
     let mut spares_cut = 0;

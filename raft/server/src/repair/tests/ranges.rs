@@ -1,4 +1,4 @@
-//! Every range of pages in a small log is lost, misplaced or stale, with and without a torn write.
+//! Tests that make every page range of a small log lost, misplaced or stale, with and without a torn write.
 
 use std::ops::Range;
 
@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{consensus::Term, log::internals::LogRepair as _};
 
-/// Changes these bytes of a segment.
+/// Corrupts a byte range of a segment.
 type Fault = fn(&mut [u8], Range<usize>);
 
 const FAULTS: [(&str, Fault); 3] = [
@@ -34,7 +34,7 @@ fn ranges(image: &Image) -> Vec<(OsString, Range<usize>)> {
     ranges
 }
 
-/// Returns whether a range is in both zones of a segment, and may therefore have both copies of a record.
+/// Returns whether a range spans both zones of a segment, and may therefore contain both copies of a record.
 fn spans_zones(range: &Range<usize>) -> bool {
     range.start < PAGE && range.end > PAGE
 }
@@ -43,7 +43,7 @@ fn try_open(image: &Image) -> Option<Server> {
     Server::try_open(options(&Observed::default()), image).ok()
 }
 
-/// Returns each state in which a power failure can leave the write that leads from `before` to `after`.
+/// Returns every state that a power failure can leave during the write from `before` to `after`.
 fn torn(before: &Image, after: &Image) -> Vec<Image> {
     let (name, new) = segments(after).last().unwrap();
     let pages = (0..new.len()).step_by(PAGE).map(|start| start..start + PAGE);
@@ -58,8 +58,7 @@ fn torn(before: &Image, after: &Image) -> Vec<Image> {
     (0..1 << changed.len()).map(image).collect()
 }
 
-/// Returns the files after each write of a log with one entry or one vote in each, except for some that fill
-/// more than a page.
+/// Returns a log's files after each write. Most writes hold one entry or one vote, and a few exceed a page.
 fn history(options: DiskOptions, writes: u64) -> Vec<(Image, [u64; 2])> {
     let directory = tempfile::tempdir().unwrap();
     let log = DiskLog::open(directory.path(), options, logging::discard()).unwrap();
@@ -81,7 +80,7 @@ fn history(options: DiskOptions, writes: u64) -> Vec<(Image, [u64; 2])> {
 }
 
 #[test]
-fn a_lost_range_heals_if_it_is_in_one_zone_and_is_noticed_otherwise() {
+fn lost_range_is_repaired_in_one_zone_and_detected_otherwise() {
     let image = Image::written(1, false, busy_log);
     let (intact, peer) = (Server::open(&image), Server::open(&Image::written(2, true, busy_log)));
     for ((name, range), (kind, fault)) in
@@ -97,7 +96,7 @@ fn a_lost_range_heals_if_it_is_in_one_zone_and_is_noticed_otherwise() {
 }
 
 #[test]
-fn a_repaired_log_survives_the_loss_of_its_other_zone() {
+fn repaired_log_survives_loss_of_other_zone() {
     let image = Image::written(1, true, busy_log);
     let (intact, peer) = (Server::open(&image), Server::open(&Image::written(2, true, busy_log)));
     let lose = |mut image: Image, zone: Range<usize>| {
@@ -118,7 +117,7 @@ fn a_repaired_log_survives_the_loss_of_its_other_zone() {
 }
 
 #[test]
-fn a_running_log_heals_any_lost_range_and_would_then_start_again() {
+fn open_log_repairs_any_lost_range_and_reopens() {
     let image = Image::written(1, true, busy_log);
     let (intact, peer) = (Server::open(&image), Server::open(&Image::written(2, true, busy_log)));
     for (name, range) in ranges(&image) {
@@ -131,20 +130,20 @@ fn a_running_log_heals_any_lost_range_and_would_then_start_again() {
         }
         let groups = own.log.corrupt_groups().unwrap();
         own.repairer.round(&own.log, &groups, &others([&peer]));
-        // A range without entries is not noticed before the next start.
+        // Corruption in a range without entries goes undetected until the next startup.
         check_heals(if groups.is_empty() { Server::open(&own.image()) } else { own }, &intact, &peer, &place);
     }
 }
 
 #[test]
-fn a_lost_range_and_a_torn_write_lose_nothing_silently() {
+fn lost_range_with_torn_write_causes_no_silent_loss() {
     let history = history(options(&Observed::default()), 40);
-    // The ninth write has several pages, and the others end at different places in a page.
+    // The ninth write spans several pages, and the others end at different offsets within a page.
     for pair in history.windows(2).skip(7).step_by(8) {
         let [before, after] = [&pair[0].0, &pair[1].0];
         let allowed = [before, after].map(|image| structure(&Server::open(image)));
         for (number, image) in torn(before, after).iter().enumerate() {
-            assert!(allowed.contains(&structure(&Server::open(image))), "a torn write alone is no damage");
+            assert!(allowed.contains(&structure(&Server::open(image))), "a torn write alone is not corruption");
             for ((name, range), (kind, fault)) in
                 ranges(image).iter().flat_map(|range| FAULTS.map(|fault| (range, fault)))
             {
@@ -161,7 +160,7 @@ fn a_lost_range_and_a_torn_write_lose_nothing_silently() {
 }
 
 #[test]
-fn a_stale_range_is_noticed_unless_a_crash_could_have_left_the_same_files() {
+fn stale_range_is_detected_unless_crash_explains_it() {
     let images: Vec<_> =
         history(options(&Observed::default()), 60).into_iter().map(|(image, _)| image).collect();
     let (image, name) = (images.last().unwrap(), OsString::from("segment-0000000000000001"));
@@ -179,7 +178,7 @@ fn a_stale_range_is_noticed_unless_a_crash_could_have_left_the_same_files() {
 }
 
 #[test]
-fn a_stale_range_is_noticed_if_only_the_head_of_a_torn_write_follows_it() {
+fn stale_range_is_detected_before_torn_write_header() {
     let history = history(options(&Observed::default()), 40);
     let (old, name) = (&history[0].0, OsString::from("segment-0000000000000001"));
     let mut image = history[39].0.clone();
@@ -191,9 +190,9 @@ fn a_stale_range_is_noticed_if_only_the_head_of_a_torn_write_follows_it() {
     assert!(try_open(&image).is_none());
 }
 
-/// These are two ranges, one in each zone.
+/// The recent writes occupy two ranges, one in each zone.
 #[test]
-fn the_loss_of_all_recent_writes_is_noticed() {
+fn loss_of_all_recent_writes_is_detected() {
     let history = history(DiskOptions { segment_bytes: 128 << 10, ..options(&Observed::default()) }, 220);
     let (image, name) = (&history.last().unwrap().0, OsString::from("segment-0000000000000001"));
     let (intact, limits) = (structure(&Server::open(image)), [16 << 10, 128 << 10]);

@@ -1,4 +1,4 @@
-//! A replica's state machine without a node. The tests of typed states use it too.
+//! A harness that runs a replica's state machine without a node. Also used by the typed state machine tests.
 
 use std::{path::PathBuf, sync::mpsc};
 
@@ -16,7 +16,7 @@ use crate::{
     state::{State, StateDirs},
 };
 
-/// What the replicas of one server share.
+/// State shared by the replicas of one server.
 pub(crate) struct Host {
     failures: Arc<Failures>,
     directory: TempDir,
@@ -33,8 +33,7 @@ impl Host {
         self.directory.path().join("states")
     }
 
-    /// Starts the replica `node` of group 7 as a node does. Also returns the last entry that its state
-    /// contains.
+    /// Starts replica `node` of group 7, as a node would. Also returns its last applied entry.
     pub(crate) fn start<S: State>(&self, node: u64, state: S) -> (ReplicaMachine, EntryId) {
         let group = GroupId(7);
         let mut machine = ReplicaMachine::new(GroupState {
@@ -59,7 +58,7 @@ impl Host {
 }
 
 impl ReplicaMachine {
-    /// Applies the command of a session as the next entry.
+    /// Applies a session command as the next entry.
     pub(crate) fn apply_next(
         &mut self,
         command: impl Into<Bytes>,
@@ -71,7 +70,7 @@ impl ReplicaMachine {
         if self.failure().is_some() { Ok(None) } else { applied.map(Some) }
     }
 
-    /// Puts the state one version behind, as in a group that begins with a later version than 1.
+    /// Puts the state one version behind, as in a group that starts at a version above 1.
     pub(crate) fn require_migration(&mut self) {
         self.state.system.migrated -= 1;
     }
@@ -90,7 +89,7 @@ impl ReplicaMachine {
 }
 
 #[test]
-fn corrupt_commands_are_answered_so_and_given_to_nobody() {
+fn corrupt_commands_are_rejected_without_being_applied() {
     let mut machine = Host::new().start(1, ()).0;
     for corrupt in ["", "\x31", "\x32\x01"] {
         let response = machine.apply_next(corrupt).unwrap();
@@ -99,8 +98,7 @@ fn corrupt_commands_are_answered_so_and_given_to_nobody() {
     assert!(!machine.state.is_changed);
 }
 
-/// A newer version may know the command. If this node ignored it and continued, its state would differ from
-/// the state of the others.
+/// A newer version may know the command, so this node would diverge if it ignored it and continued.
 #[test]
 fn unknown_command_kind_is_rejected_and_stops_the_node_if_committed() {
     let mut machine = Host::new().start(1, ()).0;
@@ -111,7 +109,7 @@ fn unknown_command_kind_is_rejected_and_stops_the_node_if_committed() {
 }
 
 #[test]
-fn each_new_epoch_is_greater_also_if_the_clock_has_gone_back() {
+fn epoch_increases_even_if_clock_goes_backward() {
     let mut machine = Host::new().start(1, ()).0;
     for (at_least, begun) in [(100, 100), (7, 101), (101, 102)] {
         let response = machine.apply_next(SystemCommand::BeginEpoch(at_least).encode_plain()).unwrap();

@@ -1,7 +1,7 @@
 //! The replicas on this server.
 //!
-//! A replica runs here when the placement table lists it here, and the program has started its group with
-//! [`Server::group`](crate::Server::group). The main group has a replica on every server.
+//! A replica runs on this server if the placement table assigns it here and the application has started its
+//! group with [`Server::group`](crate::Server::group). The main group has a replica on every server.
 
 mod start;
 
@@ -40,33 +40,33 @@ pub(crate) struct Runtime {
     pub(crate) host: Host,
     /// See [`set_session_limits`](crate::internals::set_session_limits).
     pub(crate) session_limits: Option<(usize, u64)>,
-    /// A server that stops waits until all clones are dropped, because their owners may use its directory.
+    /// Shutdown waits until all clones are dropped, because their owners may be using the data directory.
     pub(crate) in_use: Arc<LatchGuard>,
 }
 
 /// The service that starts, finds and stops the replicas on this server.
 pub(crate) struct Replicas {
-    /// Says which replicas must run.
+    /// Determines which replicas must run.
     pub(crate) metadata: Arc<MetadataCache>,
     versions: Arc<Versions>,
     digests: Arc<Digests>,
     failures: Arc<Failures>,
-    /// The groups that the program has started, the main group, and that of the metadata.
+    /// The groups that the application has started, plus the main and metadata groups.
     slots: RwLock<BTreeMap<GroupId, Arc<ReplicaSlot>>>,
     main: Arc<ReplicaSlot>,
-    /// `None` after the server has stopped. Its handles must not keep the directory locked then.
+    /// `None` once the server has stopped, so that remaining handles do not keep the directory locked.
     runtime: RwLock<Option<Runtime>>,
-    /// `None` for a server that is alone and does not listen for others.
+    /// `None` for a standalone server that does not listen for peers.
     transport: Option<TcpTransport>,
     states: StateDirs,
-    /// The threads for reads in the background.
+    /// Thread pool for background reads.
     read_threads: Arc<BlockingPool>,
     /// The threads that start and stop replicas.
     threads: Arc<BlockingPool>,
     conditions: Conditions,
 }
 
-/// A replica that is stopped while its data are replaced. It does not vote meanwhile. Dropping this starts
+/// A replica that is stopped, and so does not vote, while its data is replaced. Dropping this guard restarts
 /// it.
 pub(crate) struct Suspended<'a> {
     replicas: &'a Replicas,
@@ -75,7 +75,7 @@ pub(crate) struct Suspended<'a> {
 }
 
 impl Replicas {
-    /// Returns the service with empty slots for the metadata and the main group.
+    /// Creates the service with empty slots for the metadata and main groups.
     pub(crate) fn new(
         main: Arc<ReplicaSlot>,
         metadata: &Arc<MetadataCache>,
@@ -142,7 +142,7 @@ impl Replicas {
         self.failures.applied_before_stop(group)
     }
 
-    /// Rewrites the file `skips` if it is corrupt. Returns a problem that remains.
+    /// Rewrites the `skips` file if it is corrupt. Returns a message if it remains corrupt.
     pub(crate) fn repair_skips(&self, logger: &Logger) -> Option<String> {
         self.skips().repair(logger)
     }
@@ -157,7 +157,7 @@ impl Replicas {
         self.read_threads.progress()
     }
 
-    /// Forgets which commands the replicas of removed groups were applying.
+    /// Frees the `applying` records of removed groups.
     pub(crate) fn forget_removed_groups(&self) {
         let groups = &self.metadata.snapshot().groups;
         self.failures.forget_groups(|group| groups.was_removed(group));
@@ -179,12 +179,12 @@ impl Replicas {
         Some(self.runtime.read().as_ref()?.log.clone())
     }
 
-    /// Returns a guard for whose end the stop of the server waits, unless that has begun.
+    /// Returns a guard that delays shutdown until it is dropped, or `None` if shutdown has already started.
     pub(crate) fn use_directory(&self) -> Option<Arc<LatchGuard>> {
         Some(Arc::clone(&self.runtime.read().as_ref()?.in_use))
     }
 
-    /// Returns whether the server has begun to stop its replicas.
+    /// Returns whether the server has started shutting down its replicas.
     pub(crate) fn is_stopping(&self) -> bool {
         self.runtime.read().is_none()
     }
@@ -202,7 +202,7 @@ impl Replicas {
         self.slots.read().get(&group)?.replica()
     }
 
-    /// Like [`get`](Self::get), but returns `None` if the replica has stopped by itself.
+    /// Like [`get`](Self::get), but returns `None` if the replica has stopped on its own.
     pub(crate) fn running(&self, group: GroupId) -> Option<Arc<Replica>> {
         self.get(group).filter(|replica| replica.node.stop_reason().is_none())
     }
@@ -212,27 +212,28 @@ impl Replicas {
         self.slots.read().values().filter_map(|slot| slot.replica()).collect()
     }
 
-    /// Returns the replica of the main group that runs, or has run last.
-    #[expect(clippy::expect_used, reason = "a server does not start without one")]
+    /// Returns the main group's current or most recent replica.
+    #[expect(clippy::expect_used, reason = "a server cannot start without a main replica")]
     pub(crate) fn main(&self) -> Arc<Replica> {
         self.main.latest().expect("the main group has started")
     }
 
-    /// Returns the status of the replica of the main group. It has stopped only if the server has, and not
-    /// while it is restarted.
+    /// Returns the main replica's status. It is reported as stopped only if the server has stopped, not
+    /// during a replica restart.
     pub(crate) fn main_status(&self) -> NodeStatus {
         let mut status = self.main().cumulative_status();
         status.stopped = self.stop_reason();
         status
     }
 
-    /// Returns why the server has stopped. It stops with the metadata, and if the main group stops by itself.
+    /// Returns why the server stopped. A server stops when its metadata replica stops, or when its main
+    /// replica stops on its own.
     pub(crate) fn stop_reason(&self) -> Option<StopReason> {
         let main = self.main().node.stop_reason().filter(|it| !matches!(it, StopReason::Requested));
         main.or_else(|| self.slot(GroupId::METADATA)?.latest()?.node.stop_reason())
     }
 
-    /// Stops the metadata and the main group. The nodes log the reason.
+    /// Stops the metadata and main replicas. Their nodes log the reason.
     pub(crate) fn fail(&self, reason: &StopReason) {
         self.main().node.fail(reason.clone());
         if let Some(metadata) = self.get(GroupId::METADATA) {
@@ -241,7 +242,7 @@ impl Replicas {
         self.main.close(CloseReason::Stopped);
     }
 
-    /// Returns where a group runs, for its clients.
+    /// Returns a group's routing information for clients.
     pub(crate) fn topology(&self, group: GroupId) -> Topology {
         let metadata = &self.metadata;
         let has_synced = metadata.has_synced();
@@ -265,8 +266,7 @@ impl Replicas {
         }
     }
 
-    /// Stores what the metadata say about the skipped commands of a group, if they list a replica on this
-    /// server.
+    /// Persists a group's skip decisions from the metadata, if the group has a replica on this server.
     pub(crate) fn learn_skips(&self, group: GroupId) {
         let placement = self.metadata.snapshot().groups.group(group).filter(|it| it.skip_round > 0).cloned();
         if let Some(placement) = placement.filter(|it| it.replica_on(self.metadata.server).is_some()) {
@@ -274,7 +274,8 @@ impl Replicas {
         }
     }
 
-    /// Starts an existing group in `new`. If this program has already started it, returns the earlier slot.
+    /// Starts an existing group in the slot `new`. Returns the earlier slot if the application already
+    /// started the group.
     pub(crate) fn register(&self, new: ReplicaSlot) -> Result<Arc<ReplicaSlot>, ServerError> {
         let new = Arc::new(new);
         let ReplicaSlot { group, ref name, state_type, .. } = *new;
@@ -286,7 +287,7 @@ impl Replicas {
                 requested: state_type.name,
             });
         }
-        // An earlier start may take long, and the handles do not need to wait for it.
+        // An earlier start may still be in progress, but the handles need not wait for it.
         let is_new = Arc::ptr_eq(&slot, &new);
         if !is_new && !slot.is_empty() {
             return Ok(slot);
@@ -294,7 +295,7 @@ impl Replicas {
         self.versions.register_type(state_type);
         self.versions.register(group, state_type.version);
         let Err(mut error) = self.reconcile(group) else { return Ok(slot) };
-        // The handles of an earlier start still use the slot.
+        // Keep an existing slot, because handles from an earlier start still use it.
         if is_new && slot.is_empty() {
             self.slots.write().remove(&group);
         }
@@ -304,8 +305,8 @@ impl Replicas {
         Err(error)
     }
 
-    /// Runs `work` on another thread, so that a slow state delays only its own group. If there is no thread,
-    /// or the server stops, the ticket is refused.
+    /// Runs `work` on another thread, so that a slow state machine delays only its own group. The ticket is
+    /// rejected if no thread can be spawned or the server is stopping.
     pub(crate) fn spawn<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&Self) -> T + Send + 'static,
@@ -321,15 +322,15 @@ impl Replicas {
         ticket
     }
 
-    /// Starts the replica that the metadata list on this server, and stops any other replica of the group.
-    /// This blocks for as long as the state needs.
+    /// Starts the replica that the metadata assigns to this server, and stops any other local replica of the
+    /// group. Blocks for as long as the state machine takes.
     pub(crate) fn reconcile(&self, group: GroupId) -> Result<(), ServerError> {
         let Some(slot) = self.slot(group) else { return Ok(()) };
         if !self.metadata.snapshot().groups.was_removed(group) {
             return slot.reconcile(&self.metadata, |spec| self.start(&slot, spec));
         }
         slot.close(CloseReason::GroupRemoved);
-        // It no longer matters whether the replica had stopped by itself.
+        // The group is gone, so its replica's stop reason no longer matters.
         let _reason = slot.join(true);
         if !slot.is_empty() {
             return Err(ServerError::Stopped(HUNG));
@@ -338,7 +339,7 @@ impl Replicas {
         Ok(())
     }
 
-    /// Stops the group's replica. Returns `None` if it is not running, or hangs.
+    /// Stops the group's replica. Returns `None` if it is not running or is hung.
     pub(crate) fn suspend(&self, group: GroupId) -> Option<Suspended<'_>> {
         let slot = self.slot(group)?;
         let in_use = self.use_directory()?;
@@ -346,34 +347,34 @@ impl Replicas {
         was_running.then(|| Suspended { replicas: self, slot, _in_use: in_use })
     }
 
-    /// Stops the group's replica, and starts it again unless its log is damaged.
+    /// Stops the group's replica, and restarts it unless its log is corrupt.
     pub(crate) fn restart(&self, group: GroupId) {
         drop(self.suspend(group));
     }
 
-    /// Logs why a replica does not start. Without its main group, the server stops.
+    /// Logs why a replica failed to start. If it is the main replica, the server stops.
     pub(crate) fn on_start_failed(&self, group: GroupId, reason: &StopReason) {
         let what = self.metadata.describe(group);
-        error!(self.conditions.logger(), "the replica of {what} cannot be started, and has {reason}");
+        error!(self.conditions.logger(), "the replica of {what} cannot be started; it {reason}");
         let is_exhausted =
             matches!(reason, StopReason::Storage(error) if matches!(**error, StorageError::Full(_)));
         if group == GroupId::MAIN && !is_exhausted {
             self.fail(reason);
         }
         if !matches!(reason, StopReason::Panicked { .. }) {
-            // The reconciler tries again.
+            // Let the reconciler retry.
             self.metadata.mark_changed(group);
         }
     }
 
-    /// Deletes the data of the group's replicas that have left this server, and returns whether there are
-    /// such replicas. The metadata must be current.
+    /// Deletes the data of the group's replicas that have left this server, and returns whether there were
+    /// any. The metadata must be up to date.
     pub(crate) fn delete_departed(&self, group: GroupId) -> Result<bool, StorageError> {
         let server = self.metadata.server;
         let groups = &self.metadata.snapshot().groups;
         let slot = self.slot(group);
         let is_here = groups.group(group).is_some_and(|placement| placement.replica_on(server).is_some());
-        // The main group starts at every start of the server, so its data stay until that is removed.
+        // The main replica starts whenever the server does, so its data is kept until the server is removed.
         if is_here || group == GroupId::MAIN || slot.as_ref().is_some_and(|slot| !slot.is_empty()) {
             return Ok(false);
         }
@@ -388,14 +389,14 @@ impl Replicas {
         Ok(true)
     }
 
-    /// Stops all replicas. The leaders among them transfer their leadership first, all at the same time.
+    /// Stops all replicas. Leaders first transfer leadership, all concurrently.
     ///
     /// # Errors
-    /// [`StopReason`] if the server had already stopped by itself, or if any group hangs.
+    /// [`StopReason`] if the server had already stopped on its own, or if any group is hung.
     pub(crate) fn stop_all(&self) -> Result<(), StopReason> {
-        // Do this first, so that no replica is started meanwhile.
+        // Take the runtime first, so that no replica can start during shutdown.
         let runtime = self.runtime.write().take();
-        // This may close the log, which must not hold the lock.
+        // Dropping the runtime may close the log, which must not happen under the lock.
         drop(runtime);
         let slots = self.slots();
         for slot in &slots {
@@ -403,7 +404,7 @@ impl Replicas {
         }
         let mut failed = Ok(());
         let mut hung = Ok(());
-        // When one group has used up the time for its end, all others have had as much.
+        // Once one group exceeds the stop timeout, do not wait for the others: they have had just as long.
         for slot in slots.iter().rev() {
             match slot.join(hung.is_ok()) {
                 end @ Err(StopReason::Hung(_)) => hung = end,
@@ -416,7 +417,7 @@ impl Replicas {
 }
 
 impl Suspended<'_> {
-    /// Deletes the state that the replica `node` has on disk, so that it starts from its snapshot.
+    /// Deletes the on-disk state of replica `node`, so that it starts from its snapshot.
     pub(crate) fn discard_state(&self, node: NodeId) -> io::Result<()> {
         self.replicas.states.dir(self.slot.group, node).discard()
     }
@@ -427,7 +428,7 @@ impl Drop for Suspended<'_> {
         let group = self.slot.group;
         self.slot.resume();
         let reason = match self.replicas.reconcile(group) {
-            // If the replica has left meanwhile, its data can be deleted now.
+            // If the replica left this server while suspended, its data can now be deleted.
             Ok(()) => return self.replicas.metadata.mark_changed(group),
             Err(ServerError::Stopped(reason)) => reason,
             Err(ServerError::Node(error)) => error.into(),
@@ -437,7 +438,7 @@ impl Drop for Suspended<'_> {
     }
 }
 
-/// Deletes the replica that this server had before `replica`, if the server has missed its removal.
+/// Deletes the local replica that preceded `replica`, in case this server missed its removal.
 fn remove_earlier_replica(log: &DiskLog, group: GroupId, replica: NodeId) -> Result<(), StorageError> {
     match log.replica(group)? {
         Some(held) if held < replica && group.server_of(held) == group.server_of(replica) => {

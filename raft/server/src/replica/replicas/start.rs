@@ -1,4 +1,4 @@
-//! Opens the state and the log of a replica, and starts its node.
+//! Opens a replica's state machine and log, and starts its node.
 
 use std::sync::Arc;
 
@@ -21,7 +21,8 @@ use crate::{
 };
 
 impl Replicas {
-    /// Starts a replica. Returns `None` if it must not run. That is tried again when the reason has ended.
+    /// Starts a replica. Returns `None` if it must not run yet, in which case the start is retried once the
+    /// cause clears.
     pub(super) fn start(
         &self,
         slot: &ReplicaSlot,
@@ -36,17 +37,17 @@ impl Replicas {
         self.learn_skips(group);
         let running = match self.start_node(slot, &runtime, spec) {
             Ok(running) => running,
-            // The metadata on this server are outdated: this replica was already removed.
+            // The local metadata is stale: this replica was already removed.
             Err(ServerError::Log(OpenError::GroupRemoved { .. })) => return Ok(None),
             Err(ServerError::Log(OpenError::OtherReplica { held, .. }))
                 if group.server_of(held) == group.server_of(spec.node) =>
             {
                 return Ok(None);
             }
-            // The start has found new damage.
+            // Starting the replica revealed new corruption.
             Err(_) if runtime.log.is_corrupt(group) => return Ok(None),
             Err(error) => {
-                // If the stored state has a later version, the start has failed only because of that.
+                // If the stored state has a newer version, report that as the root cause.
                 self.versions.check(group)?;
                 return Err(error);
             }
@@ -102,8 +103,8 @@ impl Replicas {
         // A server proposes through its own replica. Without this, calls and operations on a follower would
         // never succeed.
         raft.forward_proposals = true;
-        // The status of the main group is that of the server, so it must notice at once when a member is
-        // silent.
+        // The main group's status doubles as the server's, so it must detect unresponsive members
+        // immediately.
         let is_main = group == GroupId::MAIN;
         let host = if is_main { &host.without_quiescence() } else { host };
         options.monitor_state_machine = false;
@@ -131,7 +132,7 @@ impl Replicas {
     }
 }
 
-/// The network of a group on a server that is alone, and does not listen for others.
+/// A no-op transport for a standalone server that does not listen for peers.
 struct NoNetwork(GroupId);
 
 impl Transport for NoNetwork {

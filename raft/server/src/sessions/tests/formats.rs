@@ -1,4 +1,4 @@
-//! Commands of client sessions, and the sessions in a snapshot: see `raft/server/tests/formats`.
+//! Format tests for session commands and for sessions in snapshots; see `raft/server/tests/formats`.
 
 use super::*;
 use crate::{server::format_tests::files, sessions::stamp};
@@ -49,6 +49,6 @@ fn snapshots_of_this_version_hold_the_sessions_before_the_state() {
             (SystemState::new(300, 2), &replica.table.contents(), &b"state"[..])
         );
         replica.table.restore(sessions);
-        assert_eq!(replica.apply(&apply(SESSION, 2, 1, "x")), applied(2), "{name}: it was applied before");
+        assert_eq!(replica.apply(&apply(SESSION, 2, 1, "x")), applied(2), "{name}: the command was already applied");
     }
 }

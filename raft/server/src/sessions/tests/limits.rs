@@ -1,4 +1,4 @@
-//! Tests which sessions end and which responses are discarded when the table is full.
+//! Tests which sessions and responses are evicted when the table is full.
 
 use bytes::Bytes;
 use rand::{Rng as _, SeedableRng as _};
@@ -12,15 +12,15 @@ use super::{
 };
 use crate::consensus::LogIndex;
 
-/// This has room for the records of 512 commands.
+/// Limits with room for 512 command records.
 const LIMITS: Limits = Limits { sessions: 64, response_bytes: 128 << 10 };
 const DISCARDED: SessionResponse = SessionResponse::Rejected(SessionRejection::ResponseDiscarded);
 
-/// Each entry advances its time by a millisecond.
+/// A replica whose log time advances by one millisecond per entry.
 struct Replica(super::Replica);
 
 impl Replica {
-    /// The replica responds with as many bytes as the command names, and `padding` more.
+    /// Creates a replica whose reply size is the number in the command plus `padding`.
     fn new(padding: usize) -> Self {
         let size = move |command: &[u8]| padding + str::from_utf8(command).unwrap().parse::<usize>().unwrap();
         let mut replica = super::Replica::new(move |_, command| Reply::User(vec![0; size(command)].into()));
@@ -97,7 +97,7 @@ fn unacknowledged_small_responses_cannot_exceed_the_limit() {
 }
 
 #[test]
-fn the_sessions_of_clients_that_have_crashed_make_room_for_one_that_is_used() {
+fn abandoned_sessions_are_evicted_before_active_session() {
     let mut replica = Replica::new(0);
     let modest = call(replica.open(), 0, 1_000);
     for _ in 0..1_000 {
@@ -107,10 +107,10 @@ fn the_sessions_of_clients_that_have_crashed_make_room_for_one_that_is_used() {
     assert_eq!(replica.applied().len(), 1);
 }
 
-/// A rolling update may add a field to the replies. One replica here has larger responses, and one restarts
+/// A rolling upgrade may add a field to replies. Here, one replica has larger responses and another restarts
 /// often.
 #[test]
-fn the_sizes_of_responses_never_decide_which_commands_are_applied() {
+fn deduplication_is_independent_of_response_sizes() {
     let mut random = Pcg64::seed_from_u64(1);
     let mut replicas = [0, 0, 3_000].map(Replica::new);
     let mut sessions = vec![SessionId { index: LogIndex(1), nonce: 0 }];

@@ -1,4 +1,4 @@
-//! Tests of sessions: single cases, and a comparison with a model.
+//! Session tests: individual cases and a model-based test.
 
 mod formats;
 mod limits;
@@ -18,27 +18,27 @@ use crate::{
     node::extension::Timestamp,
 };
 
-/// Returns the beginning of a snapshot with these sessions.
+/// Returns an encoded snapshot header with these sessions.
 fn bytes_of(sessions: StoredSessions) -> Vec<u8> {
     let mut bytes = Vec::new();
     SnapshotHeader { system: SystemState::new(300, 2), sessions }.write(&mut bytes).unwrap();
     bytes
 }
 
-/// A table of sessions, the index of the last entry that it has applied, and the leader's time.
+/// A session table with its last applied index and the leader's timestamp.
 pub(crate) struct Replica {
     pub(crate) table: SessionTable,
     index: LogIndex,
     time: Timestamp,
-    /// The commands that the table has passed on to the state.
+    /// The commands that reached the state machine.
     applied: Vec<(LogIndex, Bytes)>,
     reply: Box<ReplyFn>,
 }
 
-/// Makes a reply from the number of all commands so far, and the last one.
+/// Builds a reply from the number of commands applied so far and the latest command.
 type ReplyFn = dyn Fn(u64, &[u8]) -> Reply + Send;
 
-/// Replies with the number of all commands so far, so that no two replies are equal.
+/// Replies with the number of commands applied so far, so that every reply is unique.
 impl Default for Replica {
     fn default() -> Self {
         Self::new(|count, _| Reply::User(count.to_string().into()))
@@ -92,8 +92,8 @@ fn options() -> SessionOptions {
     SessionOptions { timeout: Duration::from_millis(1_000), window: 4 }
 }
 
-/// Returns the command with the number `sequence`, from a client that waits for the responses from
-/// `first_outstanding` on.
+/// Returns command number `sequence` from a client that has acknowledged everything below
+/// `first_outstanding`.
 fn apply(session: SessionId, sequence: u64, first_outstanding: u64, command: &'static str) -> SessionCommand {
     SessionCommand::Apply { session, sequence, first_outstanding, command: command.into() }
 }
@@ -101,7 +101,7 @@ fn apply(session: SessionId, sequence: u64, first_outstanding: u64, command: &'s
 const EXPIRED: SessionResponse = SessionResponse::Rejected(SessionRejection::Expired);
 
 #[test]
-fn a_command_that_comes_again_gets_the_first_response_and_changes_nothing() {
+fn duplicate_command_gets_original_response() {
     let mut replica = Replica::default();
     let session = replica.open(options());
     let (one, two) = (apply(session, 1, 1, "one"), apply(session, 2, 1, "two"));
@@ -114,7 +114,7 @@ fn a_command_that_comes_again_gets_the_first_response_and_changes_nothing() {
 }
 
 #[test]
-fn commands_under_way_together_may_come_in_any_order() {
+fn concurrent_commands_may_arrive_out_of_order() {
     let mut replica = Replica::default();
     let session = replica.open(options());
     assert_eq!(replica.apply(&apply(session, 3, 1, "three")), applied(1));
@@ -123,7 +123,7 @@ fn commands_under_way_together_may_come_in_any_order() {
 }
 
 #[test]
-fn a_late_copy_of_an_acknowledged_command_is_rejected_and_not_applied_again() {
+fn late_duplicate_of_acknowledged_command_is_rejected() {
     let mut replica = Replica::default();
     let session = replica.open(options());
     let one = apply(session, 1, 1, "one");
@@ -131,7 +131,7 @@ fn a_late_copy_of_an_acknowledged_command_is_rejected_and_not_applied_again() {
     assert_eq!(replica.apply(&apply(session, 2, 2, "two")), applied(2));
     replica.restart();
     assert_eq!(replica.apply(&one), SessionResponse::Rejected(SessionRejection::Acknowledged));
-    // This also holds for a command that the client had given up before it arrived for the first time.
+    // A command that the client abandoned before it first arrived is rejected too.
     let never = apply(session, 0, 0, "never");
     assert_eq!(replica.apply(&never), SessionResponse::Rejected(SessionRejection::Acknowledged));
     assert_eq!((replica.times("one"), replica.times("never")), (1, 0));
@@ -146,7 +146,7 @@ fn session_expires_exactly_after_its_timeout_in_log_time() {
     assert_eq!(
         replica.apply(&apply(quiet, 1, 1, "quiet")),
         applied(1),
-        "1,000 ms are not more than 1,000 ms"
+        "the session is still open exactly at its timeout"
     );
     replica.restart();
     assert_eq!(replica.at(1, 7_000).apply(&apply(busy, 2, 2, "busy")), applied(3));
@@ -156,7 +156,7 @@ fn session_expires_exactly_after_its_timeout_in_log_time() {
 }
 
 #[test]
-fn the_times_of_successive_leaders_add_up() {
+fn log_time_accumulates_across_leaders() {
     for (last_ms, expected) in [(100, applied(1)), (101, EXPIRED)] {
         let mut replica = Replica::default();
         let session = replica.at(1, 5_000).open(options());
@@ -180,7 +180,7 @@ fn commands_beyond_the_window_are_rejected_until_acknowledgement() {
     }
     let full = SessionResponse::Rejected(SessionRejection::WindowFull);
     assert_eq!(replica.apply(&apply(session, 5, 1, "x")), full);
-    assert_eq!(replica.apply(&apply(session, 4, 1, "x")), applied(4), "it was there before");
+    assert_eq!(replica.apply(&apply(session, 4, 1, "x")), applied(4), "a duplicate needs no slot");
     assert_eq!(replica.apply(&apply(session, 5, 2, "x")), applied(5));
 }
 
@@ -191,12 +191,12 @@ fn closed_session_rejects_commands() {
     let close = SessionCommand::Close(session);
     assert_eq!(replica.apply(&close), SessionResponse::Closed);
     assert_eq!(replica.apply(&apply(session, 1, 1, "late")), EXPIRED);
-    assert_eq!(replica.apply(&close), SessionResponse::Closed, "a retry gets the same answer");
+    assert_eq!(replica.apply(&close), SessionResponse::Closed, "a retry gets the same response");
     assert_eq!(replica.times("late"), 0);
 }
 
 #[test]
-fn a_command_without_a_session_is_applied_each_time() {
+fn command_without_session_is_not_deduplicated() {
     let mut replica = Replica::default();
     let plain = SessionCommand::Plain("plain".into());
     assert_eq!(replica.apply(&plain), applied(1));
@@ -214,7 +214,7 @@ fn snapshot_is_not_affected_by_later_commands() {
     let mut restored =
         Replica { index: replica.index, applied: replica.applied[..1].to_vec(), ..Replica::default() };
     restored.table.restore(snapshot);
-    assert_eq!(restored.apply(&one), applied(1), "it was not acknowledged then");
+    assert_eq!(restored.apply(&one), applied(1), "not yet acknowledged when the snapshot was taken");
     assert_eq!(restored.apply(&apply(session, 2, 2, "two")), applied(2));
 }
 

@@ -1,4 +1,4 @@
-//! A simple model of sessions. It never forgets a command, and searches through all its data.
+//! A simple reference model of sessions that remembers every command and uses linear search.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -9,11 +9,10 @@ use super::super::{
 };
 use crate::consensus::LogIndex;
 
-/// These are so small that a few clients reach them.
+/// Limits small enough for a few clients to reach.
 pub(super) const LIMITS: Limits = Limits { sessions: 3, response_bytes: 5 * RECORD_BYTES };
 
-/// Returns the response to the command that is applied as number `count`. Some responses are small, and most
-/// are large.
+/// Returns the response to the `count`th applied command. Some responses are small, and most are large.
 pub(super) fn response_to(count: u64) -> Reply {
     Reply::User(format!("{count:width$}", width = usize::try_from(count * 37 % 300).unwrap()).into())
 }
@@ -28,7 +27,7 @@ pub(super) struct Model {
     first: BTreeMap<(SessionId, u64), Option<Reply>>,
     /// The sessions that were evicted, each with the limit that was exceeded.
     evicted: BTreeMap<SessionId, Eviction>,
-    /// The evictions after which a command came again that had been applied.
+    /// The evictions that were followed by a retry of an already applied command.
     pub(super) tested: Vec<Eviction>,
 }
 
@@ -48,7 +47,7 @@ struct Open {
 }
 
 impl Model {
-    /// Returns what a replica must answer to its next entry, which the leader has added at `now_ms`.
+    /// Returns the expected response to the next entry, which the leader appended at `now_ms`.
     pub(super) fn response(&mut self, command: &SessionCommand, now_ms: u64) -> SessionResponse {
         self.index += 1;
         self.now_ms = now_ms;

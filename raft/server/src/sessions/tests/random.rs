@@ -1,4 +1,4 @@
-//! Compares sessions with the model, with random clients, networks and restarts.
+//! Checks the session table against the model under random client behavior, message delivery and restarts.
 
 use std::{
     cell::RefCell,
@@ -19,7 +19,7 @@ use super::{
     model::{Eviction, LIMITS, Model, response_to},
 };
 
-/// A random event. Its numbers choose among the clients, commands and so on that exist at that moment.
+/// A random event. Its fields select among the clients and commands that exist at that point.
 #[derive(Clone, Debug)]
 enum Step {
     Open {
@@ -30,7 +30,7 @@ enum Step {
     Send {
         client: usize,
     },
-    /// The network delivers a command that was sent earlier, for the first time or again.
+    /// The network delivers a previously sent command, possibly as a duplicate.
     Deliver {
         which: usize,
     },
@@ -82,12 +82,12 @@ struct World {
     model: Model,
     clients: Vec<Client>,
     sent: Vec<SessionCommand>,
-    /// The response of each command when it was applied.
+    /// Each command's original response.
     answers: BTreeMap<Bytes, Reply>,
     now_ms: u64,
     /// The time of the last entry.
     logged_ms: u64,
-    /// The leader's term, and the time from which it counts.
+    /// The leader's term and the origin of its clock.
     term: (u64, u64),
 }
 
@@ -97,7 +97,7 @@ impl World {
             Step::Open { timeout_ms, window } => {
                 let timeout = Duration::from_millis(timeout_ms);
                 let options = SessionOptions { timeout, window };
-                // Every eighth request repeats the one before it.
+                // Every eighth request is a retry of the previous one.
                 let number = self.clients.len() as u64 + 1;
                 let open = SessionCommand::Open { nonce: number - number / 8, options };
                 let SessionResponse::Opened(session) = self.commit(&open)? else { panic!("not opened") };
@@ -135,11 +135,11 @@ impl World {
         self.logged_ms = self.now_ms;
         let response = self.steady.at(term, elapsed_ms).apply(command);
         prop_assert_eq!(&self.restarting.at(term, elapsed_ms).apply(command), &response, "after a restart");
-        prop_assert_eq!(&self.model.response(command, self.now_ms), &response, "the model's answer");
+        prop_assert_eq!(&self.model.response(command, self.now_ms), &response, "the model's response");
         Ok(response)
     }
 
-    /// Checks that every copy of a command gets the response of the first one.
+    /// Checks that every duplicate of a command gets the original response.
     fn check_answer(
         &mut self,
         sent: &SessionCommand,
@@ -161,12 +161,12 @@ impl World {
             prop_assert_eq!(*times, 1, "{:?}", command);
             prop_assert!(
                 self.answers.contains_key(command),
-                "{:?} took effect, and nobody was told",
+                "{:?} took effect without a response",
                 command
             );
         }
         for command in self.answers.keys() {
-            prop_assert!(times.contains_key(command), "{:?} was answered, and took no effect", command);
+            prop_assert!(times.contains_key(command), "{:?} got a response but did not take effect", command);
         }
         prop_assert_eq!(&self.restarting.applied, &self.steady.applied);
         let [restarting, steady] = [&self.restarting, &self.steady].map(|one| bytes_of(one.table.contents()));
@@ -176,8 +176,7 @@ impl World {
 }
 
 impl Client {
-    /// Returns a new command, or sometimes an old one that acknowledges all responses that have arrived by
-    /// now.
+    /// Returns a new command, or sometimes a retry that acknowledges all responses received so far.
     fn command(&mut self) -> SessionCommand {
         let retry = self.outstanding.first().copied().filter(|first| (*first + self.next).is_multiple_of(3));
         let sequence = retry.unwrap_or(self.next);
@@ -225,7 +224,7 @@ fn commands_apply_at_most_once_and_duplicates_get_the_first_response() {
         .unwrap();
     for eviction in [Eviction::TooManySessions, Eviction::TooManyRecords, Eviction::LargeResponse] {
         let count = tested.borrow().iter().filter(|tested| **tested == eviction).count();
-        println!("{count} commands came again after {eviction:?}");
-        assert!(count > 0, "no command came again after {eviction:?}");
+        println!("{count} commands were retried after {eviction:?}");
+        assert!(count > 0, "no command was retried after {eviction:?}");
     }
 }

@@ -1,4 +1,5 @@
-//! A state on disk with sessions continues correctly from each of its commits, and these stay small.
+//! Tests that an on-disk state machine and its sessions recover correctly from any commit, and that commits
+//! stay small.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +29,7 @@ enum Command {
     InsertOrphan,
 }
 
-/// The row of [`Command::InsertOrphan`].
+/// The row inserted by [`Command::InsertOrphan`].
 const ORPHAN: u64 = u64::MAX;
 
 #[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize)]
@@ -43,7 +44,7 @@ struct Committed {
     metadata: BTreeMap<u32, Arc<[u8]>>,
 }
 
-/// A database in memory, which shows each of its commits to the test.
+/// An in-memory database that reports each commit to the test.
 struct Database<const BATCHES: bool> {
     open: Tables,
     committed: Committed,
@@ -144,7 +145,7 @@ fn run<const BATCHES: bool>(
     Ok(machine)
 }
 
-/// Returns a log with these commands. Two milliseconds pass before every second one.
+/// Returns a log with these commands. Log time advances by 2 ms on every other entry.
 fn log_of(commands: impl IntoIterator<Item = SessionCommand>) -> Vec<Entry> {
     let entry = |(index, command): (u64, SessionCommand)| {
         let timestamp = Timestamp { term: Term(1), elapsed_ms: index / 2 * 2 };
@@ -155,7 +156,7 @@ fn log_of(commands: impl IntoIterator<Item = SessionCommand>) -> Vec<Entry> {
 
 const SESSION: SessionId = SessionId { index: LogIndex(1), nonce: 7 };
 
-/// Returns the command that opens [`SESSION`], if it is the first of a log.
+/// Returns the command that opens [`SESSION`] when it is the first log entry.
 fn open() -> SessionCommand {
     let options = SessionOptions { window: u64::MAX, ..SessionOptions::default() };
     SessionCommand::Open { nonce: SESSION.nonce, options }
@@ -166,7 +167,7 @@ fn apply(sequence: u64, first_outstanding: u64, command: Command) -> SessionComm
     SessionCommand::Apply { session: SESSION, sequence, first_outstanding, command }
 }
 
-/// Returns a log in which many commands come more than once, and sessions expire.
+/// Returns a log with many duplicate commands and expiring sessions.
 fn random_log(may_fail: bool) -> Vec<Entry> {
     let mut random = Pcg64::seed_from_u64(1);
     let options = SessionOptions { timeout: Duration::from_millis(40), ..SessionOptions::default() };
@@ -191,8 +192,8 @@ fn continues_from_each_commit<const BATCHES: bool>() {
     let on_commit = move |commit: &Committed, key| seen.lock().push((commit.clone(), key));
     let whole = run::<BATCHES>(&host, Committed::default(), &log, on_commit).unwrap();
     let (tables, everything) = (whole.view::<Tables>(), whole.snapshot_bytes());
-    assert_eq!(tables.clock, Duration::from_millis(160), "no rollback has undone the time");
-    assert!(commits.lock().iter().filter(|(_, key)| *key == 0).count() > 1, "the journal has begun again");
+    assert_eq!(tables.clock, Duration::from_millis(160), "rollbacks must not undo elapsed time");
+    assert!(commits.lock().iter().filter(|(_, key)| *key == 0).count() > 1, "the journal restarted at key 0");
     for (number, (commit, _)) in commits.lock().drain(..).enumerate() {
         let restarted = run::<BATCHES>(&host, commit, &log, |_, _| {}).unwrap();
         assert!(restarted.snapshot_bytes() == everything, "after a restart from commit {number}");
@@ -224,7 +225,7 @@ fn retry_after_a_restart_gets_the_reply_of_the_rejected_commit() {
 }
 
 #[test]
-fn a_batch_must_not_be_rejected() {
+fn rejected_batch_commit_fails_state_machine() {
     let (host, log) = (Host::new(), log_of([open(), apply(1, 1, Command::InsertOrphan)]));
     let mut machine = run::<true>(&host, Committed::default(), &log, |_, _| {}).unwrap();
     let failure = machine.extension().unwrap().failure().unwrap();
@@ -232,7 +233,7 @@ fn a_batch_must_not_be_rejected() {
 }
 
 #[test]
-fn the_metadata_of_a_commit_do_not_grow_with_the_table_of_sessions() {
+fn commit_metadata_does_not_grow_with_session_table() {
     const COMMANDS: u64 = 5_000;
     let host = Host::new();
     let unacknowledged = (0..COMMANDS).map(|sequence| apply(sequence, 0, Command::RollBack));
@@ -243,11 +244,11 @@ fn the_metadata_of_a_commit_do_not_grow_with_the_table_of_sessions() {
     run::<false>(&host, Committed::default(), &log, on_commit).unwrap();
     // The complete table ends up with more than 20,000 bytes.
     let per_command = *written.lock() / COMMANDS;
-    assert!(per_command < 300, "{per_command} bytes for each command");
+    assert!(per_command < 300, "{per_command} bytes per command");
 }
 
 #[test]
-fn the_migration_at_the_first_entry_is_committed_with_that_entry() {
+fn initial_migration_commits_with_first_entry() {
     let (host, last) = (Host::new(), Arc::new(Mutex::new(Committed::default())));
     let kept = Arc::clone(&last);
     let on_commit: Arc<OnCommit> = Arc::new(move |commit, _| *kept.lock() = commit.clone());

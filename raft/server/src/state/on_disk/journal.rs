@@ -1,31 +1,31 @@
-//! Stores the library's metadata in the user's database, which only has to put and get values by number.
+//! Stores the library's metadata in the application's database, which only has to put and get values by
+//! integer key.
 //!
-//! Key 0 has the complete metadata. Each later commit stores only what has changed, under the next key. When
-//! these changes have become larger than the complete metadata, the journal begins again at key 0, with a new
-//! **generation**. So on average, the metadata of a commit are at most about three times as large as its
-//! changes, however many sessions there are.
+//! Key 0 holds the full metadata. Each later commit stores only a delta, under the next key. Once the deltas
+//! outgrow the full metadata, the journal restarts at key 0 with a new **generation**. The amortized metadata
+//! size per commit is therefore at most about three times its delta, regardless of the number of sessions.
 //!
-//! Each value begins with its generation (8 bytes, little-endian). The journal ends before the first key that
-//! is missing or has another generation, so old values need not be deleted.
+//! Each value starts with its generation (8 bytes, little-endian). The journal ends before the first key that
+//! is missing or has a different generation, so old values need not be deleted.
 
 use super::{DatabaseError, OnDiskStateMachine};
 use crate::state::Commit;
 
-/// The size that the changes may always reach, in bytes.
+/// Minimum space for deltas in each generation, in bytes.
 const CHANGES_BYTES_MIN: usize = 4 << 10;
 
-/// The end of the journal in a database.
+/// The journal's write position in a database.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Journal {
     generation: u64,
     /// The number of values in this generation.
     length: u32,
-    /// How many more bytes of changes fit into this generation.
+    /// Remaining space for deltas in this generation, in bytes.
     room: usize,
 }
 
 impl Journal {
-    /// Returns the journal of `state`, and the metadata in it.
+    /// Reads the journal from `state`, and returns it with its metadata records.
     pub(super) fn read(state: &impl OnDiskStateMachine) -> Result<(Self, Vec<Vec<u8>>), DatabaseError> {
         let mut journal = Self::replacing(state)?;
         let mut records = Vec::new();
@@ -40,20 +40,20 @@ impl Journal {
         Ok((journal, records))
     }
 
-    /// Returns a journal whose first commit replaces the metadata in `state`. They may be those of another
-    /// server.
+    /// Returns a journal whose first commit replaces the metadata in `state`, which may have come from
+    /// another server.
     pub(super) fn replacing(state: &impl OnDiskStateMachine) -> Result<Self, DatabaseError> {
         let first = state.metadata(0)?;
         let generation = first.as_deref().map(split).transpose()?.map_or(0, |(generation, _)| generation);
         Ok(Self { generation, length: 0, room: 0 })
     }
 
-    /// Returns whether the next commit begins a new generation, so that it needs the complete metadata.
+    /// Returns whether the next commit starts a new generation and therefore needs the full metadata.
     pub(super) const fn is_full(&self) -> bool {
         self.room == 0
     }
 
-    /// Has `state` commit, with `metadata` as the next value.
+    /// Commits `state` with `metadata` as the next journal value.
     pub(super) fn commit<D: OnDiskStateMachine>(
         &mut self,
         state: &mut D,
@@ -82,9 +82,9 @@ impl Journal {
     }
 }
 
-/// Returns the generation of a value, and the metadata in it.
+/// Splits a value into its generation and its metadata.
 fn split(value: &[u8]) -> Result<(u64, &[u8]), DatabaseError> {
     let (generation, metadata) =
-        value.split_first_chunk().ok_or("`metadata` has returned other bytes than `commit` was given")?;
+        value.split_first_chunk().ok_or("`metadata` returned different bytes than were passed to `commit`")?;
     Ok((u64::from_le_bytes(*generation), metadata))
 }

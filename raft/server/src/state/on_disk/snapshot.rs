@@ -1,11 +1,12 @@
-//! The snapshot of a state on disk: the files of its database, or a stream in a format of its own.
+//! Snapshots of on-disk state machines: either the database files or a stream in an application-defined
+//! format.
 //!
 //! | first byte | the rest |
 //! |---|---|
 //! | `0x01` | the stream |
 //! | `0x02` | the number of files, and for each of them: the length of its name, the name, its size, its contents |
 //!
-//! Numbers have 8 bytes, and are little-endian.
+//! All numbers are 8 bytes, little-endian.
 
 use std::{
     fmt,
@@ -23,21 +24,21 @@ use crate::{
 const STREAM: u8 = 0x01;
 const FILES: u8 = 0x02;
 
-/// The size of the pieces in which files are read and written.
+/// Chunk size for reading and writing files.
 const PIECE_BYTES: usize = 256 << 10;
 
-/// A file that is restored is synced each time after this many bytes. The log is usually on the same disk,
-/// and its syncs would have to wait for that of a whole database.
+/// Bytes between fsyncs while restoring a file. The log is usually on the same disk, and its fsyncs would
+/// otherwise stall behind one for the entire database.
 const SYNC_BYTES: u64 = 32 << 20;
 
 /// No common file system allows longer names.
 const NAME_BYTES: u64 = 255;
 
-/// A consistent copy of a state on disk: see [`OnDiskStateMachine::snapshot`].
+/// A consistent copy of an on-disk state machine; see [`OnDiskStateMachine::snapshot`].
 pub enum DatabaseSnapshot {
-    /// The files of the database. The receiver writes them to an empty directory, and opens the state there.
-    /// This is much faster than inserting each row again, but all servers must be able to open the files of
-    /// the others.
+    /// The database files. The receiver writes them to an empty directory and opens the state machine there.
+    /// This is much faster than reinserting every row, but all servers must be able to open each other's
+    /// files.
     Files(Vec<SnapshotFile>),
     /// A function that writes the state in any format, which [`OnDiskStateMachine::restore`] reads.
     Stream(WriteSnapshotFn),
@@ -71,7 +72,8 @@ impl fmt::Debug for SnapshotFile {
 type ReadAt = dyn Fn(&mut [u8], u64) -> io::Result<()> + Send;
 
 impl SnapshotFile {
-    /// Describes a file of `size` bytes. `name` is its name in the directory of the state, without any `/`.
+    /// Describes a file of `size` bytes. `name` is its name in the state machine's directory, and must not
+    /// contain `/`.
     ///
     /// `read_at` fills a buffer with the bytes at an offset, like
     /// [`read_exact_at`](std::os::unix::fs::FileExt::read_exact_at). It should own whatever keeps the
@@ -85,10 +87,11 @@ impl SnapshotFile {
         Self { name: name.into(), size, read_at: Box::new(read_at) }
     }
 
-    /// Fills `buffer` with the bytes at `offset`. With this, a test can check that they do not change.
+    /// Fills `buffer` with the bytes at `offset`. Tests can use this to check that the contents do not
+    /// change.
     ///
     /// # Errors
-    /// The error of the function that this was created with.
+    /// Any error from the function passed to [`new`](Self::new).
     pub fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         (self.read_at)(buffer, offset)
     }
@@ -118,18 +121,18 @@ impl DatabaseSnapshot {
     }
 }
 
-/// Reads the first byte of a snapshot, which tells its format.
+/// Reads a snapshot's first byte, which identifies its format.
 pub(super) fn read_format(input: &mut dyn Read) -> Result<u8, DatabaseError> {
     let mut format = [0];
     input.read_exact(&mut format)?;
     match format {
         [format @ (STREAM | FILES)] => Ok(format),
-        _ => Err("it is not the snapshot of a state on disk".into()),
+        _ => Err("not a snapshot of an on-disk state machine".into()),
     }
 }
 
 impl<D: OnDiskStateMachine> OnDisk<D> {
-    /// Reads the rest of a snapshot with this [format](read_format), and creates its state in the empty
+    /// Reads the rest of a snapshot in the given [format](read_format), and restores it into the empty
     /// `directory`.
     pub(super) fn restore(
         &self,
@@ -163,19 +166,19 @@ fn restore_file(files: &dyn FileSystem, directory: &Path, input: &mut dyn Read) 
         }
         file.write_all_at(piece, offset)
     })?;
-    // The database takes the files that it opens for durable, so its next sync may leave them out.
+    // The database assumes that existing files are durable, so its next sync may skip them.
     file.sync_all()
 }
 
-/// Refuses names that would lead out of the state's directory.
+/// Rejects names that would escape the state machine's directory.
 fn check_name(name: &str) -> io::Result<()> {
     if name.len() as u64 <= NAME_BYTES && Path::new(name).file_name() == Some(name.as_ref()) {
         return Ok(());
     }
-    Err(io::Error::other(format!("{name:?} is not the name of a file in the directory of the state")))
+    Err(io::Error::other(format!("{name:?} is not the name of a file in the state machine's directory")))
 }
 
-/// Calls `copy` with a buffer for each piece of a file of `size` bytes, and with the offset of that piece.
+/// Calls `copy` with a buffer and an offset for each chunk of a file of `size` bytes.
 fn for_each_piece(size: u64, mut copy: impl FnMut(&mut [u8], u64) -> io::Result<()>) -> io::Result<()> {
     let mut buffer = vec![0; PIECE_BYTES];
     let mut offset = 0;

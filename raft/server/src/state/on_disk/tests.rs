@@ -1,4 +1,4 @@
-//! Tests which state is found in the directory after the process was stopped at a certain point.
+//! Tests which state is recovered after the process stops at various points.
 
 use std::{
     collections::BTreeMap,
@@ -17,8 +17,8 @@ use crate::{
     sessions::{SessionCommand, SnapshotHeader, StoredSessions, SystemState},
 };
 
-/// A state that consists of the lines of a file. Restored lines are durable at once, and all others with the
-/// next sync.
+/// A state machine that stores lines in a file. Restored lines are durable immediately, and all others after
+/// the next sync.
 struct Lines {
     directory: PathBuf,
     open: Vec<String>,
@@ -98,7 +98,7 @@ impl OnDiskStateMachine for Lines {
     }
 }
 
-/// Opens the state machine as a node does. Also returns the index of the last entry that its metadata name.
+/// Opens the state machine as a node does. Also returns the applied index recorded in its metadata.
 fn open(host: &Host, node: u64) -> (ReplicaMachine, u64) {
     let (machine, applied) = host.start(node, OnDisk::new(Lines::open));
     (machine, applied.index.0)
@@ -118,7 +118,7 @@ fn lines(machine: &ReplicaMachine) -> Vec<String> {
     machine.view()
 }
 
-/// Restores a snapshot of the entries up to index 9, in which `state` follows the library's data.
+/// Restores a snapshot at index 9 that consists of the library's header followed by `state`.
 fn restore(machine: &mut ReplicaMachine, state: &[u8]) -> Result<(), DatabaseError> {
     let mut header = Vec::new();
     SnapshotHeader { system: SystemState::new(0, 1), sessions: StoredSessions::default() }
@@ -139,8 +139,8 @@ fn state_reopens_at_its_last_sync() {
     assert_eq!((lines(&machine), applied), (vec!["synced".to_owned()], 1));
 }
 
-/// A process may end while it restores a snapshot. Then the old state is deleted, and the new one is
-/// incomplete. The node still has the snapshot in its log, and restores it again.
+/// If the process exits while restoring a snapshot, the old state is gone and the new one is incomplete. The
+/// node still has the snapshot in its log and restores it again.
 #[test]
 fn partly_restored_state_is_discarded() {
     let host = Host::new();
@@ -148,7 +148,7 @@ fn partly_restored_state_is_discarded() {
     save(&mut machine, "old");
     restore(&mut machine, b"\x01new").unwrap();
     assert_eq!(lines(&machine), ["new"]);
-    // The process ends before the next commit.
+    // The process exits before the next commit.
     drop(machine);
     let (mut machine, applied) = open(&host, 1);
     assert_eq!((lines(&machine), applied), (vec![], 0));
@@ -170,27 +170,27 @@ fn recreated_replica_starts_without_the_previous_replicas_state() {
 }
 
 #[test]
-fn the_files_of_a_snapshot_become_the_state_and_their_metadata_are_replaced() {
+fn file_snapshot_restores_state_and_replaces_metadata() {
     let [from, to] = [(); 2].map(|()| Host::new());
     let (mut sender, _) = open(&from, 1);
     ["one", "two", "three"].into_iter().for_each(|line| save(&mut sender, line));
     let mut state = &sender.snapshot_bytes()[..];
     SnapshotHeader::read(&mut state).unwrap();
     let (mut receiver, _) = open(&to, 2);
-    // A snapshot without any byte of a state is that of the initial state.
+    // Skip length 0: an empty snapshot body is valid and stands for the initial state.
     for length in 1..state.len() {
-        assert!(restore(&mut receiver, &state[..length]).is_err(), "cut after {length} bytes");
+        assert!(restore(&mut receiver, &state[..length]).is_err(), "truncated to {length} bytes");
     }
     restore(&mut receiver, state).unwrap();
     receiver.sync().unwrap();
     drop(receiver);
     let (receiver, applied) = open(&to, 2);
     assert_eq!(lines(&receiver), ["one", "two", "three"]);
-    assert_eq!(applied, 9, "the metadata of the sender end at 3");
+    assert_eq!(applied, 9, "the sender's metadata, which ends at index 3, must be replaced");
 }
 
 #[test]
-fn a_snapshot_cannot_write_outside_the_directory_of_the_state() {
+fn snapshot_cannot_write_outside_state_directory() {
     let host = Host::new();
     let (mut machine, _) = open(&host, 1);
     let outside = host.states().join("outside");
@@ -214,7 +214,7 @@ fn running_server_retries_opening_a_state_after_descriptor_exhaustion() {
             Err(_) => Lines::open(directory),
         }
     });
-    assert!(state.open(directory.path()).is_err(), "a start does not wait");
+    assert!(state.open(directory.path()).is_err(), "startup does not retry");
     THREAD_ROLE.set(ThreadRole::Applier(0));
     assert!(state.open(directory.path()).is_ok());
 }

@@ -38,7 +38,7 @@ impl Exit {
         match self {
             Self::Stopped(StopReason::Hung(_)) => history.has_stalled,
             Self::Stopped(StopReason::Storage(_))
-                if text.contains("start this server again to repair it") =>
+                if text.contains("can only be repaired at startup") =>
             {
                 true
             }
@@ -125,7 +125,7 @@ impl Operators {
             Exit::NotStarted(ServerError::ApplicationTooOld { .. })
             | Exit::GroupNotStarted(ServerError::ApplicationTooOld { .. })
             | Exit::Stopped(StopReason::UnknownCommand { .. } | StopReason::Restore(_))
-                if text.contains("supports it only up to version") =>
+                if text.contains("only supports up to version") =>
             {
                 // An upgrade may have changed the options while the earlier program was still running.
                 host.options.is_latest = true;
@@ -134,7 +134,7 @@ impl Operators {
             Exit::NotStarted(ServerError::Join(error)) => self.on_rejection(hosts, at, error),
             Exit::NotStarted(error)
                 if matches!(error, ServerError::TimedOut { .. })
-                    || text.contains("servers does not contain") =>
+                    || text.contains("`cluster` list does not contain") =>
             {
                 correct_addresses(hosts, at);
                 true

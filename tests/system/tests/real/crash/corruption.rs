@@ -180,7 +180,7 @@ fn a_server_whose_last_write_is_corrupt_waits_for_the_one_that_has_it() {
     cluster.kill(&[1, 2]);
     cluster.corruption(2, 11);
     cluster.start(&[2, 3]);
-    cluster.await_line(2, "has it intact. Start n");
+    cluster.await_line(2, "has an intact copy; start n");
     cluster.start(&[1]);
     cluster.await_registers(&[1, 2, 3], 11);
 }
@@ -238,7 +238,7 @@ fn start_the_intact_server_last(corruption: impl Fn(&Cluster, usize, &[u8]), war
 fn a_server_whose_last_two_pages_are_zero_waits_for_the_one_that_has_them() {
     start_the_intact_server_last(
         |cluster, page, _| cluster.fill(2, page - 1..page + 1, 0),
-        "has it intact. Start n",
+        "has an intact copy; start n",
     );
 }
 
@@ -251,7 +251,7 @@ fn a_server_that_has_lost_all_its_recent_writes_does_not_start() {
             .filter(|(_, (now, earlier))| now != earlier)
             .for_each(|(page, _)| cluster.fill(2, page..page + 1, 0));
     };
-    start_the_intact_server_last(corruption, "is damaged at offset");
+    start_the_intact_server_last(corruption, "is corrupt at offset");
 }
 
 #[test]
@@ -260,7 +260,7 @@ fn lost_page_before_a_torn_write_is_treated_as_corruption() {
         cluster.fill(2, page..page + 1, 0);
         cluster.fill(2, page + 1..page + 2, b'x');
     };
-    start_the_intact_server_last(corruption, "has it intact. Start n");
+    start_the_intact_server_last(corruption, "has an intact copy; start n");
 }
 
 #[test]

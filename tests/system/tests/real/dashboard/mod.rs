@@ -83,7 +83,7 @@ fn follower_restart_logs_no_election_and_log_size_excludes_preallocation() {
     let restarted = builder(&addresses[follower]).start(Words::default()).unwrap();
     wait_until("it knows the leader", || restarted.server_status().main.leader.is_some());
     let report = restarted.server_status();
-    let mut told = report.events.iter().filter(|event| event.text.contains("leads term"));
+    let mut told = report.events.iter().filter(|event| event.text.contains("following leader"));
     assert!(told.all(|event| event.kind == "follow"), "{:?}", report.events);
     assert!(report.log_bytes < 100_000 && report.allocated_bytes >= 1 << 20, "{report:?}");
 }

@@ -27,7 +27,7 @@ fn everything_on_the_page_can_be_read() {
         servers[0].call(add("a")).unwrap();
         let lines = "[...document.querySelectorAll('path.first, path.second')].filter((line) => line.getAttribute('d').includes('L'))";
         let has_lines = browser.evaluate(&format!("{lines}.length")) == 4;
-        has_lines && browser.evaluate("document.body.innerText.includes('does not answer')") == true
+        has_lines && browser.evaluate("document.body.innerText.includes('not responding')") == true
     };
     wait_until("both plots have their lines, and the third server is missed", || {
         sleep(50 * MILLISECOND);
@@ -63,7 +63,7 @@ fn expect_truth(browser: &mut Browser) {
     wait_until("the page says what the cluster can take", || {
         sleep(200 * MILLISECOND);
         let verdict = browser.evaluate("document.getElementById('verdict').innerText").to_string();
-        verdict.contains("can take no more failures") && verdict.contains("no answer from n3")
+        verdict.contains("can tolerate no more failures") && verdict.contains("no response from n3")
     });
     let rows = "[...document.querySelectorAll('#servers tbody tr')].slice(0, 2).map((row) => \
                 ['Behind', 'Committed', 'Applied', 'Log'].map((label) => row.querySelector(`[data-label=${label}]`).firstChild.data))";

@@ -213,7 +213,7 @@ fn forbidden_requests_are_all_counted_and_rarely_logged() {
     (0..100).for_each(|id| connection.send(id, &[1, 2, 0]).unwrap());
     (0..100).for_each(|_| assert_eq!(connection.receive().unwrap().1, Verdict::Forbidden(Role::Admin)));
     assert!((1..5).contains(&log.count("has the role `client` and needs `admin`")), "{:?}", log.lines());
-    assert!(log.count("refused a request of 127.") > 0, "{:?}", log.lines());
+    assert!(log.count("rejected a request from 127.") > 0, "{:?}", log.lines());
     let metrics = server.metrics().render();
     let counter = metrics.lines().find(|line| line.starts_with("quorate_client_requests_forbidden_total"));
     assert!(counter.unwrap().ends_with(" 100"), "{counter:?}");
@@ -244,7 +244,7 @@ fn a_client_is_told_at_once_which_credential_it_needs() {
         let error = client.with_timeout(std::time::Duration::MAX).begin_epoch(0).unwrap_err();
         assert_eq!(error, forbidden);
         assert!(
-            error.to_string().contains("needs the role `admin`: connect with an admin's secret"),
+            error.to_string().contains("needs the role `admin`; connect with an admin's secret"),
             "{error}"
         );
         assert_eq!(client.call(add("a")).unwrap(), 2, "its session goes on");

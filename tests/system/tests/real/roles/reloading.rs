@@ -83,12 +83,12 @@ fn a_bad_file_changes_no_secret_and_is_reported() {
         assert!(error.contains(reason) && reloaded.expose() == good, "{error}");
     }
     fs::remove_file(&file).unwrap();
-    wait_until("it warns", || log.count("keeps using the earlier ones: cannot read the secret") > 0);
+    wait_until("it warns", || log.count("(still using the previous ones): cannot read the secret") > 0);
     assert!(has_metric(&server, "quorate_credentials_reload_failed", 1));
     assert!(is_open(&mut connect(&address, derived(&secret(), Role::Client)).unwrap()));
     // Opening a pipe that has no writer would block.
     assert!(std::process::Command::new("mkfifo").arg(&file).status().unwrap().success());
-    assert!(reloaded.reload().unwrap_err().to_string().contains("no regular file"));
+    assert!(reloaded.reload().unwrap_err().to_string().contains("missing or not a regular file"));
     replace(&file, &format!("# since May\n\n{good}"));
     wait_until("the problem has ended", || has_metric(&server, "quorate_credentials_reload_failed", 0));
 }
@@ -112,7 +112,7 @@ fn k3_certificates_are_replaced_and_their_expiry_is_reported() {
     let builder = server(&data.path().join("data"), &address, TcpOptions::default());
     let server = start(builder.tls(tls.clone()).logger(log.logger()));
     wait_until("it warns", || {
-        log.count("the certificate of this server expires at 2100-01-01T00:00:00Z") > 0
+        log.count("this server's certificate expires at 2100-01-01T00:00:00Z") > 0
     });
     assert!(has_metric(&server, EXPIRY, YEAR_2100));
     let mut connection = connect(&address, old.credential(Role::Client)).unwrap();
@@ -120,9 +120,9 @@ fn k3_certificates_are_replaced_and_their_expiry_is_reported() {
     let ([certificate, _], [_, key]) = (old.issue(Role::Server, 2200), old.issue(Role::Server, 2200));
     let bad = [
         ([certificate, key], "cannot be used"),
-        (old.issue(Role::Server, 2001), "has expired at 2001"),
+        (old.issue(Role::Server, 2001), "expired at 2001"),
         (old.issue(Role::Client, 2200), "is for the role `client`"),
-        (new.issue(Role::Server, 2200), "the authority does not accept"),
+        (new.issue(Role::Server, 2200), "fails verification against the CA"),
     ];
     for (files, reason) in bad {
         install(&old.certificate, files);

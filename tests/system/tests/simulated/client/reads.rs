@@ -108,7 +108,7 @@ fn a_query_that_is_too_large_names_the_setting() {
     simulate(|| {
         let (_server, client) = (single_server(), client::<Words>(&[ADDRESS]));
         let error = client.query(count(&"x".repeat(17 * MIB))).unwrap_err();
-        assert_contains(&error, "that `tcp.max_message_bytes` allows");
+        assert_contains(&error, "exceeds `tcp.max_message_bytes`");
     });
 }
 
@@ -246,7 +246,7 @@ fn a_read_that_times_out_while_all_servers_run_says_so() {
         let assert_speaks_of_a_read = |result: Result<u64, CallError>| {
             let error = result.unwrap_err();
             assert!(!error.may_have_taken_effect(), "{error}");
-            assert_contains(&error, "the read has got no answer before the timeout");
+            assert_contains(&error, "read timed out (");
             assert!(!error.to_string().contains("are running") && !error.to_string().contains("command"));
         };
         // This one finds no change at first, and hangs when it is checked again.
@@ -283,7 +283,7 @@ fn background_reads_that_hang_raise_a_condition() {
         assert_eq!(server.server_status().readiness_failures().count(), 0);
         assert_contains(
             &admin(&[ADDRESS]).status().unwrap().health.problems.join("\n"),
-            "no read in the background",
+            "no background read has completed",
         );
         drop(hold);
         assert_eq!(read.wait(TIMEOUT), Ok(0));

@@ -207,7 +207,7 @@ fn a_command_that_is_nested_too_deeply_is_rejected() {
         let mut connection = costly::connect(ADDRESS);
         connection.send_load(GroupId::MAIN, Load::Command, &command.into(), 1).unwrap();
         let (_, verdict) = connection.receive().unwrap();
-        assert!(format!("{verdict:?}").contains("does not know this command"), "{verdict:?}");
+        assert!(format!("{verdict:?}").contains("does not recognize this command"), "{verdict:?}");
 
         let error = client.call(nested(1_000)).unwrap_err();
         assert!(error.to_string().contains("nested") && !error.may_have_taken_effect(), "{error}");

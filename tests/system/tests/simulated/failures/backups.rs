@@ -11,7 +11,7 @@ fn back_up_and_restore(site: &Site, server: &Server<List>) -> (Vec<String>, Serv
     assert_rejected(admin(&site.0[..3]).backup(file), "backup.incomplete is incomplete");
     let restore = |backup: Backup| backup.restore(directory(&site.0[3]), |_| {});
     let rejected = restore(Backup::open(file).unwrap()).unwrap_err().to_string();
-    assert!(rejected.contains("lacks groups") && rejected.contains("has failed"), "{rejected}");
+    assert!(rejected.contains("lacks groups") && rejected.contains("machine failed"), "{rejected}");
     let manifest = restore(Backup::open(file).unwrap().accept_loss()).unwrap();
     (manifest.missing().map(|group| group.name.clone()).collect(), site.start(3, BUGGY))
 }

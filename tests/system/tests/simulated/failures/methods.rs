@@ -55,7 +55,7 @@ fn a_timer_cannot_be_skipped_and_a_corrected_program_continues() {
         let failure = failure_of(&server);
         assert_eq!((failure.method, &failure.message[..]), (Method::AdvanceTime, "the alarm is broken"));
         assert!(!failure.to_string().contains("skip"), "{failure}");
-        assert_rejected(skip(&server, failure.index), "correct the program");
+        assert_rejected(skip(&server, failure.index), "fix the application");
         drop(server);
         assert_eq!(start::<1>(true).read(|alarm| alarm.has_rung), Ok(true));
     });
@@ -67,7 +67,7 @@ fn a_migration_cannot_be_skipped_and_a_corrected_program_continues() {
         let server = start::<2>(false);
         let failure = failure_of(&server);
         assert_eq!((failure.method, server.state_version()), (Method::BeginVersion, Some(1)));
-        assert_rejected(skip(&server, failure.index), "correct the program");
+        assert_rejected(skip(&server, failure.index), "fix the application");
         drop(server);
         let server = start::<2>(true);
         server.call(false).unwrap();
@@ -85,9 +85,9 @@ fn undecodable_command_asks_for_an_update_of_the_program() {
         let failure = failure_of(&older);
         assert_eq!(failure.cause, FailureCause::UnknownCommand);
         assert!(failure.command.unwrap().starts_with("0x"));
-        assert!(older.server_status().conditions.iter().any(|it| it.message.contains("Update this server")));
+        assert!(older.server_status().conditions.iter().any(|it| it.message.contains("upgrade this server to a version that recognizes")));
         // The command was acknowledged, although no state that is running contains it.
-        assert_rejected(skip(&older, failure.index), "before it was restarted");
+        assert_rejected(skip(&older, failure.index), "in a previous run");
         drop(older);
         assert_eq!(numbers(&lone_server().start(BUGGY).unwrap()), [1]);
     });

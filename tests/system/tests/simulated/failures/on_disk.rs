@@ -236,8 +236,8 @@ fn corrupt_server_blocks_a_skip_until_it_is_removed_or_the_program_is_corrected(
             lose_directory(&directory(&site.0[2]).join("states"));
             files::corrupt_entry(&directory(&site.0[2]), "Push");
             let [corrupt] = start_with([program(2, false)]);
-            assert_contains(&corrupt.map(drop).unwrap_err(), "none of n1, n2 has it intact");
-            assert_rejected(site.skip("main", index), "does not answer");
+            assert_contains(&corrupt.map(drop).unwrap_err(), "none of n1, n2 has an intact copy");
+            assert_rejected(site.skip("main", index), "is not responding");
 
             if is_corrected {
                 drop((first, second));

@@ -59,16 +59,16 @@ fn l1_follower_whose_disk_hangs_does_not_count() {
         becomes_true(5 * SECOND..7_100 * MILLISECOND, "the server notices it", || {
             follower.run(readiness_failures).first() == Some(&ConditionKind::DiskStalled)
         });
-        await_health(&admin, Some(0), &[&format!("{name} says: the disk has finished no write")]);
+        await_health(&admin, Some(0), &[&format!("{name} says: the disk has not completed a write")]);
         assert_eq!(follower.run(Server::server_status).unhealthy, [name], "also in groups that are idle");
         let metrics = || follower.run(|server| server.metrics().render());
         assert!(metrics().contains("condition=\"disk_stalled\",severity=\"critical\"} 1"), "{}", metrics());
         let gauge = format!("quorate_fault_tolerance{{node=\"{name}\"}} 0");
         wait_until("the gauge has it too", || metrics().contains(&gauge));
-        assert!(log.count("so this server acknowledges nothing") > 0);
+        assert!(log.count("so this server cannot acknowledge entries") > 0);
         leader.run(|server| server.call(add("a"))).unwrap();
-        await_health(&admin, Some(0), &[&format!("{name} does not keep up")]);
-        let reason = format!("first repair {name}, or remove it. {name} says: the disk");
+        await_health(&admin, Some(0), &[&format!("{name} is lagging in")]);
+        let reason = format!("repair {name} first ({name} says: the disk");
         let operations = [admin.remove(healthy.to_string()), admin.group("main").transfer(name.to_string())];
         let own_reason = reason.clone();
         leader.run(move |server| assert_rejected(server.admin().demote(healthy.to_string()), &own_reason));
@@ -76,7 +76,7 @@ fn l1_follower_whose_disk_hangs_does_not_count() {
 
         follower.process.machine().stall_disk(false);
         await_health(&admin, Some(1), &[]);
-        wait_until("the log has the end", || log.count("the disk finishes writes again") > 0);
+        wait_until("the log has the end", || log.count("disk writes are completing again") > 0);
     });
 }
 
@@ -130,7 +130,7 @@ fn l3_directory_without_permissions_is_no_full_disk() {
         let server = builder.start(Words::default()).unwrap();
         disk.is_protected.store(true, Ordering::Relaxed);
         // No command is sent yet, so only the probe can find it.
-        await_health(&admin(&[address]), None, &["it cannot create files in"]);
+        await_health(&admin(&[address]), None, &["cannot create files in"]);
         for _ in 0..6 {
             server.call(add(&"a".repeat(6_000))).unwrap();
         }
@@ -166,7 +166,7 @@ fn l4_server_is_not_healthy_before_it_has_applied_its_log() {
             !health.problems.is_empty() && health.fault_tolerance.is_none()
         };
         assert!(is_unhealthy());
-        await_health(&admin, None, &["this program does not start it"]);
+        await_health(&admin, None, &["the application has not started it"]);
         let _group = start_on(&server, "orders");
         wait_until("the group has failed again", || {
             assert!(is_unhealthy());

@@ -77,16 +77,16 @@ fn l6_promotion_of_a_stalled_learner_waits_or_is_rejected() {
         await_obstacle(&mut promotion, "n2 says: the group orders must have a replica");
 
         machine.stall_disk(true);
-        await_obstacle(&mut promotion, "n2 says: the disk has finished no write");
+        await_obstacle(&mut promotion, "n2 says: the disk has not completed a write");
         voter.admin().demote("n2").wait(TIMEOUT).unwrap();
-        assert_rejected(promotion, "another operation has demoted n2");
-        assert_rejected(voter.admin().promote("n2"), "n2 cannot get a vote");
+        assert_rejected(promotion, "a concurrent operation demoted n2");
+        assert_rejected(voter.admin().promote("n2"), "cannot promote unhealthy server n2");
         assert_eq!(voter.call(add("a")).unwrap(), 1);
 
         machine.stall_disk(false);
         let _copy = learner.run(|server| start_on(server, "orders"));
         await_health(&admin, Some(0), &[]);
-        assert_rejected(admin.replace("n1", "n9"), "no server n9 belongs to the cluster");
+        assert_rejected(admin.replace("n1", "n9"), "n9 is not a server of this cluster");
         admin.replace("n1", "n2").wait(TIMEOUT).unwrap();
         assert_eq!(learner.run(|server| server.call(add("a"))), Ok(2));
     });
@@ -102,9 +102,9 @@ fn transfer_is_rejected_when_its_target_turns_out_to_be_stalled() {
         servers[2].process.machine().stall_disk(true);
         servers[0].run(|server| server.call(add("a"))).unwrap();
         let mut transfer = admin.group("main").transfer("n3");
-        await_obstacle(&mut transfer, "n3 must receive the end of the log");
+        await_obstacle(&mut transfer, "waiting for n3 to catch up");
         let error = transfer.wait(2 * TIMEOUT).unwrap_err();
-        assert_contains(&error, "n3 cannot lead, because it is not healthy");
+        assert_contains(&error, "cannot transfer leadership to unhealthy server n3");
     });
 }
 

@@ -70,7 +70,7 @@ fn rolling_restart_under_load_warns_only_of_the_absent_server() {
             await_health(&admin, Some(1), &[]);
             stop_load();
             let mut warnings = warnings(&log);
-            warnings.retain(|it| !it.contains("does not answer") && !it.contains("cannot connect to"));
+            warnings.retain(|it| !it.contains("is not responding") && !it.contains("cannot connect to"));
             assert_eq!(warnings, [""; 0]);
         });
     }
@@ -87,7 +87,7 @@ fn follower_without_progress_warns_after_five_seconds() {
         follower.process.machine().stall_disk(true);
         client::<Words>(&ON_MACHINES).call(add("a")).unwrap();
         becomes_true(4 * SECOND..7 * SECOND, "the leader warns", || {
-            log.count("its disk and its network") > 0
+            log.count("its status, disk and network") > 0
         });
     });
 }

@@ -34,13 +34,13 @@ fn a_read_replica_serves_all_groups_and_the_voters_do_not_need_it() {
         assert_contains(&rejection(admin.group("main").transfer(&second)), "read replica");
         assert_contains(&rejection(admin.group("later").replica(&first).move_to(&second)), "read replica");
         assert_contains(&rejection(admin.demote(&first)), "last voter");
-        assert_contains(&rejection(admin.remove(&first)), "last member");
+        assert_contains(&rejection(admin.remove(&first)), "the last voter;");
         admin.balance_leaders().wait(TIMEOUT).unwrap();
 
         drop((groups, replica));
         assert_eq!((voter.call(add("a")), earlier.call(add("a"))), (Ok(2), Ok(2)));
         admin.backup("/backup").wait(TIMEOUT).unwrap();
-        assert_contains(&rejection(admin.promote(&second)), "n2 does not answer");
+        assert_contains(&rejection(admin.promote(&second)), "n2 is not responding");
 
         let replica = start_one(server(&second));
         assert_eq!((replica.query(count("a")), voter_count(&replica)), (Ok(2), 1));
@@ -87,7 +87,7 @@ fn the_leader_is_demoted_and_promoted_again_with_its_groups() {
         servers[old].admin().promote(&addresses[old]).wait(TIMEOUT).unwrap();
         servers[last].stop().unwrap();
         assert_eq!(servers[next].call(add("a")).unwrap(), 1, "the promoted server is needed for this");
-        assert_contains(&rejection(servers[next].admin().demote(&addresses[old])), "would stop");
+        assert_contains(&rejection(servers[next].admin().demote(&addresses[old])), "would lack a healthy majority");
     });
 }
 

@@ -107,7 +107,7 @@ fn the_last_server_cannot_be_removed() {
     simulate(|| {
         let [address] = addresses::<1>();
         let server = start_one(server(&address));
-        assert_contains(&rejection(server.admin().remove("n1")), "n1 is the last member");
+        assert_contains(&rejection(server.admin().remove("n1")), "cannot remove n1, the last voter");
     });
 }
 
@@ -133,7 +133,7 @@ fn of_two_removals_that_are_safe_only_alone_one_is_rejected() {
         let removals = [0, 1].map(|place| servers[2].admin().remove(&addresses[place]));
         let errors: Vec<_> =
             removals.into_iter().filter_map(|mut removal| removal.wait(TIMEOUT).err()).collect();
-        assert!(matches!(&errors[..], [error] if error.to_string().contains("would stop")), "{errors:?}");
+        assert!(matches!(&errors[..], [error] if error.to_string().contains("would lack a healthy majority")), "{errors:?}");
     });
 }
 

@@ -27,20 +27,20 @@ fn of_start(id: NodeId, options: Options) -> String {
 fn main_prints_the_variant_and_the_message_of_an_error() {
     simulate(|| {
         let options = Options { max_pending_requests: 0, ..Options::default() };
-        assert_eq!(of_start(N1, options), "Options: max_pending_requests is 0: give it at least one");
+        assert_eq!(of_start(N1, options), "Options: max_pending_requests must be greater than 0");
         let options = Options { request_timeout: Some(999 * MILLISECOND), ..Options::default() };
         let advice = "RequestTimeoutTooShort: request_timeout is 999ms, so requests would fail at every election: raise it to at least 1s";
         assert_eq!(of_start(N1, options), advice);
         assert_eq!(
             of_start(NodeId(0), Options::default()),
-            "Core: a node's id cannot be 0: number nodes from 1"
+            "Core: node ID must be greater than 0"
         );
         let error = OpenError::SegmentSize(1);
-        assert_eq!(printed(error), "SegmentSize: segment_bytes is 1: it must be from 16 KiB to 32 GiB");
+        assert_eq!(printed(error), "SegmentSize: segment_bytes must be between 16 KiB and 32 GiB, but is 1");
         let options = TcpOptions { max_connections: 0, ..TcpOptions::default() };
         assert_eq!(
             printed(options.validate().unwrap_err()),
-            "TcpOptionsError: max_connections is 0: give it at least one"
+            "TcpOptionsError: max_connections must be greater than 0"
         );
     });
 }

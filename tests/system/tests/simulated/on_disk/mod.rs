@@ -176,12 +176,12 @@ fn cluster_recovers_from_a_lost_majority() {
 
         let plan = RecoveryPlan::of([path(2)]).unwrap();
         let text = plan.to_string();
-        assert!(text.contains("early") && text.contains("late") && !text.contains("damaged"), "{text}");
+        assert!(text.contains("early") && text.contains("late") && !text.contains("corrupt"), "{text}");
         let (states, aside) = (path(2).join("states"), Path::new("/states"));
         file_system().rename(&states, aside).unwrap();
         let without_states = RecoveryPlan::of([path(2)]).unwrap();
         let text = without_states.to_string();
-        let lost = text.lines().filter_map(|line| line.split_once(" is lost: its snapshot or the beginning"));
+        let lost = text.lines().filter_map(|line| line.split_once(" is lost: its snapshot or the start"));
         assert!(lost.map(|(group, _)| group).eq(["  ! the main group", "  ! the group early"]), "{text}");
         assert!(without_states.has_loss(), "{text}");
         file_system().rename(aside, &states).unwrap();

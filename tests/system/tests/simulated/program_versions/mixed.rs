@@ -113,7 +113,7 @@ fn old_program_stops_at_the_version_switch_and_loses_nothing() {
         for _ in 0..5 {
             let server = old();
             let reason = eventually("the old program stops", || server.stop_reason()).to_string();
-            assert!(reason.contains("start a program that supports version 2"), "{reason}");
+            assert!(reason.contains("upgrade it to support version 2"), "{reason}");
         }
         assert_eq!(new().call(version_2::Command::Buy { cents: 150 }), Ok(5));
     });

@@ -109,7 +109,7 @@ fn rolling_upgrades_switch_versions_together_while_a_client_writes() {
         servers[0].shut_down();
         // The switch is in its snapshot, or still in its log.
         let error = restart(2, &addresses[0]).map_or_else(|it| it.to_string(), |it| it.why_it_stops());
-        let expected = "version 3 of the state, and this program supports it only up to version 2";
+        let expected = "version 3, but this application only supports up to version 2";
         assert!(error.contains(expected), "{error}");
     });
 }
@@ -130,13 +130,13 @@ fn replica_does_not_move_to_a_server_whose_program_is_too_old() {
 
         let mut moving = servers[0].admin().group("points").replica(&addresses[2]).move_to(&addresses[3]);
         let error = moving.wait(TIMEOUT).unwrap_err().to_string();
-        assert!(error.contains("the program on n4 supports it only up to version 1"), "{error}");
+        assert!(error.contains("the application on n4 supports only up to version 1"), "{error}");
         assert!(outdated.status().is_none());
 
         // When a server leaves, the catalogue chooses another one for its replica, and does not know the programs.
         let mut removal = servers[0].admin().remove(&addresses[2]);
         // The warning is due after ten seconds, at the next attempt.
-        let is_logged = || log.count("supports it only up to") > 0;
+        let is_logged = || log.count("supports only up to") > 0;
         becomes_true(10 * SECOND..13 * SECOND, "the log says why the group keeps its members", is_logged);
         assert_eq!(groups[0].call(version_2::Command::Buy { cents: 150 }).unwrap(), 4);
         drop(outdated);

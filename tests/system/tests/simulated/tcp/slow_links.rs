@@ -88,7 +88,7 @@ fn snapshot_above_the_limit_is_offered_ever_less_often_and_a_condition_says_why(
         assert!((5..10).contains(&attempts), "{attempts}");
         assert_contains(
             &format!("{:?}", nodes.status(leader).conditions()),
-            "a snapshot of 2001 bytes does not reach",
+            "cannot deliver a snapshot of 2001 bytes",
         );
     });
 }

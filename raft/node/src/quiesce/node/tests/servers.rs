@@ -1,5 +1,5 @@
-//! Three servers with one group, in one thread and in simulated time. They consist of main loops, failure
-//! detectors, and a network between them.
+//! A single-threaded simulation of three servers with one group: main loops, failure detectors and a network,
+//! in simulated time.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
@@ -33,7 +33,7 @@ pub(super) enum Packet {
     ServerHeartbeat(ServerHeartbeat),
 }
 
-/// A process of a server.
+/// A running server process.
 pub(super) struct Process {
     pub(super) bench: Bench,
     registry: Arc<Registry>,
@@ -45,8 +45,8 @@ pub(super) struct Servers {
     pub(super) processes: Vec<Option<Process>>,
     pub(super) now: Duration,
     /// Packets in the network, each with its sender and its receiver.
-    on_the_way: VecDeque<(usize, usize, Packet)>,
-    /// Pairs of sender and receiver between which all packets are lost. Servers are counted from 0.
+    in_flight: VecDeque<(usize, usize, Packet)>,
+    /// (Sender, receiver) pairs that lose all packets. Servers are numbered from 0.
     pub(super) cuts: Vec<(usize, usize)>,
     /// Suspended processes.
     pub(super) paused: Vec<usize>,
@@ -60,14 +60,14 @@ impl Servers {
         Self::with_seed(config, 0)
     }
 
-    /// Creates the servers. Each seed results in other election timeouts.
+    /// Creates the servers. Each seed yields different election timeouts.
     pub(super) fn with_seed(config: fn(&mut Config), seed: u64) -> Self {
         let mut servers = Self {
             config,
             storages: (0..3).map(|_| MemStorage::with_voters([1, 2, 3].map(NodeId))).collect(),
             processes: (0..3).map(|_| None).collect(),
             now: Duration::ZERO,
-            on_the_way: VecDeque::new(),
+            in_flight: VecDeque::new(),
             cuts: Vec::new(),
             paused: Vec::new(),
             starts_late: None,
@@ -77,7 +77,7 @@ impl Servers {
         servers
     }
 
-    /// Starts a process with the storage of the server. This may replace a running process.
+    /// Starts a process on the server's storage, replacing any running process.
     pub(super) fn start(&mut self, server: usize) {
         self.lives += 1;
         let mut config = Config::new(NodeId(server as u64 + 1), self.lives);
@@ -118,7 +118,7 @@ impl Servers {
         (0..3).filter(leads).max_by_key(term)
     }
 
-    /// Lets `ticks` ticks pass.
+    /// Advances time by `ticks` ticks.
     pub(super) fn pass(&mut self, ticks: usize) {
         for _ in 0..ticks {
             (0..STEPS).for_each(|_| self.step());
@@ -126,7 +126,7 @@ impl Servers {
         }
     }
 
-    /// Lets a fraction of a tick pass, in which each message reaches its receiver.
+    /// Advances time by a fraction of a tick, and delivers all messages in flight.
     pub(super) fn step(&mut self) {
         self.now += TICK / STEPS;
         self.deliver();
@@ -141,7 +141,7 @@ impl Servers {
             }
             self.pass(1);
         }
-        panic!("this does not happen: {what}")
+        panic!("timed out waiting until {what}")
     }
 
     /// Waits until all running nodes are quiesced.
@@ -160,7 +160,7 @@ impl Servers {
             };
             let heartbeats = process.registry.change(|detector, signals| detector.tick(now, signals));
             let to = |id: NodeId| usize::try_from(id.0 - 1).unwrap();
-            self.on_the_way.extend(
+            self.in_flight.extend(
                 heartbeats
                     .into_iter()
                     .map(|(id, heartbeat)| (server, to(id), Packet::ServerHeartbeat(heartbeat))),
@@ -168,11 +168,11 @@ impl Servers {
         }
     }
 
-    /// Delivers all packets. A suspended process receives them when it continues.
+    /// Delivers all packets. A suspended process receives its packets when it resumes.
     fn deliver(&mut self) {
-        for (from, to, packet) in std::mem::take(&mut self.on_the_way) {
+        for (from, to, packet) in std::mem::take(&mut self.in_flight) {
             if self.paused.contains(&to) {
-                self.on_the_way.push_back((from, to, packet));
+                self.in_flight.push_back((from, to, packet));
             } else if let Some(process) = &mut self.processes[to]
                 && !self.cuts.contains(&(from, to))
                 && (self.starts_late != Some(to) || matches!(packet, Packet::ServerHeartbeat(_)))
@@ -188,7 +188,7 @@ impl Servers {
             process.bench.run_at(self.now);
             let to = |envelope: &Envelope| usize::try_from(envelope.to.0 - 1).unwrap();
             let sent = std::mem::take(&mut *process.bench.sent.0.lock()).into_iter();
-            self.on_the_way.extend(sent.map(|envelope| (server, to(&envelope), Packet::Message(envelope))));
+            self.in_flight.extend(sent.map(|envelope| (server, to(&envelope), Packet::Message(envelope))));
         }
     }
 
@@ -200,7 +200,7 @@ impl Servers {
         self.process(server).bench.handle.query_at((), consistency)
     }
 
-    /// Waits until a command is applied, and proposes it again if necessary.
+    /// Proposes a command, retrying until it is applied.
     pub(super) fn apply(&mut self, command: &str) -> usize {
         let mut ticket: Option<Ticket<usize>> = None;
         self.until("a command is applied", |servers| {

@@ -1,4 +1,4 @@
-//! Which values have equal digests or fingerprints, and which do not.
+//! Tests for which values have equal digests or fingerprints.
 
 use std::collections::{BTreeMap, HashMap, HashSet, LinkedList, VecDeque};
 
@@ -73,7 +73,7 @@ fn values_that_differ_have_different_digests() {
 }
 
 #[test]
-fn the_order_of_a_list_counts_and_that_of_a_set_does_not() {
+fn digest_depends_on_list_order_but_not_set_order() {
     fn sees_order<L: FromIterator<String> + Serialize>() -> bool {
         let list = |words: [&str; 3]| of(&Some(words.into_iter().map(str::to_owned).collect::<L>()));
         list(["a", "b", "c"]) != list(["a", "c", "b"])
@@ -88,7 +88,7 @@ fn the_order_of_a_list_counts_and_that_of_a_set_does_not() {
 }
 
 #[test]
-fn a_sum_of_digests_does_not_depend_on_the_order() {
+fn sum_of_digests_does_not_depend_on_the_order() {
     let sum = |rows: &[(&str, u8)]| {
         let mut digest = Digest::default();
         rows.iter().for_each(|row| digest += Digest::of(row).unwrap());
@@ -133,16 +133,16 @@ fn new_field_changes_the_layout_but_renaming_or_reordering_keeps_the_value() {
 }
 
 #[test]
-fn a_value_that_is_too_deep_is_rejected() {
+fn value_that_is_too_deep_is_rejected() {
     #[derive(Serialize)]
     struct Chain(Vec<Chain>);
     let chain = (0..200).fold(Chain(Vec::new()), |chain, _| Chain(vec![chain]));
     assert_eq!(Digest::of(&chain), Err(EncodingError::TooDeep));
 }
 
-/// An untagged enum may be decoded as a variant that differs only in this way.
+/// An untagged enum may be decoded as a variant that differs only in details that a digest ignores.
 #[test]
-fn a_fingerprint_sees_what_a_digest_ignores() {
+fn fingerprint_sees_what_a_digest_ignores() {
     fn check(one: &impl Serialize, other: &impl Serialize) {
         assert_eq!(of(one), of(other));
         assert_ne!(fingerprint(one).unwrap().0, fingerprint(other).unwrap().0);
@@ -194,9 +194,9 @@ fn a_fingerprint_sees_what_a_digest_ignores() {
     check(&Old::Stop, &New::Stop);
 }
 
-/// Servers with different releases of the library compare their digests.
+/// Digests must be stable, because servers running different library releases compare them.
 #[test]
-fn the_digest_of_a_value_never_changes() {
+fn digest_is_stable_across_releases() {
     let value = (1_u8, -2_i64, "three", Some(4.0), BTreeSet::from([5, 6]), BTreeMap::from([('7', true)]));
     assert_eq!(of(&value), 0x3ff0_4531_90d8_abbe);
     assert_eq!(of(&vec![5, 6]), 0xe7d4_14e1_03df_841e);

@@ -1,11 +1,13 @@
-//! The table of failover decisions.
+//! Table-driven tests for failover decisions.
 
 use super::*;
 
-/// Each case has the preference, what the server `b` says, what the router knows, and what it does.
+/// Columns: the preference, the probe response from server `b`, the router's state, and the expected
+/// decision.
 ///
-/// The current server is `a`, with its role and its liveness. It is `stalled` if its responses are overdue,
-/// and `stuck` if commands have waited there for long. `old` is an earlier server that still has requests.
+/// The current server is `a`, followed by its role and liveness. It is `stalled` if its responses are
+/// overdue, and `stuck` if commands have been pending there for a long time. `old` is a previous server that
+/// still has requests in flight.
 const CASES: &str = "
     leader | leads         | none                            | switch Leader
     leader | leads         | a follower alive                | switch Leader
@@ -59,7 +61,7 @@ fn liveness(word: &str) -> Liveness {
         "alive" => Liveness::Alive,
         "silent" => Liveness::Silent,
         "disconnected" => Liveness::Disconnected,
-        _ => panic!("{word} is no liveness"),
+        _ => panic!("unknown liveness: {word}"),
     }
 }
 
@@ -68,7 +70,7 @@ fn role(word: &str) -> ServerRole {
         "leader" => ServerRole::Leader,
         "follower" => ServerRole::Follower,
         "forwarder" => ServerRole::Forwarder,
-        _ => panic!("{word} is no role"),
+        _ => panic!("unknown role: {word}"),
     }
 }
 
@@ -108,7 +110,7 @@ fn describe(failover: Failover) -> String {
 }
 
 #[test]
-fn failover_is_decided_as_the_table_says() {
+fn failover_decisions_match_table() {
     for case in CASES.trim().lines() {
         let columns: Vec<_> = case.split('|').map(str::trim).collect();
         assert_eq!(describe(decide(columns[0], columns[1], columns[2])), columns[3], "{case}");

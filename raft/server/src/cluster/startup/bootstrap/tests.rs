@@ -1,4 +1,4 @@
-//! Tests of the bootstrap of clusters: whatever messages or data are lost, the result is one cluster or none.
+//! Bootstrap tests: no matter which messages or data are lost, at most one cluster is created.
 
 use rand::{Rng, SeedableRng};
 use rand_pcg::Pcg64;
@@ -27,8 +27,7 @@ fn single_server_bootstraps_at_once() {
     assert_eq!(members.node_of(10), Some(ServerId(1)));
 }
 
-/// All servers store the id of their cluster, so servers with different versions of the library must compute
-/// the same id.
+/// Every server persists its cluster ID, so all library versions must compute the same ID.
 #[test]
 fn cluster_id_is_stable_across_versions_and_member_order() {
     let members = InitialMembers::new([member(1, 2), member(0, u64::MAX)]).unwrap();
@@ -46,10 +45,10 @@ fn inconsistent_initial_members_get_errors_with_advice() {
     let proposed = |member, addresses| BootstrapState::Proposed { member, addresses, has_given_up: false };
     let told = |error: Result<(), ListMismatch>| error.unwrap_err().to_string();
     let differ = told(one.receive("s1", proposed(member(1, 11), addresses(4))));
-    assert!(differ.contains("has another list"), "{differ}");
+    assert!(differ.contains("has a different server list"), "{differ}");
     let other = told(one.receive("s2", proposed(member(1, 11), addresses(3))));
-    assert!(other.contains("uses the address s1 itself"), "{other}");
-    // The others have created a cluster with the earlier directory id of this server.
+    assert!(other.contains("advertises the address s1;"), "{other}");
+    // The others created a cluster with this server's previous directory ID.
     let earlier = InitialMembers::new([member(0, 99), member(1, 11), member(2, 12)]).unwrap();
     let mut late = bootstrap(3, 0);
     late.receive("s1", BootstrapState::Created(earlier)).unwrap();
@@ -70,7 +69,7 @@ fn emptied_member_waits_until_peers_know_whether_the_cluster_exists() {
     emptied.receive("s2", BootstrapState::Created(earlier.clone())).unwrap();
     assert_eq!(emptied.step(), Step::Join("s2".to_owned()));
 
-    // A server that is prepared learns that the cluster exists without the emptied server.
+    // A prepared server learns that the cluster exists without help from the wiped server.
     let mut prepared = Bootstrap::new(member(1, 11), addresses(3), Some(earlier.clone())).unwrap();
     prepared.receive("s2", prepared_state(false)).unwrap();
     let proposed =
@@ -105,7 +104,7 @@ impl Simulated {
         self.process = Bootstrap::new(own, addresses(count), self.prepared.clone()).ok();
     }
 
-    /// Carries out the next step. The process may crash in the middle of it, depending on `random`.
+    /// Executes the next step. The process may randomly crash partway through.
     fn step(&mut self, random: &mut Pcg64) {
         let Some(process) = &mut self.process else { return };
         match process.step() {
@@ -124,8 +123,8 @@ impl Simulated {
     }
 }
 
-/// Creates a cluster while messages are delayed, processes crash and directories are emptied. Returns the
-/// final state of each server.
+/// Bootstraps a cluster while messages are delayed, processes crash and directories are wiped. Returns each
+/// server's final state.
 fn simulate(seed: u64, emptied: f64) -> Vec<Simulated> {
     let mut random = Pcg64::seed_from_u64(seed);
     let count = random.random_range(1..=5);
@@ -140,8 +139,8 @@ fn simulate(seed: u64, emptied: f64) -> Vec<Simulated> {
             is_rejected: false,
         })
         .collect();
-    // The messages in transit: receiver, sender and content.
-    let mut under_way: Vec<(usize, usize, BootstrapState)> = Vec::new();
+    // Messages in flight: receiver, sender and payload.
+    let mut in_flight: Vec<(usize, usize, BootstrapState)> = Vec::new();
     for round in 0..600 {
         let is_undisturbed = round > 300;
         let number = random.random_range(0..count);
@@ -158,10 +157,10 @@ fn simulate(seed: u64, emptied: f64) -> Vec<Simulated> {
         if asked != number
             && let Some(state) = servers[asked].state()
         {
-            under_way.push((number, asked, state));
+            in_flight.push((number, asked, state));
         }
-        if !under_way.is_empty() && (is_undisturbed || random.random_bool(0.8)) {
-            let (to, from, state) = under_way.swap_remove(random.random_range(0..under_way.len()));
+        if !in_flight.is_empty() && (is_undisturbed || random.random_bool(0.8)) {
+            let (to, from, state) = in_flight.swap_remove(random.random_range(0..in_flight.len()));
             if let Some(process) = &mut servers[to].process
                 && process.receive(&format!("s{from}"), state).is_err()
             {
