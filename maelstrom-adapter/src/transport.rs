@@ -272,7 +272,7 @@ impl Serialize for Body<'_> {
                 body.serialize_entry("accepted", &sequences.len())?;
             }
             Message::ProposeRejected { sequences, .. } => {
-                body.serialize_entry("refused", &sequences.len())?
+                body.serialize_entry("refused", &sequences.len())?;
             }
             // The token only has a meaning for the reader, so it is left out.
             Message::ReadIndexResponse { index, .. } => {

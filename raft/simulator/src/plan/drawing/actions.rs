@@ -432,7 +432,7 @@ impl Drawing<'_> {
         if self.random.per_mille(400) {
             // The server is replaced meanwhile, so the copy belongs to a member that was removed.
             let between = self.random.duration(copied, self.at);
-            self.corruption(between, target);
+            self.corrupt_directory(between, target);
         }
         self.fault(self.at, target, Fault::RestoreDirectory);
     }
