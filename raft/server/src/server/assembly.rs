@@ -176,30 +176,19 @@ impl StartingServer {
         let Threads { replicas, peers, .. } = threads;
         let named = &with_server_id(conditions, metadata);
         let verifier = Arc::new(Verifier::new(metadata, replicas, peers));
-        let skipper = Arc::new(Skipper::new(metadata, replicas, peers));
-        let registrar = Arc::new(Registrar::new(metadata, peers, named));
-        let rebuilder = Rebuilder::new(metadata, replicas, peers, &verifier, conditions);
         let watchdog =
             Arc::new(Watchdog::new(metadata, replicas, peers, &verifier, conditions, dropped_lines));
         let reporter =
             Arc::new(Reporter::new(metadata, replicas, peers, &watchdog, &verifier, named, events));
-        let dispatcher = Arc::new(Dispatcher {
-            metadata: Arc::clone(metadata),
-            replicas: Arc::clone(replicas),
-            reporter: Arc::clone(&reporter),
-            verifier: Arc::clone(&verifier),
-            registrar: Arc::clone(&registrar),
-            skipper: Arc::clone(&skipper),
-            operations: Arc::new(Operations::new(metadata, replicas, peers, &skipper, rebuilder, named)),
-            backups: Backups::new(metadata, replicas, peers),
-        });
-        peers.set_local(Arc::downgrade(&dispatcher) as _);
+        let dispatcher = build_dispatcher(metadata, replicas, peers, &verifier, &reporter, conditions);
 
         let observer = Arc::clone(&reporter);
         watchdog.start(&mut threads.watchdog, &directory, move || observer.refresh_status())?;
         Repairs::new(metadata, replicas, peers, conditions, repairer, mode.addresses().to_vec())
             .start(&mut threads.repairs, scrubber(&config))?;
 
+        let skipper = Arc::clone(&dispatcher.skipper);
+        let registrar = Arc::clone(&dispatcher.registrar);
         let placement = PlacementController::new(metadata, replicas, &verifier, conditions);
         let membership = MembershipController::new(metadata, replicas, peers, named);
         let upgrader = Upgrader::new(metadata, replicas, peers, named);
@@ -352,6 +341,33 @@ impl StartingServer {
             }
         }
     }
+}
+
+/// Builds the RPC dispatcher with its request handlers, and routes this server's own requests to it.
+fn build_dispatcher(
+    metadata: &Arc<MetadataStore>,
+    replicas: &Arc<Replicas>,
+    peers: &Arc<Peers>,
+    verifier: &Arc<Verifier>,
+    reporter: &Arc<Reporter>,
+    conditions: &Conditions,
+) -> Arc<Dispatcher> {
+    let named = &with_server_id(conditions, metadata);
+    let skipper = Arc::new(Skipper::new(metadata, replicas, peers));
+    let registrar = Arc::new(Registrar::new(metadata, peers, named));
+    let rebuilder = Rebuilder::new(metadata, replicas, peers, verifier, conditions);
+    let dispatcher = Arc::new(Dispatcher {
+        metadata: Arc::clone(metadata),
+        replicas: Arc::clone(replicas),
+        reporter: Arc::clone(reporter),
+        verifier: Arc::clone(verifier),
+        registrar,
+        skipper: Arc::clone(&skipper),
+        operations: Arc::new(Operations::new(metadata, replicas, peers, &skipper, rebuilder, named)),
+        backups: Backups::new(metadata, replicas, peers),
+    });
+    peers.set_local(Arc::downgrade(&dispatcher) as _);
+    dispatcher
 }
 
 /// Returns the same conditions, with the id of this server in each line that they log.
