@@ -50,7 +50,7 @@ const ADDRESSES: [&str; 3] = ["127.0.0.1:7411", "127.0.0.1:7412", "127.0.0.1:741
 
 /// Each server has its own directory and address. In production, it would also have its own machine.
 fn start(data: &Path, address: &str) -> Result<Server<Queue>, ServerError> {
-    Server::builder(data.join(address))
+    Server::builder(data.join(address.replace(':', "-")))
         .listen(address)
         .cluster(ADDRESSES)
         // A server that stops does not transfer its leadership first, so stopping it is like killing it.

@@ -3,147 +3,27 @@
 //! It needs `quorate-log`, and `quorate-node` with its feature `prost`. It trusts every
 //! process that may open its sockets. `docs/guide/nodes.md` builds it step by step.
 //!
-//! This file is the demonstration, which starts a process for each node: `cargo run --example own_transport`.
-#![expect(clippy::print_stdout, reason = "it is there to be watched")]
+//! Run it with `cargo run --example own_transport`.
 
+#[cfg(unix)]
+mod demo;
+#[cfg(unix)]
 mod protocol;
+#[cfg(unix)]
 mod service;
+#[cfg(unix)]
 mod state;
-#[cfg(test)]
-mod tests;
+#[cfg(unix)]
 mod transport;
 
-use std::{
-    collections::BTreeMap,
-    env, fs, io,
-    path::Path,
-    process::{self, Child, Stdio},
-    thread,
-    time::{Duration, Instant},
-};
+type Result<T = (), E = quorate_node::BoxError> = std::result::Result<T, E>;
 
-use quorate_log::DiskLog;
-use quorate_node::{
-    BoxError,
-    consensus::NodeId,
-    typed::{decode, encode},
-};
-use tempfile::TempDir;
-
-use crate::protocol::{Member, Request};
-
-type Result<T = (), E = BoxError> = std::result::Result<T, E>;
-
-/// The environment variable that makes this program a node, with this id.
-const NODE: &str = "OWN_TRANSPORT_NODE";
-
+#[cfg(unix)]
 fn main() -> Result {
-    if let Ok(id) = env::var(NODE) {
-        return run_node(id.parse()?);
-    }
-    let mut cluster = Cluster::new()?;
-    let founders = cluster.founders.clone();
-    let first = Request::Next { client: 7, sequence: 1 };
-    println!("A client gets the number {}.", retry(&founders, &first)?);
-
-    let leader = retry(&founders, &Request::Leader)?;
-    cluster.kill(leader)?;
-    println!("The leader {leader} is killed. The same request gets {} again.", retry(&founders, &first)?);
-    cluster.start(leader)?;
-
-    cluster.compact()?;
-    let fourth = cluster.member(4)?;
-    cluster.start(4)?;
-    retry(&founders, &Request::Join(fourth.clone()))?;
-    let number = retry(&[fourth], &Request::Next { client: 7, sequence: 2 })?;
-    println!("Node 4 has joined after a compaction, and gives out the number {number}.");
-    Ok(())
+    demo::run()
 }
 
-/// The client: sends the same request to one member after another, until it succeeds.
-fn retry(members: &[Member], request: &Request) -> Result<u64> {
-    let deadline = Instant::now() + Duration::from_secs(120);
-    loop {
-        for member in members {
-            match member.call(request) {
-                Ok((reply, _)) => return Ok(reply),
-                Err(error) if Instant::now() > deadline => return Err(error),
-                Err(_) => thread::sleep(Duration::from_millis(10)),
-            }
-        }
-    }
-}
-
-/// Runs a node in the current directory, until the parent process ends and thereby closes its input.
-fn run_node(id: u64) -> Result {
-    let founders: Vec<Member> = decode(&fs::read("founders")?)?;
-    let (log, own) = open(&env::current_dir()?, id)?;
-    let node = service::start(&log, &own, &founders)?;
-    io::read_to_string(io::stdin())?;
-    Ok(node.stop()?)
-}
-
-/// Opens or creates the log of a node, which determines its incarnation.
-fn open(directory: &Path, id: u64) -> Result<(DiskLog, Member)> {
-    let log = service::open_log(&directory.join(id.to_string()))?;
-    let address = directory.canonicalize()?.join(format!("{id}.socket"));
-    let member = Member { id: NodeId(id), address, incarnation: log.incarnation() };
-    Ok((log, member))
-}
-
-/// Does the work of an operator.
-struct Cluster {
-    directory: TempDir,
-    founders: Vec<Member>,
-    processes: BTreeMap<u64, Child>,
-}
-
-impl Cluster {
-    fn new() -> Result<Self> {
-        let mut cluster =
-            Self { directory: TempDir::new()?, founders: Vec::new(), processes: BTreeMap::new() };
-        cluster.founders = vec![cluster.member(1)?, cluster.member(2)?, cluster.member(3)?];
-        fs::write(cluster.directory.path().join("founders"), encode(&cluster.founders)?)?;
-        for id in 1..=3 {
-            cluster.start(id)?;
-        }
-        Ok(cluster)
-    }
-
-    fn member(&self, id: u64) -> Result<Member> {
-        Ok(open(self.directory.path(), id)?.1)
-    }
-
-    fn start(&mut self, id: u64) -> Result {
-        let mut command = process::Command::new(env::current_exe()?);
-        command.env(NODE, id.to_string()).current_dir(&self.directory);
-        self.processes.insert(id, command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn()?);
-        Ok(())
-    }
-
-    fn kill(&mut self, id: u64) -> Result {
-        let mut process = self.processes.remove(&id).ok_or("the node is not running")?;
-        process.kill()?;
-        process.wait()?;
-        Ok(())
-    }
-
-    /// Has the founders compact their logs. They catch up first, because a leader keeps what followers lack.
-    fn compact(&self) -> Result {
-        for founder in self.founders.chunks(1) {
-            retry(founder, &Request::Last)?;
-        }
-        for founder in self.founders.chunks(1) {
-            retry(founder, &Request::Snapshot)?;
-        }
-        Ok(())
-    }
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        while let Some(&id) = self.processes.keys().next() {
-            drop(self.kill(id));
-        }
-    }
+#[cfg(not(unix))]
+fn main() -> Result {
+    Err("this example requires Unix domain sockets; try `three_nodes`, which uses TCP".into())
 }

@@ -16,7 +16,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use quorate_log::{DiskLog, DiskOptions, DiskStorage, OpenError};
+use quorate_log::{DiskLog, DiskOptions, DiskStorage, FileSystem as _, LocalFileSystem, OpenError};
 use quorate_node::{GroupId, consensus::Membership};
 use serde::{Deserialize, Serialize};
 use slog::Logger;
@@ -105,7 +105,7 @@ fn save(directory: &Path, path: &Path, identity: &Identity) -> io::Result<()> {
     file.write_all(&serde_json::to_vec(identity)?)?;
     file.sync_all()?;
     fs::rename(&unfinished, path)?;
-    File::open(directory)?.sync_all()
+    LocalFileSystem.sync_directory(directory)
 }
 
 /// Why a node cannot continue from its directory. It must not take part in the cluster without this data,

@@ -115,8 +115,9 @@ impl FileSystem for LossyFileSystem {
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut files = self.files.lock();
-        LocalFileSystem.rename(from, to)?;
+        // Close the cached handle first: not every Windows file system can replace an open file.
         files.remove(to);
+        LocalFileSystem.rename(from, to)?;
         if let Some(held) = files.remove(from) {
             files.insert(to.to_owned(), held);
         }

@@ -133,7 +133,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let mut arguments = env::args().skip(1);
     let http = arguments.next().ok_or("say where HTTP is served")?;
     let address = arguments.next().ok_or("say at which address this server listens")?;
-    let builder = Server::builder(format!("data/{address}")).listen(address).cluster(arguments);
+    let builder =
+        Server::builder(format!("data/{}", address.replace(':', "-"))).listen(address).cluster(arguments);
     // Waits for the other servers.
     let server = Arc::new(spawn_blocking(|| builder.start(Queue::default())).await??);
 

@@ -33,6 +33,7 @@ pub mod history;
 mod nemesis;
 mod network;
 pub mod options;
+mod platform;
 mod report;
 mod run;
 mod runner;
@@ -51,6 +52,7 @@ use options::{Command, CommandLine};
 #[must_use]
 pub fn main() -> ExitCode {
     match CommandLine::parse().command {
+        #[cfg(target_os = "linux")]
         Command::RunNode { command } => {
             let error = cluster::process::become_node(&command);
             report::console::notice(&format!("running {} failed: {error}", command.join(" ")));

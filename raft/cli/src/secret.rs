@@ -1,9 +1,7 @@
 //! `quorate secret`: creates the secret of a cluster, and derives weaker ones from it.
 
 use std::{
-    fs::{self, File},
-    io::{self, Write as _},
-    os::unix::fs::OpenOptionsExt as _,
+    fs, io,
     path::{Path, PathBuf},
 };
 
@@ -11,6 +9,7 @@ use clap::{
     Subcommand,
     builder::{PossibleValuesParser, TypedValueParser},
 };
+use quorate::log::{FileSystem as _, LocalFileSystem, OpenMode};
 use quorate::tcp::{Role, Secret};
 
 use crate::{failure::Failure, terminal::print};
@@ -59,8 +58,9 @@ pub(crate) fn run(command: SecretCommand) -> Result<(), Failure> {
 }
 
 fn write(path: &Path, secret: &Secret) -> io::Result<()> {
-    let mut file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
-    let written = file.write_all(secret.expose().as_bytes()).and_then(|()| file.sync_all());
+    // On Unix, this creates the file with mode 600.
+    let file = LocalFileSystem.open(path, OpenMode::CreateNew)?;
+    let written = file.write_all_at(secret.expose().as_bytes(), 0).and_then(|()| file.sync_all());
     // An incomplete file would be in the way of the next attempt.
     written.inspect_err(|_| drop(fs::remove_file(path)))
 }

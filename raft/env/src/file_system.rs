@@ -220,14 +220,13 @@ pub fn sync_directories_above(files: &dyn FileSystem, directory: &Path) -> Resul
 
 /// Returns whether the process or the whole system has run out of file descriptors.
 pub fn is_out_of_descriptors(error: &io::Error) -> bool {
-    // ENFILE and EMFILE. `ErrorKind` has no names for them, but their numbers are the same on all Unix
-    // systems.
-    matches!(error.raw_os_error(), Some(23 | 24))
+    error.raw_os_error().is_some_and(|code| crate::platform::OUT_OF_DESCRIPTORS.contains(&code))
 }
 
-/// The file system of the operating system. It creates files with the mode 600, and directories with 700.
+/// The operating system's file system.
 ///
-/// It works only on Unix systems, because the log relies on their guarantees. Elsewhere, each call fails.
+/// On Unix, new files get mode 600 and new directories mode 700. On Windows, both inherit the access control
+/// list of their parent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct LocalFileSystem;
 

@@ -1,10 +1,6 @@
-//! Files outside the log, such as secrets and backups, like [`std::fs`]. They are in the process's default
-//! [file system](super::file_system()).
-//!
-//! All functions fail with the error of the operating system.
+//! Access to files outside the log, such as secrets and backups. Mirrors [`std::fs`], but uses the process's
+//! default [file system](super::file_system()).
 
-#[cfg(unix)]
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::{
     fs,
     io::{self, Read, Write},
@@ -12,11 +8,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
-#[cfg(unix)]
-use crate::unix::{OsFile, inode_of, open_writable};
-use crate::{File as _, OpenMode, file_system, simulated};
+use crate::{
+    OpenMode, file_system,
+    local_file_system::{OsFile, open_writable},
+    platform, simulated,
+};
 
-/// An open file that is read or written in order.
+/// An open file that is read or written sequentially.
 pub struct File<F = Box<dyn super::File>> {
     file: F,
     position: u64,
@@ -24,7 +22,7 @@ pub struct File<F = Box<dyn super::File>> {
 }
 
 impl<F> File<F> {
-    /// Reads or writes an open file from `position` on.
+    /// Wraps an open file, starting at `position`.
     pub(super) const fn at(file: F, position: u64) -> Self {
         Self { file, position, _lock: None }
     }
@@ -36,7 +34,7 @@ impl File {
         file_system().open(path, OpenMode::Read).map(|file| Self::at(file, 0))
     }
 
-    /// Creates an empty file, which replaces an existing one.
+    /// Creates an empty file, replacing any existing one.
     pub fn create(path: &Path) -> io::Result<Self> {
         let files = file_system();
         match files.remove(path) {
@@ -47,7 +45,6 @@ impl File {
 
     /// Creates an empty file, and locks it while it is open. Returns `None` if another process has locked it.
     /// Replaces an existing regular file, and rejects a symlink.
-    #[cfg(unix)]
     pub fn create_locked(path: &Path) -> io::Result<Option<Self>> {
         let Some(env) = simulated() else {
             return Ok(create_locked(path)?.map(|file| Self::at(Box::new(OsFile::new(file)), 0)));
@@ -62,19 +59,18 @@ impl File {
         Ok(Some(Self { file, position: 0, _lock: Some(lock) }))
     }
 
-    /// Deletes the contents, so that the next write begins the file again.
+    /// Truncates the file to zero length and rewinds it.
     pub fn truncate(&mut self) -> io::Result<()> {
         self.position = 0;
         self.file.set_size(0)
     }
 
-    /// Makes the contents and the attributes durable.
+    /// Makes the file's data and metadata durable.
     pub fn sync_all(&self) -> io::Result<()> {
         self.file.sync_all()
     }
 }
 
-#[cfg(unix)]
 fn create_locked(path: &Path) -> io::Result<Option<fs::File>> {
     loop {
         let (file, is_new) = match open_writable(path, fs::File::options().create_new(true)) {
@@ -90,8 +86,8 @@ fn create_locked(path: &Path) -> io::Result<Option<fs::File>> {
         }
         // Another process may have renamed or removed the file after this one opened it. In that case, open
         // a new one.
-        let opened = inode_of(&file.metadata()?);
-        if !fs::symlink_metadata(path).is_ok_and(|named| inode_of(&named) == opened) {
+        let opened = platform::file_id(&file)?;
+        if path.is_symlink() || platform::file_id_at(path).ok() != Some(opened) {
             continue;
         }
         if is_new {
@@ -105,7 +101,7 @@ fn create_locked(path: &Path) -> io::Result<Option<fs::File>> {
 
 impl<F: Deref<Target: super::File>> Read for File<F> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let count = self.file.read_at(buffer, self.position)?;
+        let count = super::File::read_at(&*self.file, buffer, self.position)?;
         self.position += count as u64;
         Ok(count)
     }
@@ -113,7 +109,7 @@ impl<F: Deref<Target: super::File>> Read for File<F> {
 
 impl<F: Deref<Target: super::File>> Write for File<F> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let count = self.file.write_at(bytes, self.position)?;
+        let count = super::File::write_at(&*self.file, bytes, self.position)?;
         self.position += count as u64;
         Ok(count)
     }
@@ -128,27 +124,25 @@ pub fn open_stream(path: &Path) -> io::Result<Box<dyn Read + Send>> {
     Ok(if simulated().is_some() { Box::new(File::open(path)?) } else { Box::new(fs::File::open(path)?) })
 }
 
-/// Opens a pipe, a device or a descriptor such as `/dev/fd/3` for writing. Returns `None` if `path` leads to
-/// another file, or to nothing.
-#[cfg(unix)]
+/// Opens a pipe, a device or a file descriptor such as `/dev/fd/3` for writing. Returns `None` if `path` is a
+/// regular file or does not exist.
 pub fn open_special(path: &Path) -> io::Result<Option<Box<dyn Write>>> {
-    let is_descriptor = |link: PathBuf| {
-        link.parent().and_then(|it| fs::canonicalize(it).ok()).is_some_and(|it| it.starts_with("/proc"))
-    };
-    match simulated().is_none().then(|| fs::metadata(path)) {
-        Some(Ok(metadata)) if !metadata.is_file() || follow_links(path).any(is_descriptor) => {
-            // With this flag, a write to a device returns when its data are durable. It has no effect on a
-            // pipe.
-            let flags = rustix::fs::OFlags::SYNC.bits().cast_signed();
-            Ok(Some(Box::new(fs::File::options().write(true).truncate(true).custom_flags(flags).open(path)?)))
-        }
-        Some(Err(error)) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(None),
+    if simulated().is_some() {
+        return Ok(None);
     }
+    let metadata = match fs::metadata(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        metadata => metadata?,
+    };
+    if metadata.is_file() && !follow_links(path).any(|link| platform::is_descriptor_path(&link)) {
+        return Ok(None);
+    }
+    let file = platform::open_write_through(path, fs::File::options().write(true).truncate(true))?;
+    Ok(Some(Box::new(file)))
 }
 
-/// Returns `path` and the paths to which it leads as a symbolic link, even if nothing is there. Like Linux,
-/// this follows 40 links.
+/// Returns `path`, followed by each target in its chain of symlinks. The last target need not exist. Follows at
+/// most 40 links, like Linux.
 pub fn follow_links(path: &Path) -> impl Iterator<Item = PathBuf> {
     let follow = |link: &PathBuf| Some(link.parent()?.join(fs::read_link(link).ok()?));
     let paths = std::iter::successors(Some(path.to_owned()), follow);
@@ -162,7 +156,7 @@ pub fn read(path: &Path) -> io::Result<Vec<u8>> {
     Ok(contents)
 }
 
-/// Returns a path that can be kept, because it does not depend on the working directory.
+/// Makes `path` absolute, so that it stays valid if the working directory changes.
 pub fn absolute(path: impl AsRef<Path>) -> PathBuf {
     file_system().absolute(path.as_ref())
 }
@@ -175,13 +169,12 @@ pub fn canonicalize(path: &Path) -> io::Result<PathBuf> {
     }
 }
 
-/// Returns whether `path` leads to a file that can be read again, unlike a pipe or a terminal.
+/// Returns whether `path` is a regular file, which can be reread, unlike a pipe or a terminal.
 pub fn is_regular_file(path: &Path) -> bool {
     simulated().is_some() || fs::metadata(path).is_ok_and(|metadata| metadata.is_file())
 }
 
-/// Returns whether the group of the file, or all users, may read it.
-#[cfg(unix)]
+/// Returns whether the file is group-readable or world-readable. Always `false` on Windows.
 pub fn can_others_read(path: &Path) -> io::Result<bool> {
-    Ok(simulated().is_none() && fs::metadata(path)?.permissions().mode() & 0o044 != 0)
+    Ok(simulated().is_none() && platform::can_others_read(&fs::metadata(path)?))
 }

@@ -26,16 +26,16 @@ mod file_system;
 pub mod fs;
 mod interface;
 mod local;
+mod local_file_system;
 pub mod net;
+mod platform;
 #[cfg(feature = "poller")]
 mod poller;
+#[cfg(feature = "signals")]
+pub mod signals;
 pub mod sync;
 pub mod thread;
 mod time;
-#[cfg(unix)]
-mod unix;
-#[cfg(not(unix))]
-mod unsupported;
 
 // These use the modules above, like the other crates.
 pub mod group;
@@ -52,6 +52,7 @@ use std::{
     hash::{BuildHasher as _, RandomState},
     io::{self, Read as _},
     sync::{Arc, OnceLock},
+    time::Duration,
 };
 
 use quorate_consensus as consensus;
@@ -125,10 +126,19 @@ pub fn observe(group: u32, node: &mut consensus::RawNode) {
 }
 
 /// Returns the limit of open file descriptors of this process (`ulimit -n`), or `None` if there is none.
-#[cfg(unix)]
 pub fn max_descriptors() -> Option<u64> {
     match simulated() {
         Some(_) => None,
-        None => rustix::process::getrlimit(rustix::process::Resource::Nofile).current,
+        None => platform::max_descriptors(),
     }
+}
+
+/// Returns the error that this platform reports when a process runs out of file descriptors.
+pub fn out_of_descriptors_error() -> io::Error {
+    io::Error::from_raw_os_error(platform::OUT_OF_DESCRIPTORS[0])
+}
+
+/// Returns the CPU time used by the calling OS thread, even in a simulation. Windows uses elapsed time instead.
+pub fn thread_cpu_time() -> Duration {
+    platform::thread_cpu_time()
 }

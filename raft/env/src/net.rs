@@ -1,6 +1,4 @@
-//! TCP connections and listeners, like those of [`std::net`].
-//!
-//! All methods that return an [`io::Result`] fail with the error of the operating system.
+//! TCP streams and listeners, real or simulated. Mirrors [`std::net`].
 
 use std::{
     io::{self, Read, Write},
@@ -11,24 +9,24 @@ use std::{
 
 #[cfg(feature = "poller")]
 pub use super::poller::{PollWaker, Poller};
-use super::{Descriptor, Network, simulated, sync::Mutex};
+use super::{Descriptor, Network, platform, simulated, sync::Mutex};
 
-/// A connection.
+/// A TCP connection.
 #[derive(Debug)]
-pub struct TcpStream(pub(super) Socket<real::TcpStream>);
+pub struct TcpStream(pub(super) Socket<platform::TcpStream>);
 
 /// A socket that accepts connections.
 #[derive(Debug)]
 pub struct TcpListener(Socket<real::TcpListener>);
 
-/// A change of a connection. An event without flags means that the connection takes bytes again.
+/// A readiness event. An event without flags means that the connection is writable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Event {
-    /// The number with which the connection was registered.
+    /// The token with which the connection was registered.
     pub token: usize,
-    /// Whether there is something to read, which may be the end of the stream.
+    /// Whether a read would return data or end of file.
     pub is_readable: bool,
-    /// Whether the other side has stopped sending, or the connection has failed.
+    /// Whether the peer has shut down its write half, or the connection has failed.
     pub is_closed: bool,
 }
 
@@ -38,41 +36,16 @@ pub(super) enum Socket<T> {
     Simulated(Arc<Simulated>),
 }
 
-/// A simulated descriptor, which is closed when this is dropped.
+/// A simulated file descriptor, closed on drop.
 #[derive(Debug)]
 pub(super) struct Simulated {
     pub(super) descriptor: Descriptor,
-    options: Mutex<Options>,
-}
-
-#[derive(Default, Debug)]
-struct Options {
-    read_timeout: Option<Duration>,
-    write_timeout: Option<Duration>,
-    is_nonblocking: bool,
+    options: Mutex<SocketOptions>,
 }
 
 impl Simulated {
     pub(super) fn new(descriptor: Descriptor) -> Arc<Self> {
         Arc::new(Self { descriptor, options: Mutex::default() })
-    }
-
-    fn timeout(&self, choose: fn(&Options) -> Option<Duration>) -> Option<Duration> {
-        let options = self.options.lock();
-        if options.is_nonblocking { Some(Duration::ZERO) } else { choose(&options) }
-    }
-
-    fn set(
-        &self,
-        timeout: Option<Duration>,
-        choose: fn(&mut Options) -> &mut Option<Duration>,
-    ) -> io::Result<()> {
-        // The standard library refuses this too.
-        if timeout == Some(Duration::ZERO) {
-            return Err(io::ErrorKind::InvalidInput.into());
-        }
-        *choose(&mut self.options.lock()) = timeout;
-        Ok(())
     }
 }
 
@@ -84,7 +57,44 @@ impl Drop for Simulated {
     }
 }
 
-/// Returns the simulated network. This fails if a simulated socket is used after the end of its simulation.
+/// Blocking mode and timeouts of a socket for which the operating system does not implement them.
+#[derive(Default, Debug)]
+pub(super) struct SocketOptions {
+    read_timeout: Option<Duration>,
+    write_timeout: Option<Duration>,
+    is_nonblocking: bool,
+}
+
+impl SocketOptions {
+    pub(super) fn read_timeout(&self) -> Option<Duration> {
+        if self.is_nonblocking { Some(Duration::ZERO) } else { self.read_timeout }
+    }
+
+    pub(super) fn write_timeout(&self) -> Option<Duration> {
+        if self.is_nonblocking { Some(Duration::ZERO) } else { self.write_timeout }
+    }
+
+    pub(super) fn set_nonblocking(&mut self, is_on: bool) {
+        self.is_nonblocking = is_on;
+    }
+
+    pub(super) fn set_read_timeout(&mut self, timeout: Option<Duration>) -> io::Result<()> {
+        self.read_timeout = validate_timeout(timeout)?;
+        Ok(())
+    }
+
+    pub(super) fn set_write_timeout(&mut self, timeout: Option<Duration>) -> io::Result<()> {
+        self.write_timeout = validate_timeout(timeout)?;
+        Ok(())
+    }
+}
+
+/// Rejects a zero timeout, like the standard library.
+fn validate_timeout(timeout: Option<Duration>) -> io::Result<Option<Duration>> {
+    if timeout == Some(Duration::ZERO) { Err(io::ErrorKind::InvalidInput.into()) } else { Ok(timeout) }
+}
+
+/// Returns the simulated network. Fails if a simulated socket has outlived its simulation.
 pub(super) fn network() -> io::Result<&'static dyn Network> {
     simulated().map(|env| env.network()).ok_or_else(|| io::ErrorKind::NotConnected.into())
 }
@@ -98,7 +108,7 @@ pub fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
 }
 
 impl TcpListener {
-    /// Listens at the first of `addresses` that can be used. A simulated host name has to be
+    /// Binds to the first usable address. A simulated host name has to be
     /// [resolved](resolve) first.
     pub fn bind(addresses: impl ToSocketAddrs) -> io::Result<Self> {
         let Some(env) = simulated() else {
@@ -111,11 +121,12 @@ impl TcpListener {
         Ok(Self(Socket::Simulated(Simulated::new(listener?))))
     }
 
-    /// Waits for a connection, and returns it with the address of its other end.
+    /// Waits for a connection, and returns it with the peer's address.
     pub fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
         match &self.0 {
             Socket::Real(listener) => {
-                listener.accept().map(|(stream, from)| (TcpStream(Socket::Real(stream)), from))
+                let (stream, from) = listener.accept()?;
+                Ok((TcpStream(Socket::Real(platform::wrap_stream(stream)?)), from))
             }
             Socket::Simulated(own) => {
                 let stream = TcpStream(Socket::Simulated(Simulated::new(network()?.accept(own.descriptor)?)));
@@ -124,7 +135,7 @@ impl TcpListener {
         }
     }
 
-    /// Returns the address at which this listens.
+    /// Returns the bound address.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         match &self.0 {
             Socket::Real(listener) => listener.local_addr(),
@@ -138,11 +149,11 @@ impl TcpStream {
     pub fn connect_timeout(address: &SocketAddr, timeout: Duration) -> io::Result<Self> {
         Ok(Self(match simulated() {
             Some(env) => Socket::Simulated(Simulated::new(env.network().connect(*address, timeout)?)),
-            None => Socket::Real(real::TcpStream::connect_timeout(address, timeout)?),
+            None => Socket::Real(platform::wrap_stream(real::TcpStream::connect_timeout(address, timeout)?)?),
         }))
     }
 
-    /// Returns the address of the other end.
+    /// Returns the peer's address.
     pub fn peer_addr(&self) -> io::Result<SocketAddr> {
         match &self.0 {
             Socket::Real(stream) => stream.peer_addr(),
@@ -150,7 +161,7 @@ impl TcpStream {
         }
     }
 
-    /// Ends one direction or both, and wakes the threads that are blocked in it.
+    /// Shuts down one or both directions, and wakes any blocked reads and writes.
     pub fn shutdown(&self, how: Shutdown) -> io::Result<()> {
         match &self.0 {
             Socket::Real(stream) => stream.shutdown(how),
@@ -158,7 +169,7 @@ impl TcpStream {
         }
     }
 
-    /// Sets whether small writes are sent at once. In a simulation, they always are.
+    /// Sets `TCP_NODELAY`. Simulated sockets never delay small writes.
     pub fn set_nodelay(&self, is_on: bool) -> io::Result<()> {
         match &self.0 {
             Socket::Real(stream) => stream.set_nodelay(is_on),
@@ -170,16 +181,25 @@ impl TcpStream {
     pub fn set_nonblocking(&self, is_on: bool) -> io::Result<()> {
         match &self.0 {
             Socket::Real(stream) => stream.set_nonblocking(is_on)?,
-            Socket::Simulated(own) => own.options.lock().is_nonblocking = is_on,
+            Socket::Simulated(own) => own.options.lock().set_nonblocking(is_on),
         }
         Ok(())
+    }
+
+    /// Returns whether the poller reports new data after a read that did not fill its buffer. Otherwise, the
+    /// caller must keep reading until [`io::ErrorKind::WouldBlock`].
+    pub fn short_read_rearms_poller(&self) -> bool {
+        match &self.0 {
+            Socket::Real(_) => platform::SHORT_READ_REARMS_POLLER,
+            Socket::Simulated(_) => true,
+        }
     }
 
     /// Limits how long a read waits.
     pub fn set_read_timeout(&self, timeout: Option<Duration>) -> io::Result<()> {
         match &self.0 {
             Socket::Real(stream) => stream.set_read_timeout(timeout),
-            Socket::Simulated(own) => own.set(timeout, |options| &mut options.read_timeout),
+            Socket::Simulated(own) => own.options.lock().set_read_timeout(timeout),
         }
     }
 
@@ -187,7 +207,7 @@ impl TcpStream {
     pub fn set_write_timeout(&self, timeout: Option<Duration>) -> io::Result<()> {
         match &self.0 {
             Socket::Real(stream) => stream.set_write_timeout(timeout),
-            Socket::Simulated(own) => own.set(timeout, |options| &mut options.write_timeout),
+            Socket::Simulated(own) => own.options.lock().set_write_timeout(timeout),
         }
     }
 }
@@ -197,7 +217,8 @@ impl Read for &TcpStream {
         match &self.0 {
             Socket::Real(stream) => (&*stream).read(buffer),
             Socket::Simulated(own) => {
-                network()?.read(own.descriptor, buffer, own.timeout(|set| set.read_timeout))
+                let timeout = own.options.lock().read_timeout();
+                network()?.read(own.descriptor, buffer, timeout)
             }
         }
     }
@@ -208,7 +229,8 @@ impl Write for &TcpStream {
         match &self.0 {
             Socket::Real(stream) => (&*stream).write(bytes),
             Socket::Simulated(own) => {
-                network()?.write(own.descriptor, bytes, own.timeout(|set| set.write_timeout))
+                let timeout = own.options.lock().write_timeout();
+                network()?.write(own.descriptor, bytes, timeout)
             }
         }
     }
@@ -231,5 +253,41 @@ impl Write for TcpStream {
 
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::thread;
+
+    use super::*;
+
+    fn connected_pair() -> (TcpStream, TcpStream) {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let client = TcpStream::connect_timeout(&listener.local_addr().unwrap(), Duration::from_secs(60));
+        (client.unwrap(), listener.accept().unwrap().0)
+    }
+
+    #[test]
+    fn shutdown_wakes_a_blocked_read() {
+        let (stream, _silent_peer) = connected_pair();
+        stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+        thread::scope(|scope| {
+            let reader = scope.spawn(|| (&stream).read(&mut [0]));
+            thread::sleep(Duration::from_millis(100));
+            stream.shutdown(Shutdown::Both).unwrap();
+            assert_eq!(reader.join().unwrap().unwrap(), 0);
+        });
+    }
+
+    #[test]
+    fn stream_is_usable_after_a_read_timeout() {
+        let (mut stream, mut peer) = connected_pair();
+        stream.set_read_timeout(Some(Duration::from_millis(1))).unwrap();
+        assert_eq!(stream.read(&mut [0]).unwrap_err().kind(), io::ErrorKind::WouldBlock);
+
+        peer.write_all(b"a").unwrap();
+        stream.set_read_timeout(None).unwrap();
+        assert_eq!(stream.read(&mut [0]).unwrap(), 1);
     }
 }

@@ -1,30 +1,30 @@
 //! Lets one thread wait for many connections, with `epoll` or its counterpart on other systems.
 
-use std::{io, os::fd::AsRawFd as _, sync::Arc, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
-use mio::{Events, Interest, Poll, Token, unix::SourceFd};
+use mio::{Events, Poll, Token};
 
 use super::{
     net::{Event, Simulated, Socket, TcpStream, network},
-    simulated,
+    platform, simulated,
 };
 
-/// The maximum number of events that one call takes from the operating system.
+/// Maximum number of events per poll.
 const EVENTS: usize = 256;
 
 const WAKER: Token = Token(usize::MAX);
 
-/// Waits for changes of connections. It reports each change once (edge-triggered), so the caller has to read
-/// or write until the connection would block.
+/// Waits for readiness events on many connections. Events are edge-triggered, so the caller must read or
+/// write until the connection would block.
 #[derive(Debug)]
 pub struct Poller(Socket<(Poll, Events)>);
 
-/// Ends the current or the next wait of a [`Poller`].
+/// Interrupts the current or next wait of a [`Poller`].
 #[derive(Debug)]
 pub struct PollWaker(Socket<mio::Waker>);
 
 impl Poller {
-    /// Creates a poller, and the waker for it.
+    /// Creates a poller and its waker.
     pub fn new() -> io::Result<(Self, PollWaker)> {
         if let Some(env) = simulated() {
             let own = Simulated::new(env.network().create_poller());
@@ -39,8 +39,7 @@ impl Poller {
     pub fn register(&self, stream: &TcpStream, token: usize) -> io::Result<()> {
         match (&self.0, &stream.0) {
             (Socket::Real((poll, _)), Socket::Real(stream)) => {
-                let interest = Interest::READABLE | Interest::WRITABLE;
-                poll.registry().register(&mut SourceFd(&stream.as_raw_fd()), Token(token), interest)
+                platform::register(poll.registry(), stream, Token(token))
             }
             (Socket::Simulated(own), Socket::Simulated(stream)) => {
                 network()?.register(own.descriptor, stream.descriptor, token)
@@ -49,7 +48,7 @@ impl Poller {
         }
     }
 
-    /// Waits for changes, for the waker, or for `timeout`, and replaces `events` with the changes.
+    /// Blocks until an event, a wake-up or `timeout`. Replaces the contents of `events`.
     pub fn poll(&mut self, events: &mut Vec<Event>, timeout: Option<Duration>) -> io::Result<()> {
         events.clear();
         match &mut self.0 {

@@ -82,11 +82,6 @@
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 
-#[cfg(not(unix))]
-compile_error!(
-    "quorate runs on Unix systems only. The crates quorate-consensus and quorate-node also run elsewhere."
-);
-
 pub mod admin;
 mod backup;
 pub mod client;

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use rustix::time::{ClockId, clock_gettime};
+use quorate::internals::env::thread_cpu_time;
 
 use super::{
     plan::Plan,
@@ -28,14 +28,6 @@ const ATTEMPTS: usize = 5;
 
 const NOT_REPRODUCIBLE: &str = "this failure does not repeat exactly, so something does not depend on the seed alone. Look in the state \
     and the workload for `SystemTime`, `Instant`, random numbers, the order of a `HashMap`, statics and threads";
-
-/// Returns the processor time that this thread has used. It limits the search instead of real time, so that
-/// the plan gets as small on a busy machine as on an idle one.
-fn cpu_time() -> Duration {
-    let time = clock_gettime(ClockId::ThreadCPUTime);
-    let seconds = u64::try_from(time.tv_sec).unwrap_or_default();
-    Duration::new(seconds, u32::try_from(time.tv_nsec).unwrap_or_default())
-}
 
 /// A simulation in which a guarantee was violated.
 pub struct Failure {
@@ -63,16 +55,17 @@ impl Failure {
     /// Searches for the smallest plan that still causes the violation. `run` executes a plan, and records a
     /// trace if its second argument is true. Nothing is written to the disk.
     pub fn explain(original: Plan, violation: Violation, run: &dyn Fn(&Plan, bool) -> Report) -> Self {
-        let until = cpu_time() + SHRINK_TIME_MAX;
+        // Limit CPU time rather than elapsed time, so that a busy machine shrinks the plan just as far.
+        let until = thread_cpu_time() + SHRINK_TIME_MAX;
         // A search among plans that all go well would use up the whole time.
         let repeated = (0..ATTEMPTS).find_map(|_| FailedRun::from_report(run(&original, false)));
         let repeats = repeated.is_some();
         let activity = repeated.map(|failed| failed.activity).unwrap_or_default();
         let failed = FailedRun { violation, activity };
         let shrunk = shrink(original.clone(), failed, if repeats { RUNS } else { 0 }, |plan| {
-            if cpu_time() < until { FailedRun::from_report(run(plan, false)) } else { None }
+            if thread_cpu_time() < until { FailedRun::from_report(run(plan, false)) } else { None }
         });
-        let is_cut_short = cpu_time() >= until;
+        let is_cut_short = thread_cpu_time() >= until;
         let mut report = run(&shrunk.plan, true);
         let once = shrunk.violation;
         let is_repeatable = report.violation.as_ref() == Some(&once);

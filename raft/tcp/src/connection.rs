@@ -164,9 +164,9 @@ impl ReadHalf {
             Err(error) if error.kind() == ErrorKind::WouldBlock => 0,
             count => count?,
         };
-        // If more bytes arrive, there is another event. But there is no second event for the end of the
-        // connection.
-        self.is_readable = count == buffer.len() || (count > 0 && self.is_ending);
+        // Stopping after a short read saves a system call, but the poller does not report end of file twice.
+        let is_drained = count < buffer.len() && !self.is_ending && self.socket().short_read_rearms_poller();
+        self.is_readable = count > 0 && !is_drained;
         Ok(count > 0)
     }
 

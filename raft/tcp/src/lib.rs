@@ -123,9 +123,6 @@
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 
-#[cfg(not(unix))]
-compile_error!("quorate-tcp runs on Unix systems only.");
-
 mod client;
 mod connect_error;
 mod connection;

@@ -41,7 +41,8 @@ impl Plan {
             draft.kill_all_twice();
         } else {
             for _ in 0..draft.random.random_range(1..=2) {
-                if draft.random.random_ratio(1, 4) { draft.pause() } else { draft.crashes() }
+                // Windows cannot pause a process.
+                if cfg!(unix) && draft.random.random_ratio(1, 4) { draft.pause() } else { draft.crashes() }
             }
         }
         Self { steps: draft.steps }
@@ -183,6 +184,7 @@ mod tests {
         }
     }
 
+    #[cfg(unix)]
     #[test]
     fn later_rounds_kill_and_pause_one_server_a_majority_or_all() {
         for action in [Action::Kill, Action::Pause] {

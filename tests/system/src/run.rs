@@ -208,8 +208,8 @@ impl Test {
                 match step.action {
                     Action::Kill => self.kill(id),
                     Action::Start => self.servers.start(id)?,
-                    Action::Pause => self.servers.pause(id),
-                    Action::Resume => self.servers.resume(id),
+                    Action::Pause => self.servers.set_paused(id, true),
+                    Action::Resume => self.servers.set_paused(id, false),
                 }
             }
         }

@@ -16,6 +16,7 @@ use std::{
     time::Duration,
 };
 
+#[cfg(unix)]
 use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, setrlimit};
 
 /// The range of ports. It is below the ports that operating systems use for outgoing connections. Otherwise, such a
@@ -167,28 +168,26 @@ impl Servers {
         let (data, copy) = (self.data(id), self.directory.join(format!("n{id}.copy")));
         let latest = self.directory.join(format!("n{id}.latest"));
         // If there are no backups, the test does not find this fault, and fails.
-        let _copied = Command::new("cp").arg("-r").args([&data, &latest]).status();
+        let _copied = copy_directory(&data, &latest);
         if copy.exists() {
             let _replaced = fs::remove_dir_all(&data).and_then(|()| fs::rename(&copy, &data));
         }
         let _kept = fs::rename(&latest, &copy);
     }
 
-    /// Pauses server `id`, until it is [resumed](Self::resume).
-    pub fn pause(&self, id: u64) {
-        self.signal(id, Signal::STOP);
-    }
-
-    /// Continues server `id`.
-    pub fn resume(&self, id: u64) {
-        self.signal(id, Signal::CONT);
-    }
-
-    fn signal(&self, id: u64, signal: Signal) {
+    /// Pauses or resumes server `id`.
+    #[cfg(unix)]
+    pub(crate) fn set_paused(&self, id: u64, is_paused: bool) {
         if let Some(process) = self.running.get(&id) {
-            // This only fails if the process has ended, which is noticed elsewhere.
-            let _ended = kill_process(Pid::from_child(&process.child), signal);
+            let signal = if is_paused { Signal::STOP } else { Signal::CONT };
+            // This fails only if the process has exited, which is detected elsewhere.
+            let _exited = kill_process(Pid::from_child(&process.child), signal);
         }
+    }
+
+    #[cfg(windows)]
+    pub(crate) fn set_paused(&self, _id: u64, is_paused: bool) {
+        assert!(!is_paused, "plans contain no pauses on Windows");
     }
 
     /// Sends a request to server `id`, and waits for the answer. Returns `None` if there is none in time.
@@ -218,6 +217,7 @@ impl Drop for Servers {
 
 /// Raises this process's soft limit on open files. Concurrent tests share that limit, and need more than the default of
 /// 256 on macOS or 1,024 on Linux.
+#[cfg(unix)]
 pub fn raise_descriptor_limit() {
     // macOS rejects a higher soft limit, even if there is no hard limit.
     const WANTED: u64 = 10_240;
@@ -227,6 +227,24 @@ pub fn raise_descriptor_limit() {
         // Most tests also pass with the current limit.
         let _raised = setrlimit(Resource::Nofile, Rlimit { current: Some(raised), ..limit });
     }
+}
+
+/// Does nothing: Windows has no such limit.
+#[cfg(windows)]
+pub fn raise_descriptor_limit() {}
+
+fn copy_directory(from: &Path, to: &Path) -> io::Result<()> {
+    fs::create_dir(to)?;
+    for entry in fs::read_dir(from)? {
+        let entry = entry?;
+        let target = to.join(entry.file_name());
+        if entry.file_type()?.is_dir() {
+            copy_directory(&entry.path(), &target)?;
+        } else {
+            fs::copy(entry.path(), target)?;
+        }
+    }
+    Ok(())
 }
 
 fn failed(id: u64, path: &Path) -> impl FnOnce(io::Error) -> ServersError {

@@ -61,6 +61,9 @@ pub struct Report(Vec<Vec<Sample>>);
 /// # Errors
 /// Fails if a server cannot be started or measured, or if a request fails.
 pub fn run(options: &CommandLine, program: &Path) -> Result<Report> {
+    if !cfg!(target_os = "linux") {
+        return Err("the soak test requires Linux, because it reads /proc".into());
+    }
     let directory = tempfile::tempdir()?;
     let flags = vec!["--soak".to_owned()];
     let mut servers = Servers::new(program.to_owned(), directory.path().to_owned(), 3, flags)?;

@@ -1,13 +1,12 @@
 //! Finds the node program to test: the one of `--bin`, or this project's own for the workload, which is built
 //! if necessary.
 
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use serde_json::Value;
 
-use crate::{error::Error, options::Workload, report::console};
+use crate::{error::Error, options::Workload, platform, report::console};
 
 /// Returns the absolute path of the node program.
 ///
@@ -22,9 +21,11 @@ pub(crate) fn binary(given: Option<&Path>, workload: Workload) -> Result<PathBuf
 }
 
 fn executable(path: &Path) -> std::io::Result<PathBuf> {
-    let absolute = path.canonicalize()?;
-    let metadata = absolute.metadata()?;
-    let is_executable = metadata.is_file() && metadata.permissions().mode() & 0o111 != 0;
+    // On Windows, `--bin target/release/echo` also finds `echo.exe`.
+    let mut with_suffix = path.as_os_str().to_owned();
+    with_suffix.push(std::env::consts::EXE_SUFFIX);
+    let absolute = path.canonicalize().or_else(|_| std::fs::canonicalize(with_suffix))?;
+    let is_executable = platform::is_executable(&absolute.metadata()?);
     if is_executable { Ok(absolute) } else { Err(std::io::Error::other("it is no executable file")) }
 }
 

@@ -1,24 +1,22 @@
 //! A node process, with the threads for its pipes.
 //!
-//! No node keeps running when the workbench ends, even if that is killed by Ctrl-C or SIGKILL, and even if
-//! the node is paused. For this, the workbench starts itself with a hidden subcommand, which asks the kernel
-//! for a SIGKILL on the death of its parent, and then executes the node program.
+//! On Linux, no node outlives the workbench, even if the node is paused and the workbench gets SIGKILL. The
+//! workbench starts each node through a hidden subcommand, which requests SIGKILL on its parent's death and
+//! then executes the node binary. Elsewhere, an orphaned node is expected to exit when its stdin closes.
 
 use std::fs::File;
 use std::io;
-use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Signal, kill_process};
-
 use crate::cluster::{
     node_names::Names,
     pipes::{self, Inbox, Origin, Outbox},
 };
+use crate::platform;
 
 /// The hidden subcommand that executes a node program.
 pub(crate) const SUBCOMMAND: &str = "run-node";
@@ -66,7 +64,8 @@ impl Process {
         log: File,
         inbox: &Arc<Inbox>,
     ) -> io::Result<Self> {
-        let mut command = node_command(&program.binary, &program.arguments)?;
+        let mut command = node_command(&program.binary)?;
+        command.args(&program.arguments);
         if let Some(flag) = &program.data_directory_flag {
             command.arg(flag).arg(data_directory);
         }
@@ -109,13 +108,13 @@ impl Process {
     /// Pauses the process.
     pub(crate) fn pause(&mut self) {
         self.is_paused = true;
-        self.signal(Signal::STOP);
+        platform::set_paused(&self.child, true);
     }
 
     /// Continues the process if it was paused.
     pub(crate) fn resume(&mut self) {
         self.is_paused = false;
-        self.signal(Signal::CONT);
+        platform::set_paused(&self.child, false);
     }
 
     pub(crate) fn is_paused(&self) -> bool {
@@ -124,7 +123,7 @@ impl Process {
 
     /// Kills the process, without waiting until it is gone. A write to its disk may delay that.
     pub(crate) fn kill(&mut self) {
-        self.signal(Signal::KILL);
+        let _exited = self.child.kill();
         self.unsent.clear();
         self.unsent_count = 0;
         self.outbox.close();
@@ -141,12 +140,6 @@ impl Process {
         self.kill();
         // An error means that it is already gone.
         let _ = self.child.wait();
-    }
-
-    fn signal(&self, signal: Signal) {
-        let Some(pid) = i32::try_from(self.child.id()).ok().and_then(Pid::from_raw) else { return };
-        // This only fails if the process is already gone, which the thread that reads its stdout reports.
-        let _ = kill_process(pid, signal);
     }
 
     /// Returns the exit status of the process, if it ends before the deadline.
@@ -179,16 +172,23 @@ impl Drop for Process {
 
 /// Returns the command that starts `program` as a node. The thread that spawns it must exist as long as the
 /// node.
-fn node_command(program: &Path, arguments: &[String]) -> io::Result<Command> {
+fn node_command(program: &Path) -> io::Result<Command> {
+    if !cfg!(target_os = "linux") {
+        return Ok(Command::new(program));
+    }
     let mut command = Command::new(std::env::current_exe()?);
-    command.arg(SUBCOMMAND).arg("--").arg(program).args(arguments);
+    command.arg(SUBCOMMAND).arg("--").arg(program);
     Ok(command)
 }
 
 /// Executes the node program in this process. Only returns if that fails.
+#[cfg(target_os = "linux")]
 pub(crate) fn become_node(command: &[String]) -> io::Error {
-    #[cfg(target_os = "linux")]
-    if let Err(error) = rustix::process::set_parent_process_death_signal(Some(Signal::KILL)) {
+    use std::os::unix::process::CommandExt as _;
+
+    use rustix::process::{Signal, set_parent_process_death_signal};
+
+    if let Err(error) = set_parent_process_death_signal(Some(Signal::KILL)) {
         return error.into();
     }
     match command.split_first() {

@@ -68,6 +68,10 @@ impl TestOptions {
                 "--nemesis kill with --bin: say with which flag the binary takes the directory that outlives a kill, \
                  such as --data-dir-flag=--data-dir",
             ),
+            (
+                crate::platform::CAN_PAUSE || !self.nemesis.contains(&FaultKind::Pause),
+                "--nemesis pause is not supported on Windows; use partition or kill",
+            ),
         ];
         match demands.into_iter().find(|(is_met, _)| !is_met) {
             Some((_, advice)) => Err(Error::Usage(advice)),

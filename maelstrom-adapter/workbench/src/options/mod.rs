@@ -28,6 +28,7 @@ pub enum Command {
     /// Run one or more tests.
     Test(Box<TestOptions>),
     /// Replace this process by a node that ends with its parent (used by the workbench itself).
+    #[cfg(target_os = "linux")]
     #[command(hide = true, name = crate::cluster::process::SUBCOMMAND)]
     RunNode {
         /// The node program and its arguments.
@@ -191,6 +192,7 @@ impl TestOptions {
     pub(crate) fn parsed(arguments: &str) -> Result<Self, String> {
         let words = ["workbench", "test"].into_iter().chain(arguments.split_whitespace());
         let command_line = CommandLine::try_parse_from(words).map_err(|error| error.to_string())?;
+        #[allow(irrefutable_let_patterns, reason = "only Linux has another subcommand")]
         let Command::Test(options) = command_line.command else { return Err("not a test".to_owned()) };
         options.validate().map_err(|error| error.to_string())?;
         Ok(*options)

@@ -12,6 +12,7 @@ use crate::{
     error::Error,
     history::{Operation, Outcome, UnknownReason},
     network::{journal::MessageCounts, wire::Body},
+    platform,
     run::Finished,
     workload::adapter::WorkloadAdapter,
 };
@@ -42,11 +43,7 @@ impl Store {
         }
         let store = Self { directory: parent.join(&name) };
         fs::create_dir(store.logs()).map_err(failed(&store.logs()))?;
-        let latest = parent.join("latest");
-        // The link is created with another name and then renamed, so that `latest` always exists.
-        let new = parent.join(format!("latest-{name}"));
-        std::os::unix::fs::symlink(&name, &new).map_err(failed(&new))?;
-        fs::rename(&new, &latest).map_err(failed(&latest))?;
+        platform::link_latest(parent, &name).map_err(failed(&parent.join("latest")))?;
         Ok(store)
     }
 
@@ -199,6 +196,7 @@ mod tests {
                 });
             }
         });
+        #[cfg(unix)]
         assert!(parent.join("latest/node-logs").is_dir());
         fs::remove_dir_all(&parent).unwrap();
     }

@@ -4,6 +4,8 @@
 //! Most of these tests wait for time to pass or for another process. They are in one program, so that they
 //! wait at the same time.
 
+// These tests use shell scripts as nodes, and pause processes.
+#![cfg(unix)]
 #![expect(clippy::unwrap_used, reason = "a test that cannot start a process fails")]
 
 mod kills;

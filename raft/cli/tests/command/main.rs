@@ -1,5 +1,7 @@
 //! Runs the command as a process, like an operator, with running servers.
 
+// These tests use `sh`, named pipes and file modes.
+#![cfg(unix)]
 #![expect(clippy::unwrap_used, clippy::panic, reason = "a test that cannot continue has failed")]
 
 mod certificates;

@@ -10,7 +10,7 @@ use std::{
 };
 
 use crate::{
-    is_out_of_descriptors, thread,
+    is_out_of_descriptors, platform, thread,
     thread_role::{THREAD_ROLE, ThreadRole},
 };
 
@@ -25,7 +25,9 @@ pub fn is_exhausted(error: &io::Error) -> bool {
 
 /// Returns whether a read failed because the file is damaged, and not for a reason outside the file.
 pub fn is_corruption(error: &io::Error) -> bool {
-    !is_exhausted(error) && error.kind() != ErrorKind::PermissionDenied
+    !is_exhausted(error)
+        && error.kind() != ErrorKind::PermissionDenied
+        && !platform::is_sharing_violation(error)
 }
 
 /// Returns whether a call failed because the process or the system has no free file descriptor.
@@ -61,6 +63,7 @@ pub fn wait_for_descriptor<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Re
 }
 
 #[cfg(test)]
+#[cfg(unix)]
 mod tests {
     use super::*;
 

@@ -1,6 +1,8 @@
 //! Reads and damages the files of a log.
 
-use std::{fs, os::unix::fs::FileExt as _};
+use std::fs;
+
+use quorate_env::{OpenMode, file_system};
 
 use super::*;
 use crate::{
@@ -41,7 +43,7 @@ pub(super) fn bytes_of(path: &Path, range: std::ops::Range<u64>) -> Vec<u8> {
 
 /// Overwrites a part of a file.
 pub(super) fn overwrite(path: &Path, offset: u64, bytes: &[u8]) {
-    fs::OpenOptions::new().write(true).open(path).unwrap().write_all_at(bytes, offset).unwrap();
+    file_system().open(path, OpenMode::ReadWrite).unwrap().write_all_at(bytes, offset).unwrap();
 }
 
 pub(super) fn segment(directory: &Path, sequence: u64) -> PathBuf {

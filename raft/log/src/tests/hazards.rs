@@ -257,6 +257,7 @@ fn hazard_05_segment_is_not_recycled_while_it_is_being_read() {
     assert!(before == now, "it was removed, and not written again");
 }
 
+#[cfg(unix)]
 #[test]
 fn hazard_06_every_block_of_a_segment_was_written_before_its_first_frame() {
     use std::os::unix::fs::MetadataExt as _;

@@ -1,6 +1,8 @@
 //! Tests that backups are read as they were written, and that damaged ones are refused.
 
-use std::{fs, io::Cursor, os::unix::fs::symlink};
+#[cfg(unix)]
+use std::os::unix::fs::symlink;
+use std::{fs, io::Cursor};
 
 use tempfile::TempDir;
 
@@ -209,6 +211,7 @@ fn a_file_can_begin_again_but_a_stream_only_while_it_is_empty() {
     assert_eq!(fs::read(&path).unwrap(), b"2nd");
 }
 
+#[cfg(unix)]
 #[test]
 fn links_are_followed_even_to_a_file_that_does_not_exist_yet() {
     let directory = tempfile::tempdir().unwrap();
@@ -238,6 +241,7 @@ fn a_backup_in_which_groups_are_missing_replaces_no_other() {
     assert_eq!(fs::read(&path).unwrap(), b"the backup of yesterday");
 }
 
+#[cfg(unix)]
 #[test]
 fn a_symlink_at_the_temporary_name_is_rejected() {
     let (directory, victim) = file(b"victim");

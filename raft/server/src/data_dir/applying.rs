@@ -248,6 +248,7 @@ mod tests {
         None
     }
 
+    #[cfg(unix)]
     #[test]
     fn a_file_that_cannot_be_read_is_replaced() {
         let directory = tempfile::tempdir().unwrap();
@@ -256,6 +257,7 @@ mod tests {
         assert_eq!([Some(7); 4].map(|ends_at| run(directory.path(), ends_at))[3], Some(7));
     }
 
+    #[cfg(unix)]
     #[test]
     fn markers_are_not_written_through_a_symlink() {
         let directory = tempfile::tempdir().unwrap();

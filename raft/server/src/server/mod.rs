@@ -42,16 +42,15 @@ mod group_builder;
 
 mod repair;
 #[allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a simulation has no signals")]
-mod signals;
 mod startup;
 #[cfg(feature = "test-cluster")]
 mod test_cluster;
 
 use std::{fmt, ops::Deref, path::Path, sync::Arc, time::Duration};
 
+use self::assembly::Threads;
 #[cfg(feature = "test-cluster")]
 pub use self::test_cluster::TestCluster;
-use self::{assembly::Threads, signals::Signals};
 pub use self::{
     builder::{ServerBuilder, ServerConfig},
     group_builder::GroupBuilder,
@@ -61,7 +60,7 @@ use crate::{
     client::{ConnectionPool, Group, LocalGroup},
     cluster::{MetadataStore, Reporter},
     consensus::NodeId,
-    env::{sync::Mutex, thread, thread_role::ThreadRole},
+    env::{signals::Signals, sync::Mutex, thread, thread_role::ThreadRole},
     group::GroupId,
     logging,
     metrics::Metrics,

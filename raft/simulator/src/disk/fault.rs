@@ -2,9 +2,6 @@
 
 use std::io;
 
-/// The error "too many open files". The number is the same on all Unix systems.
-const EMFILE: i32 = 24;
-
 /// The operations of a file system: the methods of [`FileSystem`](quorate::log::FileSystem) and
 /// [`File`](quorate::log::File).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -95,8 +92,7 @@ impl Fault {
             }
             Self::Broken => io::Error::other("simulated input/output error"),
             Self::NoSpace => io::Error::new(io::ErrorKind::StorageFull, "the simulated disk is full"),
-            // `io::ErrorKind` has no variant for this error.
-            Self::NoDescriptors => io::Error::from_raw_os_error(EMFILE),
+            Self::NoDescriptors => quorate::internals::env::out_of_descriptors_error(),
             Self::Interrupted | Self::Short => {
                 io::Error::new(io::ErrorKind::Interrupted, "a simulated signal interrupted the operation")
             }

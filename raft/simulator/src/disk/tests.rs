@@ -326,8 +326,8 @@ fn descriptor_exhaustion_fails_open_but_not_files_that_are_open() {
     let path = Path::new("/file");
     let file = files.open(path, OpenMode::CreateNew).unwrap();
     files.withhold_descriptors(true);
-    let rejected = files.open(path, OpenMode::Read).err().and_then(|error| error.raw_os_error());
-    assert_eq!(rejected, Some(24), "EMFILE");
+    let error = files.open(path, OpenMode::Read).err().unwrap();
+    assert!(quorate::internals::env::is_out_of_descriptors(&error), "{error}");
     assert!(files.list(Path::new("/")).is_err());
     files.sync_directory(Path::new("/")).unwrap();
     assert_eq!(file.write_at(b"a", 0).unwrap(), 1);

@@ -276,23 +276,22 @@ impl fmt::Debug for Secret {
 
 #[cfg(test)]
 mod tests {
-    use std::{fs, os::unix::fs::PermissionsExt as _};
+    use std::fs;
 
     use super::*;
 
     const TEXT: &str = "0123456789abcdef";
 
-    fn in_file(content: &[u8], mode: u32) -> Result<Secret, SecretError> {
+    fn in_file(content: &[u8]) -> Result<Secret, SecretError> {
         let file = tempfile::NamedTempFile::new().unwrap();
         fs::write(&file, content).unwrap();
-        fs::set_permissions(&file, fs::Permissions::from_mode(mode)).unwrap();
         Secret::from_file(&file)
     }
 
     #[test]
     fn white_space_around_a_secret_does_not_count() {
         let plain = Secret::from_bytes(TEXT).unwrap();
-        let in_file = in_file(format!(" {TEXT}\r\n\n").as_bytes(), 0o600).unwrap();
+        let in_file = in_file(format!(" {TEXT}\r\n\n").as_bytes()).unwrap();
         assert_eq!(plain.expose(), in_file.expose());
         assert_ne!(plain.expose(), Secret::from_bytes("0123456789 abcdef").unwrap().expose());
     }
@@ -302,18 +301,24 @@ mod tests {
         let unreadable = Secret::from_file("/no/such/file").unwrap_err().to_string();
         assert!(unreadable.starts_with("cannot read the secret in /no/such/file: "), "{unreadable}");
         assert!(Secret::from_file("/").unwrap_err().to_string().contains("in /: "), "a directory");
-        let empty = in_file(b" \n", 0o600).unwrap_err();
+        let empty = in_file(b" \n").unwrap_err();
         assert!(matches!(empty, SecretError::TooShort { path: Some(_), bytes: 0 }), "{empty}");
-        let short = in_file(&TEXT.as_bytes()[1..], 0o600).unwrap_err();
+        let short = in_file(&TEXT.as_bytes()[1..]).unwrap_err();
         assert!(matches!(short, SecretError::TooShort { path: Some(_), bytes: 15 }), "{short}");
         let short = Secret::from_bytes("short").unwrap_err().to_string();
         assert!(short.starts_with("the secret has 5 bytes, and needs at least 16"), "{short}");
     }
 
+    #[cfg(unix)]
     #[test]
     fn a_file_that_others_can_read_is_remembered_for_a_warning() {
+        use std::os::unix::fs::PermissionsExt as _;
+
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, TEXT).unwrap();
         for (mode, is_open) in [(0o600, false), (0o400, false), (0o640, true), (0o604, true)] {
-            let secret = in_file(TEXT.as_bytes(), mode).unwrap();
+            fs::set_permissions(&file, fs::Permissions::from_mode(mode)).unwrap();
+            let secret = Secret::from_file(&file).unwrap();
             assert_eq!(secret.readable_by_others().is_some(), is_open, "{mode:o}");
         }
     }

@@ -37,11 +37,12 @@ fn expect_private(path: &Path) {
 fn fresh_volumes_count_as_empty_and_all_data_and_backups_are_private() {
     let (data, addresses) = (tempfile::tempdir().unwrap(), real_addresses::<2>());
     let [restored, recovered, file] = ["restored", "recovered", "backup"].map(|name| data.path().join(name));
-    let [first, second] = addresses.each_ref().map(|address| data.path().join(address));
+    let [first, second] = addresses.each_ref().map(|address| data.path().join(directory_name(address)));
     let volumes = [&first, &restored, &recovered];
     volumes.into_iter().for_each(|path| fresh_volume(path));
-    let builder =
-        |address: &String| server_in::<Words>(&data.path().join(address), address).cluster(&addresses);
+    let builder = |address: &String| {
+        server_in::<Words>(&data.path().join(directory_name(address)), address).cluster(&addresses)
+    };
     let servers = start(addresses.each_ref().map(builder)).map(Result::unwrap);
     servers[0].call(add("a")).unwrap();
     // An earlier attempt has left this behind.

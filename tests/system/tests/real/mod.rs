@@ -1,12 +1,18 @@
 //! Tests that need the real operating system. They wait until something has happened, and never assert that it was fast.
 
 mod aborts;
+#[cfg(unix)]
 mod browser;
 mod crash;
 mod dashboard;
+#[cfg(unix)]
 mod data_dirs;
+#[cfg(unix)]
+mod descriptor_limit;
+#[cfg(unix)]
 mod descriptors;
 mod guest;
+#[cfg(target_os = "linux")]
 mod idle_connections;
 mod no_limit;
 mod raw_node;
@@ -18,6 +24,7 @@ mod test_cluster;
 mod threads;
 #[cfg(feature = "tls")]
 mod tls;
+#[cfg(unix)]
 mod trace_page;
 #[cfg(feature = "tracing")]
 mod tracing;

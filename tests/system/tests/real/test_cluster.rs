@@ -1,10 +1,10 @@
 //! The cluster that applications use in their integration tests.
 
-use std::{env, fs, net::TcpListener, os::unix::fs::MetadataExt as _, path::Path, thread};
+use std::{env, fs, net::TcpListener, path::Path};
 
 use quorate::{Server, TestCluster};
 
-use super::guest::{in_own_process, limit_descriptors};
+use super::guest::in_own_process;
 use crate::support::*;
 
 fn start_cluster() -> TestCluster<Words> {
@@ -33,10 +33,10 @@ fn fail_over(cluster: &mut TestCluster<Words>) {
     assert_eq!(count_on(cluster.server(leader)), 2);
 }
 
-/// Returns the bytes that are allocated for a file or a directory tree.
+/// Returns the size of a file or directory tree, with each file rounded up to whole blocks.
 fn disk_usage(path: &Path) -> u64 {
     // A running server may delete a file at any time.
-    let mut bytes = fs::metadata(path).map_or(0, |metadata| metadata.blocks() * 512);
+    let mut bytes = fs::metadata(path).map_or(0, |metadata| metadata.len().next_multiple_of(4096));
     if let Ok(entries) = fs::read_dir(path) {
         for entry in entries {
             bytes += disk_usage(&entry.unwrap().path());
@@ -100,13 +100,14 @@ fn data_is_small_and_drop_deletes_it() {
     });
 }
 
+#[cfg(unix)]
 #[test]
 fn eight_clusters_run_with_1024_file_descriptors() {
     in_own_process(|| {
-        limit_descriptors(1024);
+        super::descriptor_limit::limit_descriptors(1024);
         let starting = [(); 8].map(|()| spawn(start_cluster));
         let mut clusters = starting.map(|join| join());
-        thread::scope(|scope| {
+        std::thread::scope(|scope| {
             for cluster in &mut clusters {
                 scope.spawn(|| fail_over(cluster));
             }

@@ -47,7 +47,8 @@ pub(crate) fn edit(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
 /// Returns the first segment of a server's log that contains `word`, and the offset of the word.
 pub(crate) fn find_in_log(directory: &Path, word: &str) -> (PathBuf, usize) {
     let files = contents(&directory.join("log")).into_iter();
-    let mut segments = files.filter(|(path, _)| path.to_string_lossy().contains("/segment-"));
+    let mut segments =
+        files.filter(|(path, _)| path.file_name().unwrap().to_string_lossy().starts_with("segment-"));
     let find = |bytes: &[u8]| bytes.windows(word.len()).position(|bytes| bytes == word.as_bytes());
     segments.find_map(|(path, bytes)| find(&bytes).map(|at| (path, at))).unwrap()
 }

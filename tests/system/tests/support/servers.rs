@@ -150,6 +150,11 @@ pub(crate) fn real_addresses<const N: usize>() -> [String; N] {
     addresses
 }
 
+/// Returns a data directory name for the server at `address`. Windows forbids `:` in file names.
+pub(crate) fn directory_name(address: &str) -> String {
+    address.replace(':', "-")
+}
+
 /// Like [`cluster`], with any state and changed settings.
 pub(crate) fn cluster_with<S: State + Default, const N: usize>(
     addresses: &[String; N],

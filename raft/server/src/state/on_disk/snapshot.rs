@@ -74,7 +74,7 @@ impl SnapshotFile {
     /// Describes a file of `size` bytes. `name` is its name in the directory of the state, without any `/`.
     ///
     /// `read_at` fills a buffer with the bytes at an offset, like
-    /// [`read_exact_at`](std::os::unix::fs::FileExt::read_exact_at). It should own whatever keeps the
+    /// `read_exact_at`. It should own whatever keeps the
     /// database from changing these bytes, such as a read transaction. It is dropped when the snapshot is no
     /// longer needed.
     pub fn new(

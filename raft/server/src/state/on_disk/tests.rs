@@ -203,14 +203,12 @@ fn a_snapshot_cannot_write_outside_the_directory_of_the_state() {
 }
 
 #[test]
-#[cfg(unix)]
 fn running_server_retries_opening_a_state_after_descriptor_exhaustion() {
-    const TOO_MANY_OPEN_FILES: i32 = 24;
     let directory = tempfile::tempdir().unwrap();
     let failures = AtomicU32::new(2);
     let state = OnDisk::new(move |directory: &Path| {
         match failures.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)) {
-            Ok(_) => Err(io::Error::from_raw_os_error(TOO_MANY_OPEN_FILES).into()),
+            Ok(_) => Err(crate::env::out_of_descriptors_error().into()),
             Err(_) => Lines::open(directory),
         }
     });

@@ -3,7 +3,6 @@
 use std::{
     fs,
     ops::{Range, RangeInclusive},
-    os::unix::fs::FileExt as _,
     path::PathBuf,
     thread,
 };
@@ -12,6 +11,7 @@ use crash::{
     registers::{Command, Registers},
     servers::Servers,
 };
+use quorate::log::{FileSystem as _, LocalFileSystem, OpenMode};
 use quorate::{Client, log::inspect};
 use tempfile::TempDir;
 
@@ -71,7 +71,7 @@ impl Cluster {
             let path = file.unwrap().path();
             let bytes = fs::read(&path).unwrap();
             for (at, _) in (0..).zip(bytes.windows(encoded.len())).filter(|(_, bytes)| *bytes == encoded) {
-                fs::File::options().write(true).open(&path).unwrap().write_all_at(&[0], at).unwrap();
+                LocalFileSystem.open(&path, OpenMode::ReadWrite).unwrap().write_all_at(&[0], at).unwrap();
                 flipped += 1;
             }
         }
@@ -199,8 +199,9 @@ fn running_servers_send_their_states_instead_of_corrupt_snapshots() {
         wait_until("there is a snapshot", || !cluster.snapshots(id).is_empty());
         for path in cluster.snapshots(id) {
             // The server may have replaced this one meanwhile.
-            let _corrupt =
-                fs::File::options().write(true).open(path).and_then(|file| file.write_all_at(b"damage", 300));
+            let _corrupt = LocalFileSystem
+                .open(&path, OpenMode::ReadWrite)
+                .and_then(|file| file.write_all_at(b"damage", 300));
         }
     }
     cluster.start(&[3]);

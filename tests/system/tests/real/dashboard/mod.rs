@@ -1,5 +1,6 @@
 //! The page that shows a cluster: who may read it, and that nobody can hold it up.
 
+#[cfg(unix)]
 mod rendering;
 
 use std::{
@@ -18,8 +19,9 @@ use crate::support::*;
 /// Three servers that found a cluster. The first one shows the page, at the address that comes with them.
 fn cluster_with_page(data: &Path) -> ([Server<Words>; 3], SocketAddr) {
     let addresses = real_addresses::<3>();
-    let [first, second, third] =
-        addresses.each_ref().map(|address| server_in(&data.join(address), address).cluster(&addresses));
+    let [first, second, third] = addresses
+        .each_ref()
+        .map(|address| server_in(&data.join(directory_name(address)), address).cluster(&addresses));
     let servers = start([first.dashboard("127.0.0.1:0"), second, third]).map(Result::unwrap);
     let page = servers[0].dashboard_address().unwrap();
     (servers, page)
@@ -73,7 +75,8 @@ fn page_shows_all_servers_also_when_one_is_down() {
 fn follower_restart_logs_no_election_and_log_size_excludes_preallocation() {
     let (data, addresses) = (tempfile::tempdir().unwrap(), real_addresses::<3>());
     let builder = |address: &String| {
-        let builder = server_in::<Words>(&data.path().join(address), address).cluster(&addresses);
+        let builder =
+            server_in::<Words>(&data.path().join(directory_name(address)), address).cluster(&addresses);
         builder.configure(|config| config.disk.segment_bytes = 1 << 20)
     };
     let mut servers = Vec::from(start(addresses.each_ref().map(builder)).map(Result::unwrap));
@@ -146,7 +149,8 @@ fn many_slow_connections_block_nobody() {
     assert!(get(page, "/status.json").starts_with("HTTP/1.1 200 "));
     server.call(add("a")).unwrap();
     let is_closed = |mut stream: &TcpStream| {
-        stream.set_read_timeout(Some(Duration::from_millis(1))).unwrap();
+        // macOS rejects socket options, such as a read timeout, once the peer has reset the connection.
+        stream.set_nonblocking(true).unwrap();
         !matches!(stream.read(&mut [0]), Err(error) if error.kind() == std::io::ErrorKind::WouldBlock)
     };
     wait_until("all of them are sent away", || slow.iter().all(is_closed));

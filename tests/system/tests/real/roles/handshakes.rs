@@ -107,7 +107,8 @@ fn k2_only_the_certificate_of_a_server_opens_a_connection_of_a_node() {
 fn k2_a_client_cannot_keep_servers_from_creating_their_cluster() {
     let (data, addresses) = (tempfile::tempdir().unwrap(), real_addresses::<2>());
     let start = |address: &String| {
-        let builder = server(&data.path().join(address), address, derived(&secret(), Role::Server));
+        let builder =
+            server(&data.path().join(directory_name(address)), address, derived(&secret(), Role::Server));
         builder.cluster(&addresses).start(Words::default()).unwrap()
     };
     thread::scope(|scope| {

@@ -184,7 +184,8 @@ fn k1_the_command_of_a_restore_removes_no_group() {
 fn k1_a_forwarded_request_gains_no_rights() {
     let (data, addresses) = (tempfile::tempdir().unwrap(), real_addresses::<2>());
     let builder = |address: &String| {
-        server(&data.path().join(address), address, derived(&secret(), Role::Server)).cluster(&addresses)
+        server(&data.path().join(directory_name(address)), address, derived(&secret(), Role::Server))
+            .cluster(&addresses)
     };
     let servers = support::start(addresses.each_ref().map(builder)).map(Result::unwrap);
     let orders = servers[0].group("orders").on([&addresses[0]]).start(Words::default()).unwrap();

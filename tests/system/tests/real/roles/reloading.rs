@@ -30,7 +30,7 @@ fn k3_the_secret_of_a_running_cluster_is_changed() {
     replace(&file, &old.expose());
     replace(&client_file, &old.derive(Role::Client).unwrap().expose());
     let builder = |address: &String| {
-        server(&data.path().join(address), address, TcpOptions::default())
+        server(&data.path().join(directory_name(address)), address, TcpOptions::default())
             .secret_file(&file)
             .unwrap()
             .cluster(&addresses)

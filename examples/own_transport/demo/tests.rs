@@ -11,10 +11,10 @@ use quorate_node::{
     consensus::{Membership, NodeId, Storage as _, StorageWriter as _},
 };
 
+use super::{Cluster, NODE, open, retry, run_node};
 use crate::{
-    Cluster, NODE, Result, open,
+    Result,
     protocol::{Member, Request},
-    retry, run_node,
 };
 
 /// This must stay the only test, because each node is a process of this program and runs all its tests.
