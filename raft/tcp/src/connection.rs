@@ -164,8 +164,9 @@ impl ReadHalf {
             Err(error) if error.kind() == ErrorKind::WouldBlock => 0,
             count => count?,
         };
-        // New data triggers another event, but EOF is signaled only once.
-        self.is_readable = count == buffer.len() || (count > 0 && self.is_ending);
+        // Stopping after a short read saves a system call, but the poller does not report end of file twice.
+        let is_drained = count < buffer.len() && !self.is_ending && self.socket().short_read_rearms_poller();
+        self.is_readable = count > 0 && !is_drained;
         Ok(count > 0)
     }
 

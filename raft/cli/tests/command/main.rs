@@ -1,5 +1,7 @@
 //! Runs the CLI as a subprocess against live servers, as an operator would.
 
+// These tests use `sh`, named pipes and file modes.
+#![cfg(unix)]
 #![expect(clippy::unwrap_used, clippy::panic, reason = "a test that cannot continue has failed")]
 
 mod certificates;

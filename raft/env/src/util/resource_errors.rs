@@ -10,7 +10,7 @@ use std::{
 };
 
 use crate::{
-    is_out_of_descriptors, thread,
+    is_out_of_descriptors, platform, thread,
     thread_role::{THREAD_ROLE, ThreadRole},
 };
 
@@ -26,7 +26,9 @@ pub fn is_exhausted(error: &io::Error) -> bool {
 /// Returns whether a read error indicates a corrupt file, rather than resource exhaustion or missing
 /// permissions.
 pub fn is_corruption(error: &io::Error) -> bool {
-    !is_exhausted(error) && error.kind() != ErrorKind::PermissionDenied
+    !is_exhausted(error)
+        && error.kind() != ErrorKind::PermissionDenied
+        && !platform::is_sharing_violation(error)
 }
 
 /// Returns whether a call failed because the process or system ran out of file descriptors.
@@ -63,6 +65,7 @@ pub fn wait_for_descriptor<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Re
 }
 
 #[cfg(test)]
+#[cfg(unix)]
 mod tests {
     use super::*;
 

@@ -275,6 +275,7 @@ fn segment_is_not_recycled_while_it_is_being_read() {
 }
 
 /// Covers hazard 6 in `docs/disk-format.md`.
+#[cfg(unix)]
 #[test]
 fn segments_have_no_holes() {
     use std::os::unix::fs::MetadataExt as _;

@@ -1,6 +1,8 @@
 //! Tests that backups round-trip and that corrupt backups are rejected.
 
-use std::{fs, io::Cursor, os::unix::fs::symlink};
+#[cfg(unix)]
+use std::os::unix::fs::symlink;
+use std::{fs, io::Cursor};
 
 use tempfile::TempDir;
 
@@ -209,6 +211,7 @@ fn rewind_requires_file_or_empty_stream() {
     assert_eq!(fs::read(&path).unwrap(), b"2nd");
 }
 
+#[cfg(unix)]
 #[test]
 fn links_are_followed_even_to_a_file_that_does_not_exist_yet() {
     let directory = tempfile::tempdir().unwrap();
@@ -238,6 +241,7 @@ fn incomplete_backup_keeps_existing_file() {
     assert_eq!(fs::read(&path).unwrap(), b"the backup of yesterday");
 }
 
+#[cfg(unix)]
 #[test]
 fn symlink_at_temporary_path_is_rejected() {
     let (directory, victim) = file(b"victim");
